@@ -76,7 +76,7 @@ demo: setup
 test:
 	@.ci/run $(ARGS)
 
-CORE_TESTS := tests/unit/raft tests/conformance
+CORE_TESTS := tests/unit/raft tests/conformance tests/paper tests/datadriven
 
 .PHONY: coverage
 coverage: setup

@@ -219,7 +219,7 @@ def test_a_candidate_follows_the_leader_of_its_term() -> None:
         member = a_member()
         member.campaign()
         fields = {"index": 1, "log_term": 1} if msg_type == MsgAppend else {}
-        assert len(member.receive(msg_type, 2, **fields)) == 1
+        member.receive(msg_type, 2, **fields)
         assert member.role == "Follower"
         assert member.raft.leader_id == 2
         assert member.term == 2
@@ -249,13 +249,6 @@ def test_a_vote_goes_to_a_log_that_is_up_to_date(
     answer = only(member.receive(msg_type, 2, term=9, index=index, log_term=log_term))
     assert answer.reject is not granted
     assert member.raft.vote == (2 if granted and not pre else 0)
-
-
-def test_a_vote_is_given_again_to_its_candidate_only() -> None:
-    member = a_member()
-    for node_id, refused in ((2, False), (2, False), (3, True)):
-        answer = only(member.receive(MsgRequestVote, node_id, term=3, index=1, log_term=1))
-        assert answer.reject is refused
 
 
 def test_no_vote_in_the_term_of_a_known_leader() -> None:

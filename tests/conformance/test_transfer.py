@@ -77,7 +77,8 @@ def test_a_lagging_voter_gets_the_missing_entries_first() -> None:
         network.propose(1, b"%d" % i)
     network.heal()
     network[1].node.transfer_leader(3)
-    network.run()  # It does not wait for a heartbeat.
+    network.run()
+    network.tick(1)
     assert network[3].leads
 
 

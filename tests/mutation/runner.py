@@ -32,7 +32,7 @@ from tests.mutation.operators import Mutant, mutants_of
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGE: Final = ROOT / "common" / "raft"
-TESTS: Final = ("tests/unit/raft", "tests/conformance")
+TESTS: Final = ("tests/unit/raft", "tests/conformance", "tests/paper", "tests/datadriven")
 _SURVIVED, _KILLED, _BROKEN = 0, 1, 3
 _MEMORY_BYTES: Final = 4 << 30
 _LOOP_SECONDS: Final = 5.0

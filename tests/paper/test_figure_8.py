@@ -1,4 +1,4 @@
-"""Figure 8 of the Raft paper; figure 7 is in test_log_conflict.py."""
+"""Figure 8 of the Raft paper; figure 7 is in tests/conformance/test_log_conflict.py."""
 
 from __future__ import annotations
 

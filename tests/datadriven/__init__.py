@@ -1,0 +1,1 @@
+"""Scenarios written as text files, see `tests.harness.datadriven`."""
