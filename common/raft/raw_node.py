@@ -75,6 +75,12 @@ class Status:
     applied: int
     progress: ProgressSet | None
 
+    @classmethod
+    def new(cls, raft: Raft[StorageT]) -> Status:
+        """Return the state of `raft` now."""
+        progress = raft.prs if raft.is_leader() else None
+        return cls(raft.id, raft.hard_state(), raft.soft_state(), raft.raft_log.applied, progress)
+
 
 StatusRef = Status
 """The crate's form without copies. Nothing is copied here either: `progress` is the live set."""
@@ -482,14 +488,7 @@ class RawNode(Generic[StorageT]):
 
     def status(self) -> Status:
         """Return the state of the node."""
-        raft = self.raft
-        return Status(
-            id=raft.id,
-            hs=raft.hard_state(),
-            ss=raft.soft_state(),
-            applied=raft.raft_log.applied,
-            progress=raft.prs if raft.is_leader() else None,
-        )
+        return Status.new(self.raft)
 
     @property
     def store(self) -> StorageT:

@@ -382,22 +382,10 @@ def member_change(
     campaign: bool = False,
     **options: Unpack[MemberOptions],
 ) -> Call[pb.MemberChangeReply]:
-    """Change the members of the cluster.
+    """Change the membership; ``kind`` says how.
 
     The cluster checks the change, records it and carries it out: new voters catch up as learners
     first. It continues if its leader dies or this client gives up.
-
-    Args:
-        kind: Of one ``member``: "add" a learner that becomes a voter once it has caught up,
-            "add_learner", "add_voter", "promote", "demote", "remove" permanently, "set_addr", or
-            "replace" by ``new_member``. "change" to other ``voters`` and ``learners``; "begin" such
-            a change and stay in the joint state, which "finalize" or "abort" ends.
-        voters, learners: All of the new cluster; members in neither list leave permanently. Without
-            ``learners``, the learners that are not to vote stay.
-        addrs, addr: Where new members listen.
-        auto_finalize: Let "begin" leave the joint state as soon as possible.
-        campaign: Let "abort" make this node stand for election under the old majority alone: for
-            when the new one is gone and no leader can be elected.
 
     Raises:
         LocalError: An id is out of range.

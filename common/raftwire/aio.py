@@ -95,6 +95,8 @@ class AsyncClient(Sockets, Requests, Asyncio):
 
         return AsyncLock(self.kv, name, value, ttl=ttl, timeout=timeout)
 
+    elect = lock
+
     async def holder(self, name: str) -> KeyValue | None:
         """Return the holder of a lock; see ``raftwire.Client.holder``."""
         from raftwire.kv import lock_claims

@@ -83,14 +83,16 @@ class Client(Sockets, Requests, Blocking):
         """Return a lock that one client at a time holds; use it in a ``with`` statement.
 
         If its holder dies, it ends within ``ttl`` seconds; if it is lost, ``on_lost`` is called.
-        The cluster must run ``kv``. An election is a lock, too: its holder leads, and the others
-        see its ``value``. See also ``raftwire.lock``.
+        The cluster must run ``kv``. ``elect`` is the same for an election: the holder leads, and
+        the others see its ``value``. See also ``raftwire.lock``.
         """
         from raftwire.aio import AsyncClient
         from raftwire.lock import Lock
 
         client = AsyncClient.like(self)
         return Lock(client, client.lock(name, value, ttl=ttl, timeout=timeout), on_lost)
+
+    elect = lock
 
     def holder(self, name: str) -> KeyValue | None:
         """Return the holder of a lock as a key, whose ``value`` it gave; None: free.

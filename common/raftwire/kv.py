@@ -43,6 +43,11 @@ def delete(
     return pb.KvCommand(delete_range=request).SerializeToString()
 
 
+def delete_range(key: bytes | str, end: bytes | str | None = None) -> bytes:
+    """Delete the keys in ``[key, end)``, or without ``end`` those that start with ``key``."""
+    return delete(key, end or b"", prefix=end is None)
+
+
 def cas(
     key: bytes | str,
     value: bytes | str | None,
@@ -51,6 +56,7 @@ def cas(
     expect_revision: int | None = None,
     expect_absent: bool = False,
     expect_present: bool = False,
+    lease: int = 0,
 ) -> bytes:
     """Set a key (or delete it, ``value=None``) if it is as expected; see ``Kv.cas``.
 
@@ -68,7 +74,7 @@ def cas(
         expectations.append(KvCompare(key=raw, relation=KvCompare.GREATER, version=0))
     if len(expectations) != 1:
         raise LocalError(f"compare-and-swap takes exactly one expectation, not {len(expectations)}")
-    then = delete(raw) if value is None else put(raw, value)
+    then = delete(raw) if value is None else put(raw, value, lease=lease)
     return txn(expectations, [then, look(raw)], [look(raw)])
 
 

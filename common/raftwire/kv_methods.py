@@ -64,6 +64,17 @@ def _delete(
     return write(kv.delete(key, end, prefix=prefix, prev=prev), idempotency_key, timeout)
 
 
+def _delete_range(
+    key: Text,
+    end: Text | None = None,
+    *,
+    idempotency_key: str | None = None,
+    timeout: float | None = None,
+) -> Call[KvResult]:
+    """Remove the keys in ``[key, end)``, or without ``end`` those that start with ``key``."""
+    return write(kv.delete_range(key, end), idempotency_key, timeout)
+
+
 def _cas(
     key: Text,
     value: Text | None,
@@ -308,6 +319,7 @@ class _Commands:
     put = Method(_put)
     get = Method(_get)
     delete = Method(_delete)
+    delete_range = Method(_delete_range)
     cas = Method(_cas)
     txn = Method(_txn)
     grant = Method(_grant)

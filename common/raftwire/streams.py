@@ -59,8 +59,8 @@ class AsyncItems(AsyncIterator[T]):
         await self._items.aclose()
 
 
-class LogEntries(Stream[pb.LogEntry]):
-    """The entries of the log."""
+class LogPages(Stream[pb.LogReadReply]):
+    """The log in pages, each with the log's bounds."""
 
     def __init__(self, call: Call[pb.LogReadReply]) -> None:
         super().__init__(call)
@@ -68,8 +68,8 @@ class LogEntries(Stream[pb.LogEntry]):
         self.endless = self._ask.follow
         self.resumable = not self._ask.uncommitted
 
-    def take(self, reply: pb.LogReadReply) -> Iterable[pb.LogEntry]:
-        """Return the entries of a page."""
+    def take(self, reply: pb.LogReadReply) -> Iterable[pb.LogReadReply]:
+        """Return the page."""
         ask = self._ask
         if reply.next:
             ask.from_index = reply.next
@@ -78,6 +78,21 @@ class LogEntries(Stream[pb.LogEntry]):
             if ask.limit:
                 ask.limit = max(0, ask.limit - len(reply.entries))
                 self.done = not ask.limit
+        return (reply,)
+
+
+class LogEntries(Stream[pb.LogEntry]):
+    """The entries of the log."""
+
+    def __init__(self, call: Call[pb.LogReadReply]) -> None:
+        super().__init__(call)
+        self._pages = LogPages(call)
+        self.endless, self.resumable = self._pages.endless, self._pages.resumable
+
+    def take(self, reply: pb.LogReadReply) -> Iterable[pb.LogEntry]:
+        """Return the entries of a page."""
+        self._pages.take(reply)
+        self.done = self._pages.done
         return reply.entries
 
 

@@ -119,7 +119,7 @@ def _move_to(ours: Cluster, leader: int, say: Say) -> dict[str, Any]:
     total = 0
     sender = 0.0
     with Client(ours.socket(leader), timeout=60) as client:
-        client.member_change("add_learner", member=4, addr=ours.address(4), timeout=60)
+        client.member_add_learner(4, ours.address(4), timeout=60)
         target = client.status().applied
         while True:
             now = time.perf_counter()

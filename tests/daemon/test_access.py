@@ -37,7 +37,7 @@ def questions(path: str) -> dict[str, object]:
             "status": lambda: client.status().id,
             "propose": lambda: client.propose(b"x").index,
             "loglevel": lambda: client.loglevel("info").level,
-            "dry": lambda: client.member_change("remove", member=3, dry_run=True).index,
+            "dry": lambda: client.member_remove(3, dry_run=True).index,
         }
         for name, call in calls.items():
             try:

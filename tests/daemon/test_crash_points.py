@@ -182,13 +182,13 @@ def test_a_node_that_died_while_an_address_changed_knows_the_new_one(three: Clus
     )
     there = moved.address.replace("127.0.0.1", "localhost")
     with moved.client(30.0) as client:
-        client.member_change("set_addr", member=moved.id, addr=there)
+        client.member_set_addr(moved.id, there)
         died(victim, "address.applied")
         three.start()
         with Client(str(victim.socket), no_forward=True) as at_victim:
             at_victim.wait("applied", index=client.status().applied, timeout=30.0)
             assert at_victim.member_status().addrs[moved.id] == there
-        client.member_change("set_addr", member=moved.id, addr=moved.address)
+        client.member_set_addr(moved.id, moved.address)
     three.catch_up()
 
 
@@ -237,7 +237,7 @@ def test_installing_a_snapshot_is_atomic(place: str) -> None:
         node.kill()
         arm(node, place, 2 if place in ("snapshot.chunk", "snapshot.stage") else 1)
         wait_for("the new node to answer", lambda: node.status() is not None)
-        client.member_change("add_learner", member=2, addr=node.address)
+        client.member_add_learner(2, node.address)
         died(node, place)
         # Its state is the old one or the new one.
         found = raftctl("offline", "check", "--data-dir", node.data_dir)

@@ -223,7 +223,7 @@ def test_a_snapshot_is_sent_again_when_the_receiver_has_room() -> None:
                 node.start()
                 wait_for("the new node to answer", lambda: node.status() is not None)
                 proxy.hold_from = 512 * 1024
-                client.member_change("add_learner", member=2, addr=node.address)
+                client.member_add_learner(2, node.address)
                 wait_for("512 KiB", lambda: proxy.carried == 512 * 1024 and proxy.holding)
                 with kept_full(node, leave=100_000):
                     attempts = proxy.attempts

@@ -38,7 +38,7 @@ def sockets(cluster: Cluster) -> list[str]:
 HOLDER = """
 import sys, time
 from raftwire import Client
-with Client(sys.argv[1]) as client, client.lock("job", "first", ttl=1) as held:
+with Client(sys.argv[1]) as client, client.elect("job", "first", ttl=1) as held:
     print(held.token, flush=True)
     time.sleep(60)
 """
@@ -60,7 +60,7 @@ def test_a_lock_ends_with_its_holder(cluster: Cluster) -> None:
             pass
         process.kill()
         process.wait()
-        with client.lock("job", "second") as held:
+        with client.elect("job", "second") as held:
             assert held.token > first
         assert client.holder("job") is None
 

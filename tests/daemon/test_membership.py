@@ -114,12 +114,10 @@ def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:
         assert sorted(client.status().config.voters) == [1, 2, 3]
         # The change waits for a node that does not follow.
         join(cluster, 4)
-        client.member_change("add_learner", member=4, addr=cluster[4].address)
+        client.member_add_learner(4, cluster[4].address)
         cluster[4].signal(signal.SIGSTOP)
         with pytest.raises(AdminError) as caught:
-            client.member_change(
-                "replace", member=3, new_member=4, addr=cluster[4].address, timeout=3.0
-            )
+            client.member_replace(3, 4, cluster[4].address, timeout=3.0)
         assert caught.value.outcome is Outcome.UNKNOWN
         assert "the cluster continues it" in caught.value.message
         status = client.member_status()
@@ -136,9 +134,7 @@ def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:
             return change(client, "remove", member=3, dry_run=True).quorum_before.reachable
 
         wait_for("a plan to know that node 3 is down", lambda: reachable() == 2)
-        client.member_change(
-            "replace", member=3, new_member=4, addr=cluster[4].address, timeout=30.0
-        )
+        client.member_replace(3, 4, cluster[4].address, timeout=30.0)
         same_configuration(cluster, (1, 2, 4), voters=[1, 2, 4])
 
 
@@ -149,14 +145,10 @@ def test_a_change_survives_its_leader_and_its_caller(cluster: Cluster) -> None:
         writers.wait_for_progress()
         cluster[4].signal(signal.SIGSTOP)
         with cluster[1].client(30.0) as client:
-            client.member_change(
-                "replace", member=3, new_member=4, addr=cluster[4].address, no_wait=True
-            )
+            client.member_replace(3, 4, cluster[4].address, no_wait=True)
             wait_for("4 to be a learner", lambda: 4 in client.status().config.learners)
             # The same request again does not begin another change.
-            client.member_change(
-                "replace", member=3, new_member=4, addr=cluster[4].address, no_wait=True
-            )
+            client.member_replace(3, 4, cluster[4].address, no_wait=True)
         cluster[2].kill()
         cluster[4].signal(signal.SIGCONT)
         same_configuration(cluster, (1, 4), voters=[1, 2, 4])
@@ -205,7 +197,7 @@ def test_addresses_are_checked_and_a_wrong_one_is_corrected(cluster: Cluster) ->
         new.arguments = [address if one == new.address else one for one in new.arguments]
         new.start()
         wait_for("node 5 to answer", lambda: new.status() is not None)
-        client.member_change("replace", member=moved, new_member=5, addr=address)
+        client.member_replace(moved, 5, address)
     rest = {1, 2, 3, 4, 5} - {moved}
     same_configuration(cluster, rest, voters=rest)
     assert linked(cluster, leader)
@@ -257,13 +249,13 @@ def test_one_to_five_to_others_and_back_to_one() -> None:
 
 def test_learners_that_a_change_does_not_name_stay(cluster: Cluster) -> None:
     with cluster.client(timeout=30.0) as client:
-        client.member_change("change", voters=[1, 2], learners=[3])
-        client.member_change("change", voters=[1])
+        client.member_change([1, 2], [3])
+        client.member_change([1])
         now = client.member_list().config
         assert (list(now.voters), list(now.learners)) == ([1], [3])
-        assert client.member_change("change", voters=[1]).unchanged
+        assert client.member_change([1]).unchanged
         done(ctl(cluster, 1, "member", "change", "--voters", "1"), "nothing to do")
-        client.member_change("change", voters=[1], learners=[])
+        client.member_change([1], [])
         now = client.member_list().config
         assert (list(now.voters), list(now.learners)) == ([1], [])
 

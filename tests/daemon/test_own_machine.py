@@ -99,7 +99,7 @@ def test_the_state_survives_a_restart_and_a_snapshot(cluster: Cluster, package: 
         new.arguments = ["--join", leader.address, "--listen", new.address]
         new.start()
         wait_for("node 4 to answer", lambda: new.status() is not None)
-        client.member_change("add_learner", member=4, addr=new.address)
+        client.member_add_learner(4, new.address)
         with new.client() as at_new:
             wait_for("the snapshot", lambda: _known(at_new) == {"ann": 70, "bob": 30})
             again = at_new.propose(order(**{"from": "ann"}, to="bob", amount=30), key="2")

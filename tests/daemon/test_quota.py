@@ -51,7 +51,7 @@ def test_deletes_are_accepted_above_the_quota_and_end_the_alarm() -> None:
             client.kv.put("k/00000", b"x" * 100)
         assert client.kv.get("k/00000") is not None
         began = time.monotonic()
-        assert client.kv.delete("k/", prefix=True).deleted == count
+        assert client.kv.delete_range("k/").deleted == count
         wait_for("writes to be accepted again", lambda: accepted(client, "again", b"1"))
         assert time.monotonic() - began < 60
         wait_for(
@@ -66,7 +66,7 @@ def test_the_space_of_deleted_data_is_freed_without_an_alarm() -> None:
         for number in range(150):
             client.kv.put(f"k/{number:05}", os.urandom(200_000))
         assert used(cluster[1]) > 30 * MIB
-        client.kv.delete("k/", prefix=True)
+        client.kv.delete_range("k/")
         wait_for("the space to be freed", lambda: used(cluster[1]) < 10 * MIB, 60.0)
 
 

@@ -99,7 +99,7 @@ def test_recovery_after_the_loss_of_two_of_three(short_dir: Path) -> None:
         # The cluster grows again with new ids.
         new = cluster.join(4, 1)
         with cluster[1].client(30.0) as client:
-            client.member_change("add", member=4, addr=new.address, wait=True, timeout=30.0)
+            client.member_add(4, new.address, wait=True, timeout=30.0)
         assert raftctl("verify", node=new)["ok"]
         cluster.check_equal([1, 4])
         check_written(written, cluster.applied(4, "normal"))

@@ -56,7 +56,7 @@ def test_a_cluster_with_tls_adds_a_node(cluster: Cluster) -> None:
     node = cluster.join(4, leader)
     with cluster[leader].client(20) as client:
         # The log it needs is compacted, so a snapshot is sent over TLS as well.
-        client.member_change("add", member=4, addr=node.address, wait=True)
+        client.member_add(4, node.address, wait=True)
         client.wait("member", member=4, role="voter")
     cluster.settle([1, 2, 3, 4])
     ran = run_ctl("-s", str(cluster[1].socket), "status")

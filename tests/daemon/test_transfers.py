@@ -76,7 +76,7 @@ def joining(cluster: Cluster, *contacts: int) -> Iterator[Joining]:
         try:
             yield joiner
             with cluster.client(timeout=30.0) as client:
-                client.member_change("remove", member=node_id)
+                client.member_remove(node_id)
         finally:
             joiner.node.kill()
 
@@ -142,7 +142,7 @@ def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> N
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
         proxy.rule = rule
-        client.member_change("add_learner", member=node.id, addr=node.address)
+        client.member_add_learner(node.id, node.address)
         wait_for("the new node to catch up", lambda: caught_up(client, node))
         assert proxy.attempts == len(cuts) + 1
         assert once(proxy) == snapshot_bytes(client)
@@ -173,7 +173,7 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
         proxy.rule = rule
-        client.member_change("add_learner", member=node.id, addr=node.address)
+        client.member_add_learner(node.id, node.address)
         wait_for("the new node to catch up", lambda: caught_up(client, node))
         assert proxy.attempts == 2
         assert proxy.resumed[2] == (0 if where == "offer" else 3 * PIECE)
@@ -191,7 +191,7 @@ def test_a_file_that_is_damaged_during_its_transfer_is_sent_again(
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
         proxy.hold_from = 4 * PIECE
-        client.member_change("add_learner", member=node.id, addr=node.address)
+        client.member_add_learner(node.id, node.address)
         wait_for("four pieces", lambda: part_bytes(node) == 4 * PIECE)
         if side == "sender":
             newest = client.snapshot_list().snapshots[0].id
@@ -225,7 +225,7 @@ def test_the_log_is_kept_for_a_slow_transfer_and_no_longer() -> None:
         with joining(cluster) as joiner:
             node, proxy = joiner.node, joiner.proxy
             proxy.hold_from = 4 * PIECE
-            client.member_change("add_learner", member=node.id, addr=node.address)
+            client.member_add_learner(node.id, node.address)
             seen = []
 
             def moving() -> bool:
@@ -273,7 +273,7 @@ def test_above_a_limit_the_log_is_not_kept_and_a_newer_snapshot_is_sent() -> Non
         with joining(cluster) as joiner:
             node, proxy = joiner.node, joiner.proxy
             proxy.hold_from = 4 * PIECE
-            client.member_change("add_learner", member=node.id, addr=node.address)
+            client.member_add_learner(node.id, node.address)
             wait_for("four pieces", lambda: part_bytes(node) == 4 * PIECE)
             index = client.snapshot_list().snapshots[0].index
             old = files(node, ".part")
@@ -299,7 +299,7 @@ def test_after_kill_9_no_piece_is_sent_again(alone: Cluster, side: str) -> None:
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
         proxy.hold_from = 5 * PIECE
-        client.member_change("add_learner", member=node.id, addr=node.address)
+        client.member_add_learner(node.id, node.address)
         wait_for("five pieces", lambda: part_bytes(node) == 5 * PIECE)
         size = snapshot_bytes(client)
         for number in range(100):
@@ -337,7 +337,7 @@ def test_another_leader_takes_over_a_transfer(how: str) -> None:
             node, proxy = joiner.node, joiner.proxy
             proxy.hold_from = 3 * PIECE
             with cluster[leader].client(30.0) as client:
-                client.member_change("add_learner", member=node.id, addr=node.address)
+                client.member_add_learner(node.id, node.address)
                 wait_for("four pieces", lambda: part_bytes(node) == 3 * PIECE)
                 old = files(node, ".part")
                 if how == "handed over":

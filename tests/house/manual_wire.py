@@ -30,6 +30,7 @@ STREAMS: Final = ("log_read", "watch", "events", "snapshot_save")
 
 _SPECIAL: Final = {
     "cancel": "End a stream, or the wait for an answer. A proposal is not withdrawn.",
+    "member_change": "Change the members of the cluster; `kind` says how.",
     "wait": "Answer when a condition holds.",
 }
 """Descriptions of the requests without a method of the client."""

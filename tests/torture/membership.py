@@ -70,7 +70,7 @@ class Membership(Fault):
     def dismiss(self, new: int) -> None:
         """Remove a new node that did not become a voter, and forget it."""
         if new not in self.scene.voters():
-            self.scene.asked(lambda client: client.member_change("remove", member=new))
+            self.scene.asked(lambda client: client.member_remove(new))
             self.scene.drop(new)
 
     def stir(self) -> None:
@@ -110,11 +110,11 @@ class Replace(Membership):
         gone = self.rng.choice(old)
         target = sorted({*old, new} - {gone})
         self.note = f"{old} to {target}"
-        said = scene.asked(lambda client: client.member_change("begin", voters=target))
+        said = scene.asked(lambda client: client.member_begin(target))
         self.note += _in_brackets(said)
         self.stir()
         self.progress(5)
-        said = scene.asked(lambda client: client.member_change("finalize"))
+        said = scene.asked(lambda client: client.member_finalize())
         self.note += _in_brackets(said)
         self.done = self.settled(target)
         self.leave_out(gone)
@@ -133,12 +133,12 @@ class Abort(Membership):
         new = newcomer(scene)
         target = sorted({*old[1:], new})
         self.note = f"{old} to {target} and back"
-        said = scene.asked(lambda client: client.member_change("begin", voters=target))
+        said = scene.asked(lambda client: client.member_begin(target))
         began = not said
         self.note += _in_brackets(said)
         self.stir()
         self.progress(5)
-        said = scene.asked(lambda client: client.member_change("abort"))
+        said = scene.asked(lambda client: client.member_abort())
         self.note += _in_brackets(said)
         self.done = self.settled(old) and (began or "NOT_JOINT" not in self.note)
         self.dismiss(new)
@@ -155,12 +155,12 @@ class AddRemove(Membership):
         new = newcomer(scene)
         address = scene.nodes[new].address
         self.note = f"add {new}"
-        scene.asked(lambda client: client.member_change("add", member=new, addr=address))
+        scene.asked(lambda client: client.member_add(new, address))
         self.stir()
         wait_for("the new node to be a voter", lambda: new in scene.voters())
         gone = self.rng.choice(old)
         self.note += f", remove {gone}"
-        scene.asked(lambda client: client.member_change("remove", member=gone))
+        scene.asked(lambda client: client.member_remove(gone))
         self.done = self.settled({*old, new} - {gone})
         self.leave_out(gone)
 
@@ -175,10 +175,10 @@ class Demote(Membership):
         old = scene.voters()
         victim = self.rng.choice(old)
         self.note = f"{victim} of {old}"
-        scene.asked(lambda client: client.member_change("demote", member=victim))
+        scene.asked(lambda client: client.member_demote(victim))
         demoted = self.settled(set(old) - {victim})
         self.stir()
-        scene.asked(lambda client: client.member_change("promote", member=victim))
+        scene.asked(lambda client: client.member_promote(victim))
         self.done = self.settled(old) and demoted
 
 
@@ -233,15 +233,11 @@ class CrashChanging(Membership):
         scene, addresses = self.scene, {self.new: self.scene.nodes[self.new].address}
 
         def begin(client: Client) -> None:
-            client.member_change(
-                "begin", voters=self.target, addrs=addresses, auto_finalize=not self.back
-            )
+            client.member_begin(self.target, addrs=addresses, auto_finalize=not self.back)
 
         self.note += _in_brackets(scene.asked(begin, seconds))
         if self.back:
-            self.note += _in_brackets(
-                scene.asked(lambda client: client.member_change("abort"), seconds)
-            )
+            self.note += _in_brackets(scene.asked(lambda client: client.member_abort(), seconds))
 
     def end(self) -> None:
         scene = self.scene
@@ -292,9 +288,7 @@ class CrashMoving(Crash):
 
     def move(self, to: str, seconds: float) -> None:
         """Ask for the address to be changed."""
-        self.scene.asked(
-            lambda client: client.member_change("set_addr", member=self.moves, addr=to), seconds
-        )
+        self.scene.asked(lambda client: client.member_set_addr(self.moves, to), seconds)
 
     def end(self) -> None:
         super().end()
@@ -345,12 +339,10 @@ class CrashInstallingMembers(CrashInstalling):
         scene = self.scene
         self.new = newcomer(scene)
         address = scene.nodes[self.new].address
-        scene.asked(
-            lambda client: client.member_change("add_learner", member=self.new, addr=address)
-        )
+        scene.asked(lambda client: client.member_add_learner(self.new, address))
         super().prepare()
 
     def end(self) -> None:
         super().end()
-        self.scene.asked(lambda client: client.member_change("remove", member=self.new))
+        self.scene.asked(lambda client: client.member_remove(self.new))
         self.scene.drop(self.new)

@@ -526,6 +526,7 @@ def test_the_log_is_read_in_pages(make: Make, node: Node) -> None:
     client = make(node(log_handler(10, 3)).socket)
     assert [entry.index for entry in client("log_read")] == list(range(1, 11))
     assert [entry.index for entry in client("log_read", 4, 7)] == [4, 5, 6]
+    assert [len(page.entries) for page in client("log_pages", 4)] == [3, 3, 1]
 
 
 def test_a_log_reader_continues_after_a_lost_connection(make: Make, node: Node) -> None:
