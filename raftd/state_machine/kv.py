@@ -13,6 +13,7 @@ the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers.
 """
 
 import hashlib
+import math
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
@@ -48,6 +49,14 @@ PAGE_BYTES_MAX: Final = 1024 * 1024
 COUNT_MAX: Final = 1_000
 """Keys counted for one answer to a counting query; the client continues after ``next``."""
 
+SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
+TXN_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Stored pairs that are read for one answer without values, and for one transaction."""
+
+PREVIOUS_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The history has the pairs that a command replaces or deletes only if they are no larger, all
+together: deleting must free space, also on a full disk."""
+
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
@@ -72,7 +81,7 @@ _META_BYTES: Final = _META.size
 _pack_meta = _META.pack
 _unpack_meta = _META.unpack_from
 _ABSENT: Final = _pack_meta(0, 0, 0, 0)
-# Type, lengths of the key, its record, and its record before (0: there was none).
+# Type, lengths of the key, its record, and its record before (0: none, or not kept).
 _EVENT: Final = Struct(">BIII")
 _pack_event = _EVENT.pack
 _PUT: Final = pb.KvWatchEvent.PUT
@@ -140,8 +149,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
                 key, lease, result = put.key, put.lease, self._was_put
                 self._check_put(key, lease)
                 result.revision = revision = self.revision = self.revision + 1
-                event = _store(context, key, put.value, lease, revision)
-                self.history.append(context, revision, event)
+                record, before = _store(context, key, put.value, lease, revision)
+                self.history.append(context, revision, _event(_PUT, key, record, before))
                 return result.SerializeToString()
         if kind == "lease_grant":
             result = self._grant(context, parsed.lease_grant)
@@ -168,27 +177,32 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         if kind == "put":
             put = command.put
             self._check_put(put.key, put.lease)
-            if (put.ignore_value or put.ignore_lease) and reader.get(_KEY + put.key) is None:
+            before = [record for _, record in touched.scan(reader, *_span(put.key), "changed")]
+            if (put.ignore_value or put.ignore_lease) and not before:
                 raise CommandRefused("there is no such key, whose value or lease could be kept")
             touched.put(put.key)
-            if put.prev_kv:
-                touched.returned((reader.get(_KEY + put.key) or b"",))
+            if before and (put.prev_kv or put.ignore_value):
+                touched.copy(before[0])
             return _Step(put)
         if kind == "delete_range":
             delete = command.delete_range
             start, end = _span(delete.key, delete.range_end, prefix=delete.prefix)
             touched.delete(start, end)
-            found = touched.scan(reader, start, end, "deleted")
-            if delete.prev_kv:
-                touched.returned(record for _, record in found)
-            return _Step(delete, [(key[1:], record) for key, record in found])
+            keys = []
+            for key, record in touched.scan(reader, start, end, "deleted"):
+                keys.append(key[1:])
+                if delete.prev_kv:
+                    touched.copy(record)
+            return _Step(delete, keys)
         if kind == "range":
             wanted = command.range
             start, end = _span(wanted.key, wanted.range_end, prefix=wanted.prefix)
             if wanted.sort_target not in _SORT_KEYS:
                 raise CommandRefused("this version of 'kv' cannot sort a range like that")
             if _is_sorted(wanted):
-                touched.scan(reader, start, end, "changed")
+                list(touched.scan(reader, start, end, "changed"))
+            else:
+                touched.look(reader, start, end)
             return _Step(wanted)
         if kind == "txn":
             txn = command.txn
@@ -239,10 +253,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         more = len(keys) > DELETE_KEYS_MAX
         change = _Change(self, context)
         for key in keys[:DELETE_KEYS_MAX]:
-            record = context.get(_KEY + key)
-            if record is None:
+            if not change.delete(key):
                 raise CorruptionError(f"lease {revoke.id} of 'kv' has a key that does not exist")
-            change.delete(key, record)
         change.finish()
         if not more:
             del self.leases[revoke.id]
@@ -325,7 +337,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             if record is not None:
                 _fill(result.kvs.add(), key, record)
         elif kind == "range" and not _is_sorted(parsed.range):
-            result = read_range(reader, parsed.range, PAGE_PAIRS_MAX, COUNT_MAX)
+            result = read_range(reader, parsed.range, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
         elif kind == "leases":
             result = self._leases(reader, parsed.leases)
         else:
@@ -348,7 +360,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def pairs(self, reader: Reader, key: bytes, range_end: bytes) -> Iterator[pb.KeyValue]:
         """Yield the pairs of a range, all as they are at the first step."""
-        start, end = _span(key, range_end, prefix=False)
+        start, end = _span(key, range_end)
         if range_end:
             yield from (_pair(stored[1:], record) for stored, record in reader.scan(start, end))
         elif (record := reader.get(start)) is not None:
@@ -418,7 +430,9 @@ class _Touched:
         self._deletes: list[tuple[bytes, bytes]] = []
         self._commands = 0
         self._keys = 0
-        self._returned: list[int] = []
+        self._looks_left = DELETE_KEYS_MAX
+        self._read_bytes = 0
+        self._copied_bytes = 0
 
     def count(self) -> None:
         self._commands += 1
@@ -441,26 +455,43 @@ class _Touched:
 
     def scan(
         self, reader: Reader, start: bytes, end: bytes, what: str
-    ) -> list[tuple[bytes, bytes]]:
+    ) -> Iterator[tuple[bytes, bytes]]:
         if end == start + b"\x00":
-            record = reader.get(start)
-            return [(start, record)] if record is not None else []
-        found = list(reader.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1))
-        self._keys += len(found)
-        if self._keys > DELETE_KEYS_MAX:
-            raise CommandRefused(
-                f"the range holds more than {DELETE_KEYS_MAX} keys, so that nothing was {what};"
-                " use smaller ranges"
-            )
-        return found
+            if (record := reader.get(start)) is not None:
+                yield start, self._read(record)
+            return
+        for key, record in reader.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
+            self._keys += 1
+            if self._keys > DELETE_KEYS_MAX:
+                raise CommandRefused(
+                    f"the range holds more than {DELETE_KEYS_MAX} keys, so that nothing was {what};"
+                    " use smaller ranges"
+                )
+            yield key, self._read(record)
 
-    def returned(self, records: Iterable[bytes]) -> None:
-        self._returned += map(len, records)
-        if len(self._returned) > 1 and sum(self._returned) > PAGE_BYTES_MAX:
+    def look(self, reader: Reader, start: bytes, end: bytes) -> None:
+        """Note a range that is returned or counted only as far as the limits allow."""
+        for _, record in reader.scan(start, end, limit=max(self._looks_left, 1)):
+            self._looks_left -= 1
+            self._read(record)
+
+    def _read(self, record: bytes) -> bytes:
+        self._read_bytes += len(record)
+        # A delete by itself reads each pair once only, and must work on a full disk.
+        if self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
             raise CommandRefused(
-                "the previous pairs are too many to be returned, so that nothing was changed; do"
-                " not ask for them, or use smaller ranges"
+                f"a transaction reads at most {TXN_BYTES_MAX >> 20} MiB, so that nothing was"
+                " changed; use fewer keys"
             )
+        return record
+
+    def copy(self, record: bytes) -> None:
+        if self._copied_bytes and self._copied_bytes + len(record) > PAGE_BYTES_MAX:
+            raise CommandRefused(
+                "the previous pairs are too many to be returned or kept, so that nothing was"
+                " changed; do not ask for them, or use fewer keys"
+            )
+        self._copied_bytes += len(record)
 
 
 def _changed_twice(key: bytes) -> CommandRefused:
@@ -476,8 +507,9 @@ class _Change:
         self._machine = machine
         self._context = context
         self._revision = machine.revision + 1
-        self._events: list[bytes] = []
-        self._deleted: set[bytes] = set()
+        self._events: list[tuple[int, bytes, bytes]] = []
+        self._previous: dict[bytes, bytes] = {}
+        self._previous_bytes = 0
         # For all ranges of a transaction together.
         self._pairs_left = PAGE_PAIRS_MAX
         self._bytes_left = PAGE_BYTES_MAX
@@ -493,16 +525,17 @@ class _Change:
                 value = before[_META_BYTES:]
             if before and command.ignore_lease:
                 lease = _unpack_meta(before)[3]
-            self._events.append(_store(self._context, key, value, lease, self._revision))
+            self._note(_PUT, key, *_store(self._context, key, value, lease, self._revision))
             previous = [_pair(key, before)] if command.prev_kv and before else ()
             return pb.KvResult(succeeded=True, prev=previous)
         if isinstance(command, pb.KvDeleteRange):
-            # An earlier delete of the transaction may have deleted some of them.
-            found = [pair for pair in step.parts if pair[0] not in self._deleted]
-            for key, record in found:
-                self.delete(key, record)
-            previous = [_pair(*pair) for pair in found] if command.prev_kv else ()
-            return pb.KvResult(succeeded=True, deleted=len(found), prev=previous)
+            result = pb.KvResult(succeeded=True)
+            for key in step.parts:
+                if before := self.delete(key):  # Unless an earlier step has deleted it.
+                    result.deleted += 1
+                    if command.prev_kv:
+                        _fill(result.prev.add(), key, before)
+            return result
         if isinstance(command, pb.KvRange):
             pairs_max = self._pairs_left if self._bytes_left > 0 else 0
             page = read_range(self._context, command, pairs_max, self._counts_left)
@@ -516,26 +549,39 @@ class _Change:
         parts = [self.carry_out(part) for part in step.parts]
         return pb.KvResult(succeeded=step.holds, parts=parts, deleted=sum(p.deleted for p in parts))
 
-    def delete(self, key: bytes, before: bytes) -> None:
-        """Delete a key that exists."""
-        self._deleted.add(key)
+    def delete(self, key: bytes) -> bytes | None:
+        """Delete a key; return its record, None if there was none."""
+        before = self._context.get(_KEY + key)
+        if before is None:
+            return None
         if lease := _unpack_meta(before)[-1]:
             self._context.delete(_ATTACHED + _U64.pack(lease) + key)
         self._context.delete(_KEY + key)
-        record = _pack_meta(0, self._revision, 0, 0)
-        event = _pack_event(_DELETE, len(key), len(record), len(before))
-        self._events.append(event + key + record + before)
+        self._note(_DELETE, key, _pack_meta(0, self._revision, 0, 0), before)
+        return before
+
+    def _note(self, kind: int, key: bytes, record: bytes, before: bytes) -> None:
+        self._events.append((kind, key, record))
+        self._previous[key] = before
+        self._previous_bytes += len(before)
+        if self._previous_bytes > PREVIOUS_BYTES_MAX:
+            self._previous.clear()
 
     def finish(self) -> None:
         """Add the revision to the history, if anything has changed."""
         if self._events:
             self._machine.revision = self._revision
-            payload = b"".join(self._events)
+            payload = b"".join(
+                _event(kind, key, record, self._previous.get(key, b""))
+                for kind, key, record in self._events
+            )
             self._machine.history.append(self._context, self._revision, payload)
 
 
-def _store(context: ApplyContext, key: bytes, value: bytes, lease: int, revision: int) -> bytes:
-    """Set a key; return the event for the history."""
+def _store(
+    context: ApplyContext, key: bytes, value: bytes, lease: int, revision: int
+) -> tuple[bytes, bytes]:
+    """Set a key; return its record, and the one before, which is empty if there was none."""
     stored = _KEY + key
     before = context.get(stored)
     if before is None:
@@ -549,9 +595,11 @@ def _store(context: ApplyContext, key: bytes, value: bytes, lease: int, revision
             context.put(_ATTACHED + _U64.pack(lease) + key, b"")
     record = _pack_meta(created, revision, version + 1, lease) + value
     context.put(stored, record)
-    past = before or b""
-    event = _pack_event(_PUT, len(key), len(record), len(past))
-    return b"".join((event, key, record, past))
+    return record, before or b""
+
+
+def _event(kind: int, key: bytes, record: bytes, before: bytes) -> bytes:
+    return b"".join((_pack_event(kind, len(key), len(record), len(before)), key, record, before))
 
 
 def _is_sorted(wanted: pb.KvRange) -> bool:
@@ -559,7 +607,7 @@ def _is_sorted(wanted: pb.KvRange) -> bool:
 
 
 def read_range(
-    reader: Reader, wanted: pb.KvRange, pairs_max: int, count_max: int
+    reader: Reader, wanted: pb.KvRange, pairs_max: int, count_max: int, scan_bytes: float = math.inf
 ) -> pb.KvQueryResult:
     """Return a page of pairs, or the number of keys."""
     start, end = _span(wanted.key, wanted.range_end, prefix=wanted.prefix)
@@ -567,8 +615,9 @@ def read_range(
         start = max(start, _KEY + wanted.after + b"\x00")
     result = pb.KvQueryResult()
     if wanted.count_only:
-        for stored, _ in reader.scan(start, end, limit=count_max + 1):
-            if result.count == count_max:
+        for stored, record in reader.scan(start, end, limit=count_max + 1):
+            scan_bytes -= len(record)
+            if result.count == count_max or (result.count and scan_bytes < 0):
                 result.more = True
                 return result
             result.count += 1
@@ -585,7 +634,8 @@ def read_range(
         found = reader.scan(start, end, limit=limit + 1)
     for stored, record in found:
         left -= len(stored) + (0 if wanted.keys_only else len(record) - _META_BYTES)
-        if len(result.kvs) == limit or (result.kvs and left < 0):
+        scan_bytes -= len(record)
+        if len(result.kvs) == limit or (result.kvs and (left < 0 or scan_bytes < 0)):
             result.more = True
             result.next = last
             break
@@ -599,7 +649,7 @@ def _check_key(key: bytes) -> None:
         raise CommandRefused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(key)}")
 
 
-def _span(key: bytes, range_end: bytes, *, prefix: bool) -> tuple[bytes, bytes]:
+def _span(key: bytes, range_end: bytes = b"", *, prefix: bool = False) -> tuple[bytes, bytes]:
     """Return the stored keys ``[start, end)`` that a request names; one key if it names no end."""
     if prefix:
         if range_end:

@@ -123,10 +123,13 @@ class WriteBuffer(Records):
             return ((key[1:], value) for key, value in found)
         stored = ((key[1:], value) for key, value in self._kv.scan(_STATE, first, last))
         kept = (pair for pair in stored if not _in_any(dropped, pair[0]))
-        changed = ((order[at], unsaved[order[at]]) for at in range(low, high))
-        if limit:  # Read now, and no further: a transaction may hold a thousand scans.
-            return iter(list(islice(_merged(changed, kept), limit)))
-        return _merged(list(changed), kept)
+        changed, present = [], 0
+        for at in range(low, high):
+            changed.append((order[at], value := unsaved[order[at]]))
+            present += value is not None
+            if present == limit > 0:
+                break  # No further: a transaction may hold a thousand scans.
+        return islice(_merged(changed, kept), limit or None)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set ``key`` to ``value``."""

@@ -305,6 +305,8 @@ class ClientPort:
                 found.pop(changed, None)
                 if event.HasField("prev"):
                     size = _add(found, event.prev, size, bare)
+                elif event.kv.version != 1:  # There was a pair, which the history did not keep.
+                    raise Refused(*etcd.COMPACTED)
             await asyncio.sleep(0)
 
     # --- leases -------------------------------------------------------------------------------

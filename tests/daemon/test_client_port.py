@@ -408,9 +408,15 @@ def test_a_range_of_many_keys_is_of_one_moment_also_of_an_old_one(ports: Ports) 
     with ports.cluster.client() as client:
         for number in range(17):
             revision = client.kv.put(f"many/{number}", b"x" * 1_000_000).revision
+        for number in range(17):
+            client.kv.delete(f"many/{number}")
+        status, answer = ports.post("kv/range", wanted | {"revision": revision})
+        assert (status, answer["code"]) == (429, 8), "it takes as much memory as one of now"
+        for number in range(5):
+            revision = client.kv.put(f"many/{number}", b"x" * 1_000_000).revision
     ports.post("kv/deleterange", wanted)
     status, answer = ports.post("kv/range", wanted | {"revision": revision})
-    assert (status, answer["code"]) == (429, 8), "it takes as much memory as one of now"
+    assert (status, answer["code"]) == (400, 11), "the history does not keep so much of a delete"
 
 
 def test_a_watch_continues_where_it_is_told_and_never_in_silence(ports: Ports) -> None:

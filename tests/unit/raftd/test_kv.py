@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, NoReturn, cast
@@ -752,3 +752,63 @@ def test_the_digest_depends_on_the_commands_only() -> None:
     assert one.machine.digest(one.by.reader) == other.machine.digest(other.by.reader)
     other.run(put(b"1", b"x"))
     assert one.machine.digest(one.by.reader) != other.machine.digest(other.by.reader)
+
+
+# -- large values ----------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def large() -> Bench:
+    """A store with 20 values of a megabyte, which belong to lease 1."""
+    bench = Bench()
+    bench.run(grant(1), *(put(b"%02d" % n, bytes(1_000_000), lease=1) for n in range(20)))
+    bench.restart()
+    return bench
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        delete_range(b"", prefix=True),
+        revoke(1),
+        txn([], [put(b"%02d" % n, b"") for n in range(20)]),
+    ],
+    ids=["delete", "revoke", "overwrite"],
+)
+def test_removing_much_data_does_not_copy_it_to_the_history(large: Bench, command: bytes) -> None:
+    before = large.machine.history.bytes
+    revision = large.result(command).revision
+    assert large.machine.history.bytes - before < 1000
+    events, _, _ = large.watch(KvWatch(prefix=True, prev_kv=True), revision)
+    assert [each.HasField("prev") for each in events] == [False] * 20
+
+
+def test_a_short_transaction_cannot_read_or_copy_gigabytes(large: Bench) -> None:
+    assert "MiB" in large.refusal(txn([KvCompare(key=b"00", version=1)] * 100))
+    assert "MiB" in large.refusal(txn([], [delete_range(b"", prefix=True)] * 10))
+    assert "MiB" in large.refusal(txn([], [look(b"", prefix=True, count_only=True)] * 10))
+    keep = [KvCommand(put=KvPut(key=b"%02d" % n, ignore_value=True)) for n in range(20)]
+    assert "too many" in large.refusal(txn([], [each.SerializeToString() for each in keep]))
+    assert large.result(keep[0].SerializeToString()).succeeded
+
+
+@pytest.mark.parametrize("only", ["prefix", "keys_only", "count_only"])
+def test_a_page_reads_few_large_values(
+    large: Bench, only: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    large.run(put(b"not saved", b""))
+    scan, read = large.store.kv.scan, []
+
+    def counted(*args: Any, **options: Any) -> Iterator[tuple[bytes, bytes]]:
+        for pair in scan(*args, **options):
+            read.append(pair)
+            yield pair
+
+    monkeypatch.setattr(large.store.kv, "scan", counted)
+    page, keys = KvQueryResult(more=True), 0
+    while page.more:
+        read.clear()
+        page = large.range(**{"prefix": True, only: True}, after=page.next)
+        keys += page.count + len(page.kvs)
+        assert len(read) <= 5
+    assert keys == 21
