@@ -26,7 +26,7 @@ from raftwire.limits import KIB
 from raftwire.proto import admin_pb2 as pb
 
 _PAGE_BYTES: Final = 256 * KIB
-_PAGE_ENTRIES: Final = 250
+_PAGE_ENTRIES: Final = 125
 """Bounds of what is read in one step: other work of the event loop waits for it."""
 
 _UNTOLD_MAX: Final = 500

@@ -9,7 +9,7 @@ import heapq
 import json
 from base64 import b64encode
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from http import HTTPStatus
 from itertools import islice
@@ -244,26 +244,24 @@ class ClientPort:
                 watch = KvWatch(key=key, range_end=end, prev_kv=True)
                 await self._take_back(found, watch, revision, now, bare)
                 count = len(found)
-            pairs = [
-                each
-                async for each in _in_steps(found.values())
-                if all(getattr(each, name) >= bound for name, bound in least.items())
-                and all(not bound or getattr(each, name) <= bound for name, bound in most.items())
-            ]
+            # It takes long to copy or free many pairs, too: each is moved in its step.
+            pairs: deque[KeyValue] = deque()
+            async for each in _in_steps(found.popitem()[1] for _ in range(len(found))):
+                if all(
+                    least[name] <= getattr(each, name) <= (most[name] or 2**63) for name in least
+                ):
+                    pairs.appendleft(each)
             if past:
-                pairs = await _sorted(pairs, "key", reverse=False)
+                await _sort(pairs, "key", reverse=False)
             if not in_order:
-                pairs = await _sorted(pairs, _SORT_FIELDS[target], reverse=descending)
+                await _sort(pairs, _SORT_FIELDS[target], reverse=descending)
             if len(pairs) >= BULK_PAIRS:
                 self._record(client, "range", KvRange(key=key, range_end=end), "ok", now)
             more = bool(limit) and max(len(pairs), 0 if whole else count) > limit
             rest = _json(etcd.range_result((), count, more and not count_only, self._header(now)))
             wanted = 0 if count_only else limit or len(pairs)
             shown = bytearray()
-            # It takes long to free many pairs, too: each is freed in its step.
-            left = deque(pairs)
-            del found, pairs
-            async for each in _in_steps(left.popleft() for _ in range(len(left))):
+            async for each in _in_steps(_taken(pairs)):
                 if wanted:
                     wanted -= 1
                     if keys_only:
@@ -546,14 +544,20 @@ async def _in_steps(pairs: Iterable[KeyValue]) -> AsyncGenerator[KeyValue]:
             await asyncio.sleep(0)
 
 
-async def _sorted(pairs: Sequence[KeyValue], field: str, *, reverse: bool) -> list[KeyValue]:
+def _taken(pairs: deque[KeyValue]) -> Iterator[KeyValue]:
+    while pairs:
+        yield pairs.popleft()
+
+
+async def _sort(pairs: deque[KeyValue], field: str, *, reverse: bool) -> None:
     """Sort short parts, each in one step, and merge them."""
     key = attrgetter(field)
     parts = []
-    for start in range(0, len(pairs), _STEP_PAIRS):
-        parts.append(sorted(pairs[start : start + _STEP_PAIRS], key=key, reverse=reverse))
+    while pairs:
+        parts.append(deque(sorted(islice(_taken(pairs), _STEP_PAIRS), key=key, reverse=reverse)))
         await asyncio.sleep(0)
-    return [each async for each in _in_steps(heapq.merge(*parts, key=key, reverse=reverse))]
+    async for each in _in_steps(heapq.merge(*map(_taken, parts), key=key, reverse=reverse)):
+        pairs.append(each)
 
 
 def _json(found: Mapping[str, Any]) -> bytes:

@@ -16,7 +16,7 @@ from raftwire.admin import Request, Response
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ADMIN_CONNECTIONS_READER_MAX, ADMIN_TASKS_READER_MAX, MIB
 from raftwire.proto.kv_pb2 import KvCommand, KvPut, KvQuery, KvRange, KvWatch
-from tests.harness.processes import DEADLINE, Node, running_cluster, wait_for
+from tests.harness.processes import DEADLINE, Node, running_cluster, slow_steps, wait_for
 from tests.harness.users import WATCHERS, as_nobody
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be other users")
@@ -92,9 +92,10 @@ def test_no_request_blocks_the_event_loop(node: Node, name: str) -> None:
                     client.call(call)
         return 1
 
-    before = slow_requests(node)
-    assert as_nobody(ask, groups=(WATCHERS,)) == 1
-    assert slow_requests(node) == before
+    def ask_as_reader() -> None:
+        assert as_nobody(ask, groups=(WATCHERS,)) == 1
+
+    assert slow_steps(node, ask_as_reader) == 0
 
 
 def test_answers_that_a_client_does_not_read_are_bounded(node: Node) -> None:
@@ -163,9 +164,3 @@ def encode(request_id: int, request: Request) -> bytes:
 def resident(node: Node) -> int:
     with open(f"/proc/{node.pid}/statm") as statm:
         return int(statm.read().split()[1]) * 4096
-
-
-def slow_requests(node: Node) -> int:
-    status = node.status()
-    assert status is not None
-    return status.counters["slow_requests"]

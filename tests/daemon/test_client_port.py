@@ -22,7 +22,7 @@ from tooz import coordination
 from raftctl.ports import free_port
 from raftwire import kv
 from tests.harness.ctl import raftctl
-from tests.harness.processes import Cluster, wait_for
+from tests.harness.processes import Cluster, slow_steps, wait_for
 
 
 def b64(text: str) -> str:
@@ -328,7 +328,10 @@ def test_no_request_keeps_the_event_loop_for_long(ports: Ports) -> None:
         for at in range(0, len(numbers), 800):
             puts = [kv.put(f"thousands/{each[::-1]}", each) for each in numbers[at : at + 800]]
             client.kv.txn(success=puts)
-        before = client.status().counters["slow_requests"]
+        for number in range(30):
+            client.kv.put(f"large/{number}", b"x" * 200_000)
+
+    def ask() -> None:
         _, found = ports.post(
             "kv/range", {"key": b64("thousands/0"), "range_end": b64("thousands/1")}
         )
@@ -338,13 +341,12 @@ def test_no_request_keeps_the_event_loop_for_long(ports: Ports) -> None:
             "kv/range", wanted | {"sort_target": "VALUE", "sort_order": "DESCEND"}
         )
         assert [each["value"] for each in found["kvs"]] == [b64(n) for n in numbers[:-11:-1]]
-        for number in range(30):
-            client.kv.put(f"large/{number}", b"x" * 200_000)
         _, found = ports.post("kv/range", {"key": b64("large/"), "range_end": b64("large0")})
         assert len(found["kvs"]) == 30
         for odd in ('{"' + "aA" * 150_000 + '":1}', f'{{"key":[{",".join(["9" * 4300] * 100)}]}}'):
             assert ports.post("kv/range", odd)[0] == 400
-        assert client.status().counters["slow_requests"] == before
+
+    assert slow_steps(node, ask) == 0
 
 
 def test_transactions_compare_and_nest(ports: Ports) -> None:

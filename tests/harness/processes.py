@@ -34,6 +34,20 @@ _OUTSIDE = ("joining", "removed")
 """Roles of nodes that are not members."""
 
 
+def slow_steps(node: Node, ask: Callable[[], object]) -> int:
+    """Return how many steps of a request keep the node's event loop for too long.
+
+    The least of three attempts: a virtual machine also counts time that its host gave to others.
+    """
+    found: list[int] = []
+    with node.client(timeout=DEADLINE) as client:
+        while len(found) < 3 and all(found):
+            before = client.status().counters["slow_requests"]
+            ask()
+            found.append(client.status().counters["slow_requests"] - before)
+    return min(found)
+
+
 def wait_for(what: str, holds: Callable[[], bool], deadline: float = DEADLINE) -> None:
     """Wait until ``holds()``; fail after ``deadline`` seconds."""
     end = time.monotonic() + deadline
