@@ -35,6 +35,7 @@ MemberKind = Literal[
 _ID_TAG: Final = 0x08
 """How protobuf begins a ``Request``: its field 1, a number."""
 
+R = TypeVar("R")
 T = TypeVar("T")
 
 
@@ -75,6 +76,10 @@ class Call(NamedTuple, Generic[T]):
         """
         self.request.state_machine = kind
         return self
+
+    def returning(self, convert: Callable[[Any], R]) -> Call[R]:
+        """Return the same call with another way to make its result."""
+        return Call(self.request, self.body, self.writes, self.repeatable, self.timeout, convert)
 
 
 class Stream(ABC, Generic[T]):
@@ -202,11 +207,14 @@ def propose(
     """
     if key:
         check_key(key)
-    how = f"WAIT_{wait.upper()}"
-    body = pb.ProposeRequest(data=data, key=key, wait=how, expect_index=expect_index, noop=noop)
-    return Call(
-        Request(propose=body), "propose", writes=True, repeatable=bool(key), timeout=timeout
-    )
+    # Field by field takes half as long as constructors with keywords.
+    request = Request()
+    body: Any = request.propose
+    body.data = data
+    if key or expect_index or noop or wait != "applied":
+        body.key, body.expect_index, body.noop = key or "", expect_index, noop
+        body.wait = f"WAIT_{wait.upper()}"
+    return Call(request, "propose", True, bool(key), timeout)
 
 
 def query(
@@ -223,9 +231,12 @@ def query(
         consistency: "linearizable", "lease" (no round trip, relies on clocks) or "stale".
         max_stale_ms: With "stale": refuse a state older than this; 0: any.
     """
-    how = consistency.upper()
-    body = pb.QueryRequest(data=data, consistency=how, max_stale_ms=max_stale_ms)
-    return _read(pb.QueryReply, timeout, query=body)
+    request = Request()
+    body: Any = request.query
+    body.data = data
+    if consistency != "linearizable":
+        body.consistency, body.max_stale_ms = consistency.upper(), max_stale_ms
+    return Call(request, "query", False, True, timeout)
 
 
 def read_index(*, timeout: float | None = None) -> Call[pb.ReadIndexReply]:

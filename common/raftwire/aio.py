@@ -11,7 +11,7 @@ from itertools import islice
 from math import inf
 from os import getpid
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
 from raftwire import admin
 from raftwire._attempts import (
@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from raftwire.lock import AsyncLock
 
 T = TypeVar("T")
+
+_WRITE_FRAMES: Final = 64
+"""Requests in one write at most: the node works on these while the program makes the next ones."""
 
 
 class AsyncClient(Sockets, Requests, Asyncio):
@@ -422,6 +425,8 @@ class _Link(asyncio.Protocol):
         if not self._outbound:
             self.loop.call_soon(self._flush)
         self._outbound.append(frame)
+        if len(self._outbound) >= _WRITE_FRAMES:
+            self._flush()
         return waiter
 
     def _wake_at(self, deadline: float) -> None:
@@ -454,7 +459,7 @@ class _Link(asyncio.Protocol):
             self.close()
 
     def _flush(self) -> None:
-        if self._transport is not None and not self.closed:
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.write(b"".join(self._outbound))
         self._outbound.clear()
 

@@ -31,8 +31,13 @@ def put(key: bytes | str, value: bytes | str, *, prev: bool = False, lease: int 
 
     The key is deleted when ``lease`` ends. Without one it stays, also if it had one before.
     """
-    request = pb.KvPut(key=_raw(key), value=_raw(value), prev_kv=prev, lease=lease)
-    return pb.KvCommand(put=request).SerializeToString()
+    # Field by field takes half as long as constructors with keywords.
+    command = pb.KvCommand()
+    request = command.put
+    request.key, request.value = _raw(key), _raw(value)
+    if prev or lease:
+        request.prev_kv, request.lease = prev, lease
+    return command.SerializeToString()
 
 
 def delete(
@@ -139,7 +144,9 @@ def leases(lease: int = 0, after: int = 0) -> bytes:
 
 def get(key: bytes | str) -> bytes:
     """Read one key."""
-    return pb.KvQuery(get=pb.KvGet(key=_raw(key))).SerializeToString()
+    query = pb.KvQuery()
+    query.get.key = _raw(key)
+    return query.SerializeToString()
 
 
 def range_(

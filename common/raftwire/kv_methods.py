@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import Any
 
 from raftwire import admin, kv
 from raftwire.admin import Call, Consistency, Stream, Whole
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
 from raftwire.limits import NUMBER_MAX
 from raftwire.methods import Asyncio, Blocking, Method, StreamMethod
+from raftwire.proto.admin_pb2 import QueryReply
 from raftwire.proto.kv_pb2 import KvQuery, KvWatch, KvWatchEvents
 
 Text = bytes | str
@@ -17,8 +18,8 @@ Text = bytes | str
 
 def write(command: bytes, key: str | None, timeout: float | None = None) -> Call[KvResult]:
     """Have ``kv`` carry out a command; ``key`` makes it safe to repeat."""
-    call: Call[Any] = admin.propose(command, key, timeout=timeout).for_machine("kv")
-    return call._replace(convert=lambda reply: kv.read_result(reply.result))
+    call = admin.propose(command, key, timeout=timeout)
+    return call.for_machine("kv").returning(lambda reply: kv.read_result(reply.result))
 
 
 def read(
@@ -28,8 +29,8 @@ def read(
     max_stale_ms: int = 0,
 ) -> Call[KvQueryResult]:
     """Ask ``kv``."""
-    call: Call[Any] = admin.query(query, consistency, max_stale_ms, timeout=timeout)
-    return call.for_machine("kv")._replace(convert=lambda reply: kv.read_query(reply.result))
+    call = admin.query(query, consistency, max_stale_ms, timeout=timeout)
+    return call.for_machine("kv").returning(lambda reply: kv.read_query(reply.result))
 
 
 def _put(
@@ -134,8 +135,9 @@ def _grant(ttl: int, *, timeout: float | None = None) -> Call[int]:
     It may end later, after an election for example, but not earlier.
     """
     lease = int(admin.new_key(), 16) % NUMBER_MAX + 1
-    call = write(kv.lease_grant(lease, ttl), admin.new_key(), timeout)
-    return cast(Call[int], call)._replace(convert=lambda reply: lease)
+    return write(kv.lease_grant(lease, ttl), admin.new_key(), timeout).returning(
+        lambda reply: lease
+    )
 
 
 def _revoke(lease: int, *, timeout: float | None = None) -> Call[KvResult]:
@@ -158,9 +160,9 @@ def _deny(*names: str, allow: bool = False, timeout: float | None = None) -> Cal
 
 def _renew(*leases: int, timeout: float | None = None) -> Call[dict[int, float]]:
     """Give leases their full time again; return the seconds of each, 0 if it has ended."""
-    call: Call[Any] = admin.leases(leases, renew=True, timeout=timeout)
-    return call.for_machine("kv")._replace(
-        convert=lambda reply: {each.id: each.left_ms / 1000 for each in reply.leases}
+    call = admin.leases(leases, renew=True, timeout=timeout)
+    return call.for_machine("kv").returning(
+        lambda reply: {each.id: each.left_ms / 1000 for each in reply.leases}
     )
 
 
@@ -175,8 +177,13 @@ def _get(
 
     To watch the key from this moment on, read it by ``range`` instead, which knows the revision.
     """
-    call: Call[Any] = read(kv.get(key), consistency, timeout, max_stale_ms)
-    return call._replace(convert=lambda reply: next(iter(kv.read_query(reply.result).kvs), None))
+    call = admin.query(kv.get(key), consistency, max_stale_ms, timeout=timeout)
+    return call.for_machine("kv").returning(_only_pair)
+
+
+def _only_pair(reply: QueryReply) -> KeyValue | None:
+    pairs = kv.read_query(reply.result).kvs
+    return pairs[0] if pairs else None
 
 
 def _range(
@@ -243,8 +250,8 @@ def _watch(
         AdminError: COMPACTED: the revision asked for is no longer kept.
     """
     request = kv.watch(key, end, prefix=prefix, start_revision=start_revision, prev=prev)
-    call: Call[Any] = admin.watch(request, timeout=timeout).for_machine("kv")
-    return call._replace(convert=lambda reply: kv.read_events(reply.data))
+    call = admin.watch(request, timeout=timeout)
+    return call.for_machine("kv").returning(lambda reply: kv.read_events(reply.data))
 
 
 class _Range(Stream[KeyValue]):

@@ -124,8 +124,7 @@ class StreamMethod(_Method[P], Generic[P, T]):
 
 def _metrics(*, timeout: float | None = None) -> Call[str]:
     """Return the metrics in Prometheus' text format."""
-    call: Call[Any] = admin.metrics(timeout=timeout)
-    return call._replace(convert=lambda reply: reply.text)
+    return admin.metrics(timeout=timeout).returning(lambda reply: reply.text)
 
 
 def _snapshot_save(

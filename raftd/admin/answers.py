@@ -59,7 +59,8 @@ class Answers:
         """Return the answer to a proposal that was applied."""
         if applied.outcome != ApplyOutcome.APPLIED:
             return self.error(request_id, refused_by_machine(applied))
-        response = Response(id=request_id)
+        response = Response()
+        response.id = request_id
         reply = response.propose
         reply.index, reply.term = applied.index, applied.term
         reply.outcome = _APPLIED  # type: ignore[assignment]

@@ -57,6 +57,7 @@ again at a restart, and writing it takes about a millisecond."""
 
 _LINK: Final = Struct(">16sQQBBII")
 _pack_link = _LINK.pack
+_new_hasher = blake2b(digest_size=16).copy  # Quicker than the constructor.
 
 _STACK_FRAMES: Final = 10_000
 """Frames of the stack for a command that needs more than are usually left."""
@@ -269,7 +270,9 @@ class Applier:
             size = len(data)
             unsaved_bytes += size
             link = _pack_link(digest, index, term, kind, outcome, len(origin), size)
-            digest = blake2b(b"".join((link, origin, data, answer)), digest_size=16).digest()
+            hasher = _new_hasher()
+            hasher.update(b"".join((link, origin, data, answer)))
+            digest = hasher.digest()
             if own is None or incarnation == own or kind is _CONF:
                 results.append(Applied(
                     at_index, at_term, kind, node, incarnation, sequence, outcome, result,

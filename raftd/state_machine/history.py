@@ -117,7 +117,7 @@ class History:
         """Add a record, numbered above all before it. ``flush`` must follow."""
         size = len(payload)
         entry_index = self._entry_index = context.index
-        self._pending.append(_pack_header(number, entry_index, size) + payload)
+        self._pending += _pack_header(number, entry_index, size), payload
         self._pending_bytes += size
         self.last = number
         self.count += 1

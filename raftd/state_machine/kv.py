@@ -147,7 +147,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             if not (put.prev_kv or put.ignore_value or put.ignore_lease):
                 # Most commands are such a put: what follows does the same in twice the time.
                 key, lease, result = put.key, put.lease, self._was_put
-                self._check_put(key, lease)
+                if lease or not 0 < len(key) <= KEY_BYTES_MAX:
+                    self._check_put(key, lease)
                 result.revision = revision = self.revision = self.revision + 1
                 record, before = _store(context, key, put.value, lease, revision)
                 self.history.append(context, revision, _event(_PUT, key, record, before))

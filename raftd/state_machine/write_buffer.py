@@ -80,12 +80,15 @@ class WriteBuffer(Records):
         self.deletes = 0
         # What each write since `begin` replaced: key and value before, or a range that was added.
         self._undo: list[tuple[bytes, bytes | _Absent | None]] = []
+        self.begin = self._undo.clear
+        """Begin a command: ``undo`` takes back what is written from now on."""
         self._end = keys.epoch_range(epoch)[1]
         self._ranges: list[tuple[bytes, bytes]] = []
         # The keys of `unsaved` in order, once a scan has needed that.
         self._order: list[bytes] = []
         # Saved records that were read: as they are in the store, so `unsaved` comes first.
         self._cache: dict[bytes, bytes | None] = {}
+        self._lowest_cached = b""
 
     @property
     def log_time_ms(self) -> int:
@@ -97,15 +100,17 @@ class WriteBuffer(Records):
         unsaved = self.unsaved
         if key in unsaved:
             return unsaved[key]
-        if self._ranges and _in_any(self._ranges, key):
-            return None
         cache = self._cache
         if key in cache:
             return cache[key]
+        if self._ranges and _in_any(self._ranges, key):
+            return None
         value = self._kv.get(_STATE, self._prefix + key)
         if len(key) + len(value or b"") <= _CACHED_BYTES:
             if len(cache) >= _CACHED_RECORDS:
                 cache.clear()
+            if not cache or key < self._lowest_cached:
+                self._lowest_cached = key
             cache[key] = value
         return value
 
@@ -135,20 +140,17 @@ class WriteBuffer(Records):
         """Set ``key`` to ``value``."""
         if type(key) is not bytes or type(value) is not bytes:  # Saves most puts a call.
             _require_bytes(key, value)
-        self._change(key, value)
-
-    def delete(self, key: bytes) -> None:
-        """Remove ``key``."""
-        _require_bytes(key)
-        self._change(key, None)
-        self.deletes += 1
-
-    def _change(self, key: bytes, value: bytes | None) -> None:
         before = self.unsaved.get(key, _ABSENT)
         self._undo.append((key, before))
         self.unsaved[key] = value
         if before is _ABSENT and self._order:
             insort(self._order, key)
+
+    def delete(self, key: bytes) -> None:
+        """Remove ``key``."""
+        self.put(key, b"")
+        self.unsaved[key] = None
+        self.deletes += 1
 
     def delete_range(self, start: bytes, end: bytes) -> None:
         """Remove every key in ``[start, end)``."""
@@ -161,10 +163,8 @@ class WriteBuffer(Records):
         self._undo.append((b"", _RANGE))
         self.deletes += 1
         self._ranges.append((start, end))
-
-    def begin(self) -> None:
-        """Begin a command: ``undo`` takes back what is written from now on."""
-        self._undo.clear()
+        if end > self._lowest_cached:  # A full history drops ranges all the time, below that.
+            self._cache.clear()
 
     def undo(self) -> bool:
         """Take back what was written since ``begin``; return whether there was anything."""
@@ -190,13 +190,6 @@ class WriteBuffer(Records):
     def settle(self) -> None:
         """Forget what ``flush`` put, because it has been written."""
         unsaved, cache = self.unsaved, self._cache
-        if len(self._ranges) == 1:
-            # A full history drops a range all the time, in which no cached key is.
-            start, end = self._ranges[0]
-            for key in [key for key in cache if start <= key < end]:
-                del cache[key]
-        elif self._ranges:
-            cache.clear()
         for key in unsaved.keys() & cache.keys():
             value = unsaved[key]
             if len(key) + len(value or b"") <= _CACHED_BYTES:

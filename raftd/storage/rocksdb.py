@@ -517,7 +517,8 @@ def _options(family: ColumnFamily | None, *, create: bool) -> rocksdict.Options:
     options.set_compression_type(rocksdict.DBCompressionType.lz4())
     options.set_level_compaction_dynamic_level_bytes(True)
     # A stalled write would stop the node's loop, with the GIL held: let level 0 grow first.
-    options.set_level_zero_file_num_compaction_trigger(4)
+    # Most of the log is dropped before it would be worth writing it again.
+    options.set_level_zero_file_num_compaction_trigger(16 if family is ColumnFamily.LOG else 4)
     options.set_level_zero_slowdown_writes_trigger(40)
     options.set_level_zero_stop_writes_trigger(80)
     options.set_max_write_buffer_number(3)
