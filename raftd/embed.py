@@ -9,6 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
+from raftd.admin.answers import refused_by_machine
 from raftd.admin.process import ProcessService
 from raftd.admin.server import AdminServer
 from raftd.bootstrap import open_member
@@ -28,7 +29,8 @@ from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import new_log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code
+from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
 T = TypeVar("T")
 
@@ -210,7 +212,7 @@ class Node:
         Args:
             command: Passed to ``StateMachine.apply``.
             key: A command that is proposed again with the same key is applied only once.
-            timeout: Seconds to wait.
+            timeout: Seconds to wait; an hour at most.
 
         Raises:
             raftd.AdminError: It was refused, or its outcome is not known in time. ``outcome`` says
@@ -218,12 +220,11 @@ class Node:
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        client = Awaited()
+        client, timeout = Awaited(), min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000)
         refused = self._running().node.propose(client, 0, command, key, timeout)
         applied: Applied = await client.result(refused)
         if applied.outcome != ApplyOutcome.APPLIED:
-            text = (applied.result or b"the state machine refused it").decode("utf-8", "replace")
-            raise AdminError(Code.REFUSED, text, outcome=Outcome.NOT_APPLIED)
+            raise refused_by_machine(applied)
         return applied.result or b""
 
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
@@ -267,10 +268,10 @@ class Node:
     @property
     def is_leader(self) -> bool:
         """Whether this node leads and has applied all that earlier leaders committed."""
-        if self._member is None or self._failure is not None:
+        member = self._member  # Read once: other threads ask, too.
+        if member is None or self._failure is not None:
             return False
-        raft = self._member.node.raft
-        return raft.is_leader() and raft.committed_in_own_term()
+        return 0 < member.node.leading_term == member.applier.term
 
     @property
     def leader(self) -> int:
@@ -310,6 +311,7 @@ class Node:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (math.inf if timeout is None else timeout)
         while True:
+            self._running()
             try:
                 return await self.read_barrier(timeout=min(deadline - loop.time(), TIMEOUT))
             except AdminError as error:
@@ -421,6 +423,7 @@ class BlockingNode:
         self._node = Node(*args, **options)
         self._thread = threading.Thread()
         self._lock = threading.Lock()
+        self._closing = threading.RLock()
 
     def __enter__(self) -> Self:
         self.start()
@@ -457,13 +460,16 @@ class BlockingNode:
         """Stop the node and its thread; see `Node.close`. The end of the program does so too."""
         if not self._thread.is_alive():
             return  # It is closed, or this process was forked and the node is its parent's.
-        try:
-            self._wait(self._node.close())
-        finally:
-            with self._lock:
-                self._ending = True
-                self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
+        with self._closing:
+            if self._ending:
+                return
+            try:
+                self._wait(self._node.close())
+            finally:
+                with self._lock:
+                    self._ending = True
+                    self._loop.call_soon_threadsafe(self._loop.stop)
+                self._thread.join()
 
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         future = None

@@ -142,7 +142,6 @@ class RocksStore:
             if read_only
             else rocksdict.AccessType.read_write()
         )
-        before = os.umask(0o077)
         try:
             self._db = rocksdict.Rdict(
                 str(self._db_path),
@@ -154,8 +153,6 @@ class RocksStore:
             )
         except Exception as error:
             _raise_open_error(error, str(self._db_path))
-        finally:
-            os.umask(before)
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]

@@ -15,10 +15,12 @@ import threading
 import time
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import randrange
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -205,6 +207,47 @@ def test_no_thread_waits_for_a_node_that_was_closed(tmp_path: Path) -> None:
         for thread in threads:
             thread.join(30)
             assert not thread.is_alive()
+
+
+def test_threads_close_a_node_that_another_waits_for(tmp_path: Path) -> None:
+    node = raftd.BlockingNode(1, addresses(), data_dir=tmp_path, state_machine=Sum(), **QUICK)
+    with node, ThreadPoolExecutor(9) as threads:
+        waiting = threads.submit(node.ready, timeout=20)
+        with pytest.raises(TimeoutError):
+            node.ready(timeout=0.1)
+        for closing in [threads.submit(node.close) for _ in range(8)]:
+            closing.result()
+        with pytest.raises(raftd.AdminError, match="does not run"):
+            waiting.result()
+
+
+def test_the_umask_of_other_threads_never_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "umask")
+    with raftd.BlockingNode(1, addresses(1), data_dir=tmp_path / "1", state_machine=Sum()):
+        assert (tmp_path / "1").stat().st_mode & 0o077 == 0
+
+
+def test_a_proposal_may_wait_without_limit(tmp_path: Path) -> None:
+    with raftd.BlockingNode(
+        1, addresses(1), data_dir=tmp_path, state_machine=Sum(), **QUICK
+    ) as node:
+        node.ready()
+        assert node.propose(b"1", timeout=float("inf")) == b"1"
+
+
+def test_a_leader_has_applied_what_earlier_leaders_committed(tmp_path: Path) -> None:
+    async def check() -> None:
+        async with raftd.Node(
+            1, addresses(1), data_dir=tmp_path, state_machine=Sum(), **QUICK
+        ) as node:
+            await node.wait_for(lambda: node.is_leader)
+            # As while it works through a long log: its own first entry is committed, not applied.
+            with patch.object(node._running().applier, "term", 1):
+                assert not node.is_leader
+
+    asyncio.run(check())
 
 
 FORKED = """
