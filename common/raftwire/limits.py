@@ -86,6 +86,8 @@ SOCKET_PATH_BYTES_MAX: Final = 107 if sys.platform == "linux" else 103
 
 #: Largest id, index and term: the largest integer that JSON in every language holds exactly.
 NUMBER_MAX: Final = 2**53 - 1
+#: Largest number of things that a setting may name.
+COUNT_MAX: Final = 2**32 - 1
 #: Bytes of a cluster id.
 CLUSTER_ID_BYTES: Final = 16
 #: Longest host:port, bytes.

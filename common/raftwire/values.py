@@ -36,7 +36,9 @@ def parse_size(text: str) -> int:
     unit = _SIZE_UNITS.get(found[2].upper()) if found else None
     if found is None or unit is None:
         raise ValueError(f"{text!r} is not a size: write a number and B, KiB, MiB or GiB")
-    return int(found[1]) * unit
+    if (size := int(found[1]) * unit) > NUMBER_MAX:
+        raise ValueError(f"{text!r} is too large: the maximum is 2^53-1 bytes")
+    return size
 
 
 def parse_id(text: str) -> int:

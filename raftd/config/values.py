@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from raftwire.limits import COUNT_MAX
 from raftwire.values import parse_address, parse_duration, parse_id, parse_size
 
 
@@ -100,6 +101,8 @@ def count(raw: Any) -> int:
         raise ValueError(f"{raw!r} is not a whole number") from None
     if value < 0:
         raise ValueError(f"{value} is below zero")
+    if value > COUNT_MAX:
+        raise ValueError(f"{value} is too large: the maximum is {COUNT_MAX}")
     return value
 
 

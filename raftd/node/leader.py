@@ -118,7 +118,7 @@ class LeaderDuties:
     def _interval(self) -> float:
         settings = self._applier.settings
         ages = [age for age in (settings.session_ttl_ms, settings.history_age_ms) if age]
-        return min(ADVANCE_SECONDS, *(age / 1000 / _PRECISION for age in ages))
+        return min([ADVANCE_SECONDS, *(age / 1000 / _PRECISION for age in ages)])
 
     def _set(self, wanted: dict[str, int], applied: Applied) -> None:
         if applied.outcome == ApplyOutcome.APPLIED:
