@@ -243,7 +243,7 @@ def _watch(
         key, end, prefix: What to watch.
         start_revision: The first revision wanted; 0: from the moment when the iteration begins.
         prev: Each change also holds the pair as it was before, unless one command has deleted or
-            replaced more than 4 MiB.
+            replaced more than 4 MiB, or the disks were full.
         timeout: How long to wait for each change, seconds; None: without limit.
 
     Raises:

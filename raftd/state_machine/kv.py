@@ -9,7 +9,8 @@ before the first write (``_check``).
 
 Records, by their first byte: ``k`` + key -> create, mod, version, lease, value; ``l`` + lease ->
 seconds; ``m`` + name -> nothing, for clients that are refused; ``a`` + lease + key -> nothing, for
-the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers.
+the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers; ``s`` -> the last
+revision up to which keys were only deleted since the disks were full.
 """
 
 import hashlib
@@ -70,6 +71,7 @@ _DENIED: Final = b"m"
 _DENIED_END: Final = b"n"
 _ATTACHED: Final = b"a"
 _REVISION: Final = b"r"
+_FULL: Final = b"s"
 
 _TO_THE_END: Final = b"\x00"
 """The end of a range that has none, as in etcd."""
@@ -304,6 +306,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def make_room(self, context: ApplyContext) -> None:
         """Forget the history; watchers that have not read it are told where to start again."""
         self.history.clear(context)
+        context.put(_FULL, _U64.pack(self.revision))
 
     def restored(self, context: ApplyContext) -> None:
         """Leave out the revisions that lost changes may have had."""
@@ -571,6 +574,10 @@ class _Change:
     def finish(self) -> None:
         """Add the revision to the history, if anything has changed."""
         if self._events:
+            full = self._context.get(_FULL) == _U64.pack(self._machine.revision)
+            if full and all(kind == _DELETE for kind, _, _ in self._events):
+                self._context.put(_FULL, _U64.pack(self._revision))
+                self._previous.clear()  # Many small deletes would fill the disk like a large one.
             self._machine.revision = self._revision
             payload = b"".join(
                 _event(kind, key, record, self._previous.get(key, b""))

@@ -20,6 +20,7 @@ from raftd.state_machine.kv import KvMachine
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import LogStore
 from raftwire import kv as wire
+from raftwire.peer import ControlCommand
 from raftwire.proto.kv_pb2 import (
     KeyValue,
     KvCommand,
@@ -38,7 +39,7 @@ from raftwire.proto.kv_pb2 import (
     KvWatchEvent,
     KvWatchEvents,
 )
-from tests.unit.raftd.builders import bootstrap, no_conf, proposal
+from tests.unit.raftd.builders import bootstrap, control, no_conf, proposal
 
 
 class Bench:
@@ -812,3 +813,19 @@ def test_a_page_reads_few_large_values(
         keys += page.count + len(page.kvs)
         assert len(read) <= 5
     assert keys == 21
+
+
+def test_deletes_copy_nothing_while_the_disks_are_full(large: Bench) -> None:
+    batch, full = (
+        large.store.new_batch(),
+        [control(large.by.index + 1, ControlCommand(make_room={}))],
+    )
+    large.store.append(batch, full)
+    large.by.apply(batch, full)
+    large.store.write(batch)
+    for key in (b"00", b"01"):
+        large.restart()
+        large.run(delete(key))
+    assert large.machine.history.bytes < 1000
+    large.run(put(b"there is room", b""), delete(b"02"))
+    assert large.machine.history.bytes > 1_000_000
