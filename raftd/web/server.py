@@ -176,6 +176,7 @@ class _Connection(asyncio.Protocol):
         self._parser = httptools.HttpRequestParser(self)
         self._request = Request()
         self._url, self._size, self._chunks = b"", 0, 0
+        self._uncounted = 0  # Bytes since the parser last reported any: it collects a whole header.
         self.held, self.held_since = 0, 0.0
         """Bytes of requests and answers under way, and since when there are any."""
         self._refusal: Answer | None = None
@@ -220,10 +221,13 @@ class _Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._refusal is not None:
             return
+        self._uncounted += len(data)
         try:
             # The parser would drop the body of a request that offers to change the protocol, as
             # Java's and Apache's clients do. No body that is accepted has such a line.
             self._parser.feed_data(data.replace(b"\r\nUpgrade:", b"\r\nIgnored:"))
+            if self._uncounted > self._limits.head_bytes:
+                self._refuse(431)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             phrase = HTTPStatus(self._bad_status).phrase
             self._refusal = Answer(self._bad_status, f"{phrase}\n".encode())
@@ -299,13 +303,14 @@ class _Connection(asyncio.Protocol):
 
     def _count(self, size: int, most: int, status: int) -> None:
         self._size += size
+        self._uncounted = 0
         if self._size > most:
             self._refuse(status)
 
     def _refuse(self, status: int) -> None:
         """Have the parser raise; `data_received` answers with this status."""
         self._bad_status = status
-        raise ValueError(status)
+        raise httptools.HttpParserError(status)
 
     # --- answering ----------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ import gc
 import http.client
 import json
 import re
+import select
 import signal
 import socket
 import subprocess
@@ -312,6 +313,11 @@ def test_bodies_streams_and_limits() -> None:
         }.items():
             assert raw(bad).split()[1] == status
         chunked = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        with socket.create_connection(("127.0.0.1", port), timeout=10) as endless:
+            endless.sendall(b"GET / HTTP/1.1\r\nA: ")
+            while not select.select([endless], [], [], 0.05)[0]:
+                endless.sendall(b"b" * 9000)
+            assert endless.recv(12) == b"HTTP/1.1 431"
         assert raw(chunked + b"1\r\nx\r\n" * 6000).split()[1] == b"413"
         # Of two clients whose requests take too much memory together, the faster one is served.
         with socket.create_connection(("127.0.0.1", port), timeout=10) as slow:
