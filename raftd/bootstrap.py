@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raft.eraftpb import ConfState
 from raftd.admin.log import LogService
-from raftd.admin.membership import GroupService
+from raftd.admin.membership import MembershipService
 from raftd.admin.server import AdminServer
 from raftd.admin.service import Service
 from raftd.admin.snapshots import DataService
@@ -224,7 +224,7 @@ async def open_member(
         store.close()
         raise
     service = Service(member, log)
-    for subject in (StatusService, GroupService, LogService, DataService):
+    for subject in (StatusService, MembershipService, LogService, DataService):
         subject(service)
     server = AdminServer(config, service, log)
     member.attach(server)

@@ -8,7 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftd.admin.access import ALLOWED, RULES, User
+from raftd.admin.access import ALLOWED, User
 from raftd.admin.answers import Answers
 from raftd.admin.budget import Account
 from raftd.state_machine.applier import Applied
@@ -66,9 +66,9 @@ Handler = Callable[[Caller, Request], Coroutine[Any, Any, Message] | AsyncIterat
 the same name as the request, or the answer that another member gave."""
 
 
-def handlers_of(subject: object) -> dict[str, Handler]:
-    """Return what serves each kind of request: the method of its name, behind an underscore."""
-    return {kind: getattr(subject, f"_{kind}") for kind in RULES if hasattr(subject, f"_{kind}")}
+def handlers_of(*methods: Handler) -> dict[str, Handler]:
+    """Return methods by the kind of request that each serves: its name, without the underscore."""
+    return {method.__name__.removeprefix("_"): method for method in methods}
 
 
 def seconds_of(request: Request) -> float:

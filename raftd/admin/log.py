@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from raft import Compacted
 from raft.eraftpb import Entry
-from raftd.admin.handler import Caller
+from raftd.admin.handler import Caller, Handler
 from raftd.admin.service import Service, Subject
 from raftd.member import Member
 from raftd.state_machine.applier import Applier
@@ -41,6 +41,9 @@ class LogService(Subject):
     def __init__(self, service: Service) -> None:
         super().__init__(service)
         self._bell = _Bell(service.member)
+
+    def serves(self) -> list[Handler]:
+        return [self._log_stat, self._log_read, self._watch]
 
     async def _log_stat(self, caller: Caller, request: Request) -> Message:
         store = self._member.store

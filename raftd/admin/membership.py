@@ -6,7 +6,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raft import Error
-from raftd.admin.handler import Caller, seconds_of
+from raftd.admin.handler import Caller, Handler, seconds_of
 from raftd.admin.service import Subject
 from raftd.membership.change import error_of
 from raftd.node.cluster_view import OUTSIDE
@@ -24,7 +24,10 @@ _LEADER_GONE: Final = (
 """Answers after which the next leader is asked the same."""
 
 
-class GroupService(Subject):
+class MembershipService(Subject):
+    def serves(self) -> list[Handler]:
+        return [self._member_change, self._campaign, self._transfer_leader]
+
     async def _member_change(self, caller: Caller, request: Request) -> Message:
         """Have the leader record a change, then wait for its outcome by what this node applies.
 

@@ -36,7 +36,9 @@ class ProcessService:
         self._metrics_text = metrics
         self._log = log
         self._level_timer: asyncio.TimerHandle | None = None
-        self.handlers = handlers_of(self)
+        self.handlers = handlers_of(
+            self._loglevel, self._config, self._reload, self._metrics, self._events
+        )
 
     async def _loglevel(self, caller: Caller, request: Request) -> Message:
         wanted, previous = request.loglevel, logging.level()

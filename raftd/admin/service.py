@@ -6,6 +6,7 @@ as a task that ends with its client; see `Service.handlers`.
 
 import asyncio
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Coroutine
 from typing import Any, Final
 
@@ -330,13 +331,17 @@ def _answer_with(request_id: int, body: str, reply: Message) -> Response:
     return response
 
 
-class Subject:
+class Subject(ABC):
     """What serves the requests about one subject; see `handlers_of`."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._member, self._node = service.member, service.member.node
-        service.handlers |= handlers_of(self)
+        service.handlers |= handlers_of(*self.serves())
+
+    @abstractmethod
+    def serves(self) -> list[Handler]:
+        """Return the methods that serve requests."""
 
 
 class Asked(Caller):

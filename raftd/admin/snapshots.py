@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raftd.admin.handler import Caller, seconds_of
+from raftd.admin.handler import Caller, Handler, seconds_of
 from raftd.admin.service import Subject
 from raftd.membership.peer_requests import answers_of
 from raftd.snapshot.snapshots import info_of
@@ -26,6 +26,16 @@ _PIECE_BYTES: Final = 256 * KIB
 
 
 class DataService(Subject):
+    def serves(self) -> list[Handler]:
+        return [
+            self._outcome,
+            self._snapshot_create,
+            self._snapshot_list,
+            self._snapshot_save,
+            self._compact,
+            self._verify,
+        ]
+
     async def _outcome(self, caller: Caller, request: Request) -> Message:
         await self._service.linearize(request)
         applier = self._member.applier

@@ -3,7 +3,7 @@
 from google.protobuf.message import Message
 
 from raftd.admin import replies
-from raftd.admin.handler import Caller, seconds_of
+from raftd.admin.handler import Caller, Handler, seconds_of
 from raftd.admin.service import Subject
 from raftd.member import Member
 from raftd.membership.peer_requests import answers_of
@@ -47,6 +47,17 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
 
 
 class StatusService(Subject):
+    def serves(self) -> list[Handler]:
+        return [
+            self._hello,
+            self._status,
+            self._progress,
+            self._health,
+            self._member_list,
+            self._member_status,
+            self._wait,
+        ]
+
     async def _hello(self, caller: Caller, request: Request) -> Message:
         low, high = request.hello.protocol_min, request.hello.protocol_max
         if high and (high < PROTOCOL_MIN or low > PROTOCOL_MAX):

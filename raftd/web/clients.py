@@ -83,9 +83,9 @@ class _Client(NamedTuple):
 class ClientPort:
     def __init__(self, service: Service, machine: KvMachine) -> None:
         self._service = service
-        self._parts = service.member
+        self._member = service.member
         self._machine = machine
-        self._cluster_id = str(int.from_bytes(self._parts.identity.cluster_id[:8]))
+        self._cluster_id = str(int.from_bytes(self._member.identity.cluster_id[:8]))
         self._shares = lru_cache(USERS_MAX)(
             lambda user: (Account(limited=user.role == "ro"), asyncio.Semaphore(RANGES_MAX))
         )
@@ -105,7 +105,10 @@ class ClientPort:
                 )
             if request.method != "POST":
                 raise Refused(etcd.UNIMPLEMENTED, "use POST")
-            if len(request.body) > (most := self._parts.config.max_entry_bytes) * 4 // 3 + 64 * KIB:
+            if (
+                len(request.body)
+                > (most := self._member.config.max_entry_bytes) * 4 // 3 + 64 * KIB
+            ):
                 raise Refused(*etcd.TOO_LARGE, f"the limit is {most} bytes: --max-entry-bytes")
             work = method(self, client, bytes(request.body))
             found: dict[str, Any] | Answer = await self._service.rounds.run(work, client.account)
@@ -125,8 +128,8 @@ class ClientPort:
 
     def _client(self, certificate: Mapping[str, Any] | None) -> _Client:
         """Return the client of a connection, with its rights; without TLS, any on this host."""
-        material, name = self._parts.security.material, None
-        if self._parts.config.insecure_clients:
+        material, name = self._member.security.material, None
+        if self._member.config.insecure_clients:
             user = User(0, 0, "write", "insecure")
         elif certificate is None or material is None:
             raise Refused(etcd.UNAUTHENTICATED, "a certificate is needed")
@@ -154,7 +157,7 @@ class ClientPort:
     # --- asking the node ----------------------------------------------------------------------
 
     def _header(self, revision: int = 0) -> dict[str, str]:
-        raft = self._parts.node.raft
+        raft = self._member.node.raft
         return {
             "cluster_id": self._cluster_id,
             "member_id": str(raft.id),
@@ -276,7 +279,7 @@ class ClientPort:
         """Return the first pairs of a range and their number in all, as of one moment."""
         found: dict[bytes, KeyValue] = {}
         count = size = 0
-        async for each in _in_steps(self._machine.pairs(self._parts.applier.reader, key, end)):
+        async for each in _in_steps(self._machine.pairs(self._member.applier.reader, key, end)):
             count += 1
             if count <= keep:
                 size = _add(found, each, size, bare)
@@ -291,7 +294,7 @@ class ClientPort:
         request = watch.SerializeToString()
         while position <= now:
             try:
-                page = self._machine.changes(self._parts.applier.reader, request, position)
+                page = self._machine.changes(self._member.applier.reader, request, position)
             except HistoryCompacted:
                 raise Refused(*etcd.COMPACTED) from None
             position = page.next
@@ -356,7 +359,7 @@ class ClientPort:
             return answer
         answer |= {"TTL": str(times[lease] // 1000), "grantedTTL": str(granted)}
         if keys:
-            found = list(islice(keys_of(self._parts.applier.reader, lease), LEASE_KEYS_MAX + 1))
+            found = list(islice(keys_of(self._member.applier.reader, lease), LEASE_KEYS_MAX + 1))
             if len(found) > LEASE_KEYS_MAX:
                 raise Refused(etcd.EXHAUSTED, f"the lease has more than {LEASE_KEYS_MAX} keys")
             answer["keys"] = [b64encode(key).decode() for key in found]
@@ -443,26 +446,26 @@ class ClientPort:
     # --- the cluster --------------------------------------------------------------------------
 
     async def _members(self, client: _Client, body: bytes) -> dict[str, Any]:
-        parts, now = self._parts, self._parts.loop.time()
-        raft, prs = parts.node.raft, parts.node.raft.prs
+        own, now = self._member, self._member.loop.time()
+        raft, prs = own.node.raft, own.node.raft.prs
         members = []
         for node_id in sorted(prs.ids()):
-            link = parts.outbound.link(node_id)
+            link = own.outbound.link(node_id)
             url = link.state.client_url if link is not None else ""
             if node_id == raft.id:
-                url = parts.config.client_url
+                url = own.config.client_url
             member: dict[str, Any] = {"ID": str(node_id), "name": f"node-{node_id}"}
-            member["peerURLs"] = [f"raftd://{parts.book.find(node_id, now)}"]
+            member["peerURLs"] = [f"raftd://{own.book.find(node_id, now)}"]
             member |= {"clientURLs": [url]} if url else {}
             members.append(member | ({"isLearner": True} if node_id in prs.learner_ids() else {}))
         return {"header": self._header(), "members": members}
 
     async def _status(self, client: _Client, body: bytes) -> dict[str, Any]:
-        parts, raft = self._parts, self._parts.node.raft
-        size = str(parts.store.kv.disk_usage())
+        own, raft = self._member, self._member.node.raft
+        size = str(own.store.kv.disk_usage())
         return {
             "header": self._header(), "version": ETCD_VERSION, "dbSize": size, "dbSizeInUse": size,
-            "leader": str(parts.node.cluster.leader), "raftIndex": str(raft.raft_log.committed),
+            "leader": str(own.node.cluster.leader), "raftIndex": str(raft.raft_log.committed),
             "raftTerm": str(raft.term), "raftAppliedIndex": str(raft.raft_log.applied),
         }  # fmt: skip
 
@@ -477,7 +480,7 @@ class ClientPort:
             found = {"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}
             return Answer(200, _line(found), _KIND)
         if path == "/health":
-            health = self._parts.health()
+            health = self._member.health()
             reason = "; ".join(each.text for each in health.reasons)
             found = {"health": "true" if health.ready else "false", "reason": reason}
             return Answer(200 if health.ready else 503, _line(found), _KIND)
