@@ -7,22 +7,23 @@ import signal
 import socket
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import click
 
+from raftctl import guard
 from raftctl.command import Group, argument, command, option
 from raftctl.errors import CtlError
 from raftctl.options import DURATION, FROM_ONE
 from raftctl.output import format_ms, printable
 from raftctl.session import Session
 from raftwire import kv as wire
+from raftwire.errors import AdminError
 from raftwire.kv_methods import read
 from raftwire.message_json import to_dict
 
 TOKEN_VARIABLE = "RAFTCTL_TOKEN"  # noqa: S105  (a fencing token is no secret)
-_STOP_SECONDS = 5.0
 
 _ttl = option(
     "--ttl TIME",
@@ -43,10 +44,10 @@ def lock(
 ) -> int:
     """Run COMMAND while holding the lock NAME; exit with its status.
 
-    Clients get the lock in the order in which they ask. COMMAND is stopped if the lock is lost,
-    because the cluster cannot be reached, for example. Its environment has RAFTCTL_TOKEN, a number
-    that rises from holder to holder: a resource that refuses lower numbers than it has seen is safe
-    from late writes.
+    Clients get the lock in the order in which they ask. If the lock is lost, or raftctl is killed,
+    COMMAND and its child processes get SIGTERM, and SIGKILL 5 seconds later. Its environment has
+    RAFTCTL_TOKEN, a number that rises from holder to holder: a resource that refuses lower numbers
+    than it has seen is safe from late writes.
     """
     return _run(session, name, "", argv, ttl, wait)
 
@@ -86,23 +87,20 @@ def _run(
     child: subprocess.Popen[bytes] | None = None
 
     def stop() -> None:
-        """End the command; if it does not end in time, kill it."""
-        if child is not None:
-            child.terminate()
-            with suppress(subprocess.TimeoutExpired):
-                child.wait(_STOP_SECONDS)
-            child.kill()
+        if child is not None and child.returncode is None:
+            guard.stop(child.pid)
 
     seconds = max(1, round(ttl))
     try:
         with (
             session.client() as client,
             client.lock(name, value, ttl=seconds, timeout=wait, on_lost=stop) as held,
+            ExitStack() as stack,
         ):
             session.out.note(f"holding {name}, token {held.token}")
             environment = os.environ | {TOKEN_VARIABLE: str(held.token)}
             try:
-                child = subprocess.Popen(argv, env=environment)  # noqa: S603  (the user's own)
+                child = stack.enter_context(guard.guarded(argv, environment))
             except OSError as error:
                 message = f"{argv[0]} cannot be started: {error.strerror}."
                 raise CtlError("COMMAND", message) from None
@@ -182,16 +180,24 @@ def keep_alive(
     once: bool = option("--once", "Renew it once."),
 ) -> None:
     """Renew a lease, three times within its time, until Ctrl-C or until it has ended."""
-    while True:
-        with session.client() as client:
-            left = client.kv.renew(lease_id)[lease_id]
-        if not left:
-            raise CtlError("NOT_FOUND", f"there is no lease {lease_id}: it has ended.")
-        data = {"id": lease_id, "left_ms": round(left * 1000)}
-        session.out.record(data, f"{lease_id} ends in {format_ms(data['left_ms'])}")
-        if once:
-            return
-        time.sleep(left / 3)
+    left = 0.0
+    with session.client() as client:
+        while True:
+            try:
+                left = client.kv.renew(lease_id)[lease_id]
+            except AdminError as error:
+                if not (left and error.retryable):
+                    raise
+                session.out.note(f"not renewed, trying again: {error.message}")
+                time.sleep(min(left / 10, 1.0))
+                continue
+            if not left:
+                raise CtlError("NOT_FOUND", f"there is no lease {lease_id}: it has ended.")
+            data = {"id": lease_id, "left_ms": round(left * 1000)}
+            session.out.record(data, f"{lease_id} ends in {format_ms(data['left_ms'])}")
+            if once:
+                return
+            time.sleep(left / 3)
 
 
 @command("list", lease)

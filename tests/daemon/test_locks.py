@@ -21,7 +21,7 @@ from raftctl.cli import run
 from raftwire import AdminError, AsyncClient, Client
 from raftwire.lock import LockLost
 from tests.harness.ctl import raftctl
-from tests.harness.processes import Cluster, environment, wait_for
+from tests.harness.processes import Cluster, environment, running_cluster, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -270,7 +270,7 @@ def test_a_command_that_lost_its_lock_has_time_to_end(
             client.kv.revoke(held.lease)
 
     monkeypatch.setattr(subprocess.Popen, "send_signal", note)
-    monkeypatch.setattr("raftctl.commands.lock._STOP_SECONDS", grace)
+    monkeypatch.setattr("raftctl.guard._STOP_SECONDS", grace)
     thread = threading.Thread(target=revoke)
     thread.start()
     script = f"trap '' TERM; touch {tmp_path}/ready; exec sleep 60"
@@ -292,3 +292,35 @@ def test_leases_and_transactions_at_the_command_line(cluster: Cluster) -> None:
     ctl("kv", "get", "seat", expect=4)
     ctl("lease", "keep-alive", lease, expect=4)
     ctl("kv", "txn", "--if", "seat is free", expect=2)
+
+
+@pytest.mark.parametrize("end", ["lost", "killed"])
+def test_no_process_of_a_command_outlives_its_lock(cluster: Cluster, end: str) -> None:
+    script = "(echo started; sleep 40; echo too late); true"
+    words = ["-s", sockets(cluster)[0], "lock", end, "--ttl", "5s", "--", "sh", "-c", script]
+    with (
+        subprocess.Popen(
+            [sys.executable, "-m", "raftctl", *words], env=environment(), stdout=subprocess.PIPE
+        ) as process,
+        Client(sockets(cluster)) as client,
+    ):
+        assert process.stdout is not None
+        assert process.stdout.readline() == b"started\n"
+        held = client.holder(end)
+        assert held is not None
+        if end == "lost":
+            client.kv.revoke(held.lease)
+        else:
+            process.kill()
+        assert process.stdout.read() == b""
+
+
+def test_keep_alive_continues_while_its_node_restarts() -> None:
+    with running_cluster(1, "--state-machine", "kv") as one, one.client() as client:
+        words = ["-s", *sockets(one), "lease", "keep-alive", str(client.kv.grant(6))]
+        with pexpect.spawn(sys.executable, ["-m", "raftctl", *words], env=environment()) as keeper:
+            keeper.expect("ends in")
+            one[1].kill()
+            keeper.expect("not renewed")
+            one[1].start()
+            keeper.expect("ends in")
