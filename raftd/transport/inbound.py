@@ -127,6 +127,8 @@ class Connection(asyncio.Protocol):
                 return
         try:
             frames = self._decoder.feed(data)
+            if frames:
+                self.unfinished_since = 0.0
             if len(frames) > _FRAMES_MANY:
                 self.pause()
                 asyncio.get_running_loop().call_soon(self.resume)
@@ -148,11 +150,8 @@ class Connection(asyncio.Protocol):
         pending = self._decoder.pending_bytes
         self._inbound.held += pending - self.held
         self.held = pending
-        if not pending:
-            self.unfinished_since = 0.0
-        elif not self.unfinished_since:
-            self.unfinished_since = asyncio.get_running_loop().time()
         if pending:
+            self.unfinished_since = self.unfinished_since or asyncio.get_running_loop().time()
             self._inbound.keep_budget()
 
     def _hello(self, frame: bytes) -> None:

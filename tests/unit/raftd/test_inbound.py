@@ -121,6 +121,26 @@ async def take_all() -> None:
     assert transport.reading
 
 
+@pytest.mark.parametrize("busy", [True, False])
+def test_each_frame_has_its_own_time(busy: bool) -> None:
+    """On a link that is always full, no read ends where a frame ends."""
+
+    async def receive() -> None:
+        inbound, frame = (
+            Inbound(Members(), new_log()),
+            encode_frame(PeerFrame(announce=WAITS).SerializeToString()),
+        )
+        connection = Connection(inbound)
+        connection.connection_made(Silent())
+        connection.data_received(hello(2) + frame[:5])
+        connection.unfinished_since -= 60
+        connection.data_received(frame[5:] + frame[:5] if busy else frame[5:6])
+        inbound._sweep()
+        assert inbound.refused["timeout"] == (not busy)
+
+    asyncio.run(receive())
+
+
 class Open:
     """A connection that records whether it was closed."""
 
