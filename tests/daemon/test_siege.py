@@ -91,7 +91,7 @@ def start(attack: Callable[[], None]) -> int:
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     with Cluster(
-        3, "--state-machine", "kv", "--election-timeout", "10s",
+        3, "--state-machine", "kv", "--election-timeout", "1s" if SECONDS else "10s",
         "--admin-mode", "0666", "--admin-readonly-group", str(WATCHERS),
     ) as made:  # fmt: skip
         made.folder.chmod(0o755)
