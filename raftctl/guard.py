@@ -36,8 +36,8 @@ def guarded(argv: Sequence[str], env: Mapping[str, str]) -> Iterator[subprocess.
 
 def stop(pid: int) -> None:
     """Send SIGTERM to a process and its descendants, and SIGKILL to those that do not end."""
-    deadline = time.monotonic() + _STOP_SECONDS
     left = _send(_family([pid]), signal.SIGTERM)
+    deadline = time.monotonic() + _STOP_SECONDS
     while (left := _send(_family(left), 0)) and time.monotonic() < deadline:
         time.sleep(0.05)
     _send(left, signal.SIGKILL)

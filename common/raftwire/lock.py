@@ -164,10 +164,11 @@ class AsyncLock:
             await asyncio.wait({self._renewer})
         finally:
             self._use.release()
-            # If the cluster does not answer, the lease ends by itself.
-            with suppress(AdminError):
-                timeout = max(0.1, min(self._lease.left, 5.0))
-                await asyncio.shield(self._kv.revoke(self._lease.id, timeout=timeout))
+            await asyncio.shield(self._revoke(self._lease))
+
+    async def _revoke(self, lease: Lease) -> None:
+        with suppress(AdminError):  # If the cluster does not answer, the lease ends by itself.
+            await self._kv.revoke(lease.id, timeout=max(0.1, min(lease.left, 5.0)))
 
     async def _acquire(self) -> int:
         end = None if self._timeout is None else asyncio.get_running_loop().time() + self._timeout
@@ -282,7 +283,8 @@ class Lock:
             raise LockLost(self._held.name)
 
     def _release(self) -> None:
-        self._loop.call_soon_threadsafe(self._holding.cancel)
+        # A lock that is lost ends by itself; to interrupt that would leave a task behind.
+        self._loop.call_soon_threadsafe(lambda: self._held.lost or self._holding.cancel())
         self._thread.join()
         self._loop.close()
         self.token = 0

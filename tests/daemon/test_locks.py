@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import os
 import random
 import signal
 import subprocess
@@ -252,13 +254,16 @@ def test_a_command_is_stopped_when_its_lock_is_lost(cluster: Cluster) -> None:
 
 
 def test_a_command_that_lost_its_lock_has_time_to_end(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    cluster: Cluster,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     grace = 0.5
     sent: dict[int, float] = {}
-    send = subprocess.Popen.send_signal
+    send = os.kill
 
-    def note(process: subprocess.Popen[bytes], number: int) -> None:
+    def note(process: int, number: int) -> None:
         sent[number] = time.monotonic()
         send(process, number)
 
@@ -269,7 +274,7 @@ def test_a_command_that_lost_its_lock_has_time_to_end(
             assert held is not None
             client.kv.revoke(held.lease)
 
-    monkeypatch.setattr(subprocess.Popen, "send_signal", note)
+    monkeypatch.setattr(os, "kill", note)
     monkeypatch.setattr("raftctl.guard._STOP_SECONDS", grace)
     thread = threading.Thread(target=revoke)
     thread.start()
@@ -278,6 +283,8 @@ def test_a_command_that_lost_its_lock_has_time_to_end(
     thread.join()
     assert code == 7
     assert sent[signal.SIGKILL] - sent[signal.SIGTERM] >= grace
+    gc.collect()
+    assert "there is no lease" not in caplog.text
 
 
 def test_leases_and_transactions_at_the_command_line(cluster: Cluster) -> None:
