@@ -14,6 +14,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from glob import glob
 
+from raftctl.launch import command_line
+
 _STOP_SECONDS = 5.0
 
 
@@ -21,7 +23,7 @@ _STOP_SECONDS = 5.0
 def guarded(argv: Sequence[str], env: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
     """Start a command; another process stops it if this one does not reach the end of the block."""
     with subprocess.Popen(  # noqa: S603  (this module)
-        [sys.executable, "-I", "-S", __file__], stdin=subprocess.PIPE, start_new_session=True
+        command_line(__name__), stdin=subprocess.PIPE, start_new_session=True
     ) as guard:
         assert guard.stdin is not None
         pipe = guard.stdin.fileno()

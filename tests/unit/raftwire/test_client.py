@@ -806,7 +806,7 @@ def test_both_clients_have_the_same_methods(blocking: type, asynchronous: type) 
 
     ours, theirs = methods(blocking), methods(asynchronous)
     # In an event loop, a lost lock cancels.
-    for name in ("close", "open_connection", "lock"):
+    for name in ("close", "open_connection", "lock", "elect"):
         ours.pop(name, None)
         theirs.pop(name, None)
     theirs.pop("aclose", None)
