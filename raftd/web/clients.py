@@ -62,6 +62,7 @@ _STEP_BYTES: Final = 256 * KIB
 _CHECK_SECONDS: Final = 2.0
 """How often the certificate behind an open watch is checked again."""
 
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
 _KIND: Final = "application/json"
 _SORT_FIELDS: Final = {
     "KEY": "key", "VERSION": "version", "CREATE": "create_revision", "MOD": "mod_revision",
@@ -231,13 +232,20 @@ class ClientPort:
         most = {name: fields.number(f"max_{name}") for name in least}
         fields.end()
         await self._read(client, stale=stale)
+        bounded = any((*least.values(), *most.values()))
+        if not (end or revision or keys_only or count_only or bounded):
+            # Most reads are of one key as it is now, which needs no steps.
+            one = list(self._machine.pairs(self._member.applier.reader, key, end))
+            return Answer(
+                200, _line(etcd.range_result(one, len(one), False, self._header())), _KIND
+            )
         async with client.ranges:
             now = self._machine.revision
             if revision > now:
                 raise Refused(*etcd.FUTURE)
             in_order = target == "KEY" and not descending
             past = revision not in (0, now)
-            whole = past or not in_order or any((*least.values(), *most.values()))
+            whole = past or not in_order or bounded
             keep = 2**63 if whole or not limit else limit
             if count_only and not past:
                 keep = 0
@@ -564,7 +572,7 @@ async def _sort(pairs: deque[KeyValue], field: str, *, reverse: bool) -> None:
 
 
 def _json(found: Mapping[str, Any]) -> bytes:
-    return json.dumps(found, separators=(",", ":")).encode()
+    return _ENCODER.encode(found).encode()
 
 
 def _line(found: Mapping[str, Any]) -> bytes:

@@ -70,6 +70,8 @@ _REFUSALS: Final = {
 }  # fmt: skip
 """What ``kv`` refuses, by how it says so, and how etcd does: clients compare its texts."""
 
+# Of a number that is too large, so many digits say that; all of them would take long.
+_DECODER: Final = json.JSONDecoder(parse_int=lambda digits: int(digits[:20]))
 _NOT_SPACE: Final = re.compile(r"\S")
 _RELATIONS: Final = ("EQUAL", "GREATER", "LESS", "NOT_EQUAL")
 _TARGETS: Final = ("VERSION", "CREATE", "MOD", "VALUE", "LEASE")
@@ -103,12 +105,11 @@ def messages(body: bytes) -> Iterator["Fields"]:
     """Yield the JSON messages of a request, one after the other; one without fields if none."""
     if body.count(b"{") + body.count(b",") > ITEMS_MAX:
         raise Refused(*TOO_LARGE)
-    # Of a number that is too large, so many digits say that; all of them would take long.
-    decoder, end = json.JSONDecoder(parse_int=lambda digits: int(digits[:20])), 0
+    end = 0
     try:
         text = body.decode().strip() or "{}"
         while start := _NOT_SPACE.search(text, end):
-            found, end = decoder.raw_decode(text, start.start())
+            found, end = _DECODER.raw_decode(text, start.start())
             yield Fields(found)
     except (ValueError, RecursionError) as error:
         raise Refused(INVALID, f"the request is not valid JSON: {error}") from None
