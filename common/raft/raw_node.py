@@ -429,9 +429,12 @@ class RawNode(Generic[StorageT]):
         log = self.raft.raft_log
         if rd.snapshot is not None:
             log.stable_snap_to(rd.snapshot.metadata.index)
-        if rd.entries:
-            last = rd.entries[-1]
-            log.stable_entries(last.index, last.term)
+        # Since the Ready, a snapshot may have replaced all of its entries, or a leader the last
+        # ones. The others must not be written again: they may be acknowledged and committed.
+        if log.unstable.snapshot is None:
+            for entry in reversed(rd.entries):
+                if log.unstable.stable_to(entry.index, entry.term):
+                    break
         self._written.append(rd)
 
     def on_persist_ready(self, number: int) -> None:

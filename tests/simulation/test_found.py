@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from typing import Any, cast
 
 import pytest
 
 from raft.eraftpb import (
     ConfState,
+    Message,
     MsgAppend,
     MsgAppendResponse,
     MsgHeartbeat,
@@ -183,3 +185,16 @@ def test_a_removed_node_helps_members_that_have_forgotten_the_removal(
     assert node.outbound.link(2) is None
     node.greeted(make_hello(member.peers.mine(), 1, Hello.RAFT))
     assert node.outbound.link(2) is not None
+
+
+def test_committed_entries_are_not_written_again_when_later_ones_are_replaced() -> None:
+    # A storage that truncates and then appends would be without entry 2 for a moment.
+    node = a_member().node
+    append = partial(Message, msg_type=MsgAppend, to=1, commit=2)
+    node.step(append(from_=2, term=2, index=1, log_term=1, entries=entries_of([2, 2])))
+    ready = node.ready()
+    with node.store.wl() as store:
+        store.append(ready.entries)
+    node.step(append(from_=3, term=3, index=2, log_term=2, entries=entries_of([2, 3])[1:]))
+    node.advance_append_async(ready)
+    assert [(entry.index, entry.term) for entry in node.ready().entries] == [(3, 3)]
