@@ -261,11 +261,13 @@ class RaftLoop(NodeContext):
         self.schedule()
 
     def _ticks(self, count: int) -> None:
-        left = self.cluster.outside and not self.is_leader
-        if (left and self.raft.promotable()) or self.cluster.unmet:
-            return  # It would campaign with a configuration that is out of date.
+        if self.cluster.unmet:
+            return
         for _ in range(count):
-            self.raw.tick()
+            if self.cluster.outside and not self.is_leader:
+                self.raft.tick_without_campaign()  # Its configuration is out of date.
+            else:
+                self.raw.tick()
 
     # --- the turn -----------------------------------------------------------------------------
 

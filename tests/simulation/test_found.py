@@ -142,16 +142,22 @@ def _a_leader() -> EngineNode:
     return node
 
 
-def test_a_removed_node_does_not_wait_for_a_silent_leader() -> None:
-    # A former leader that lost the commit of the change in a crash may need its vote.
+@pytest.mark.parametrize("node_id", [3, 4], ids=["voter", "learner"])
+def test_time_passes_for_a_node_that_was_left_out(node_id: int) -> None:
+    # A former leader that lost the commit of the change in a crash may need its vote. And a leader
+    # that it does not know may add it again.
     world = World(Settings(mode="engine", voters=3, learners=1), random.Random(0))
-    node = world.nodes[4]
+    node = world.nodes[node_id]
     assert isinstance(node, EngineNode)
     node.raft.leader_id, node.raft.election_elapsed = 1, 0
     assert node.raft.in_lease()
+    assert node.raft.ignores(9)
     node.engine.cluster.outside = True
     node.engine._ticks(node.raft.config.election_tick)
     assert not node.raft.in_lease()
+    node.engine._ticks(5 * node.raft.config.election_tick)
+    assert not node.raft.ignores(9)
+    assert not node.raft.msgs, "it must not campaign"
 
 
 def test_a_full_leader_accepts_forwarded_commands_of_the_daemon() -> None:
