@@ -71,20 +71,17 @@ class AddressBook:
         return ""
 
     def links(
-        self, state: ConfState, now: float, callers: Iterable[int] = ()
+        self, state: ConfState, now: float, others: Iterable[int] = ()
     ) -> dict[int, tuple[str, ...]]:
         """Return the addresses of all nodes to link to: every other member with a known one.
 
-        Also the ``callers``, which hold a connection to this node, unless they were removed: one of
-        them may lead by a configuration that this node has not received yet, and it can only
-        receive that if its answers arrive. A node without a configuration links to every node that
-        was named to it or has connected to it, for the same reason.
+        Also ``others``, unless they were removed: one of them may lead by a configuration that this
+        node has not received yet, and it can only receive that if its answers arrive. A node
+        without a configuration links to every node that was named to it or has connected to it,
+        for the same reason.
         """
-        ids = member_ids(state)
-        if ids:
-            ids |= set(callers) - set(state.removed)
-        else:
-            ids = {*self.replicated, *self.said}
+        ids = member_ids(state) or {*self.replicated, *self.said}
+        ids |= set(others) - set(state.removed)
         return {
             node_id: tuple(dict.fromkeys(found))
             for node_id in sorted(ids - {self.own_id})

@@ -160,7 +160,6 @@ class Peers:
     def listening(self) -> None:
         """Others can connect to this node: connect to them."""
         self._waits = ""
-        self.update_links()
         self._look()
 
     async def _listen(self) -> None:
@@ -248,12 +247,14 @@ class Peers:
             self.update_links()
 
     def update_links(self) -> None:
-        """Link to exactly those members, and callers, that there are now."""
+        """Link to the members and to callers; without a leader, also to all nodes in --peers."""
         if self._waits:
             return
         self.book.replicated = dict(self._applier.addresses)
         state = self.node.raft.prs.to_conf_state()
-        links = self.book.links(state, self.loop.time(), self.connections)
+        # A leader that this node does not know cannot call it if this node has moved.
+        named = () if self.node.raft.leader_id else self._config.peers
+        links = self.book.links(state, self.loop.time(), {*self.connections, *named})
         if self.node.cluster.turned_away:
             # To dial members again and again would only disturb them. One that connects has lost
             # the end of the change in a crash, and may need this node's vote.
@@ -290,6 +291,7 @@ class Peers:
     def _look(self) -> None:
         """Once a second, tell every peer how this node is, and see which of them are silent."""
         self._looks = self.loop.call_later(_LOOK_SECONDS, self._look)
+        self.update_links()
         for link in self.outbound.links():
             self.send_frame(link.peer_id, PeerFrame(condition=self.conditions.own(link.peer_id)))
             link.listen(self.heard.get(link.peer_id, 0.0))
@@ -298,13 +300,14 @@ class Peers:
     def _correct_addresses(self) -> None:
         """Have the cluster agree on where members listen that have moved.
 
-        The leader does it for all others, and its followers for the leader: for a member that was
-        not found at the agreed address, but at the one that it says itself.
+        That is done for a member that was not found at the agreed address, but at the one that it
+        says itself: by the leader, and by followers for the leader and those it does not reach.
         """
         node, leader_id = self.node, self.node.raft.leader_id
+        for_followers = {leader_id, *self.conditions.unreached_by(leader_id)}
         for peer_id, agreed in self.book.replicated.items():
             link = self.outbound.link(peer_id)
-            if link is None or not (node.is_leader or peer_id == leader_id):
+            if link is None or not (node.is_leader or peer_id in for_followers):
                 continue
             found = link.found_elsewhere(agreed)
             if found and found == self.book.said.get(peer_id):

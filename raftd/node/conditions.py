@@ -102,6 +102,11 @@ class Conditions:
         """Return how many seconds a message to each member and back takes."""
         return {peer_id: said.round_trip for peer_id, said in self._valid().items()}
 
+    def unreached_by(self, peer_id: int) -> set[int]:
+        """Return the members that a peer does not reach, if it has said so lately."""
+        said = self._valid().get(peer_id)
+        return {*self._node.raft.prs.ids()} - {peer_id, *said.condition.reaches} if said else set()
+
     def _valid(self) -> dict[int, _Said]:
         since = self._loop.time() - _VALID_SECONDS
         return {peer_id: said for peer_id, said in self._heard.items() if said.at > since}
@@ -139,11 +144,7 @@ class Conditions:
         """Return the members that reach all that this node reaches, and more."""
         members, reachable = {*self._node.raft.prs.ids()}, self._node.cluster.reachable
         missing = {member for member in members - {self._node.id} if not reachable(member)}
-        return missing and {
-            peer_id
-            for peer_id, said in self._valid().items()
-            if members - {peer_id, *said.condition.reaches} < missing
-        }
+        return {peer_id for peer_id in self._valid() if self.unreached_by(peer_id) < missing}
 
     def stop(self) -> None:
         """Look no more."""

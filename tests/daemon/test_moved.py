@@ -9,7 +9,7 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, Code
-from tests.daemon.reshaping import member_status, role
+from tests.daemon.reshaping import ctl, join, member_status, role
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
 
 
@@ -59,6 +59,24 @@ def test_a_member_announces_its_new_address() -> None:
                 lambda: (moved, cluster[moved].address) in addresses(cluster),  # noqa: B023
             )
         cluster.check_equal()
+
+
+@pytest.mark.parametrize("learners", ["1,3", "3"], ids=["through a member", "through --peers"])
+def test_a_member_that_moved_finds_a_leader_that_joined_while_it_was_away(learners: str) -> None:
+    with running_cluster() as cluster:
+        away = cluster[3]
+        away.kill()
+        join(cluster, 4, contacts=[1])
+        ran = ctl(cluster, 1, "member", "change", "--voters=4", "--learners", learners, "--unsafe")
+        assert ran.code == 0, ran
+        cluster[2].kill()
+        away.arguments = ["--listen", move(away)]
+        if learners == "3":
+            cluster[1].kill()
+            away.arguments = ["--peers", f"3={away.address},4={cluster[4].address}"]
+        away.start()
+        wait_for("the new address", lambda: member_status(cluster, 4).addrs[3] == away.address)
+        wait_for("the node to catch up", lambda: role(cluster, 3) == "learner")
 
 
 def test_no_answer_names_a_leader_that_has_just_died() -> None:
