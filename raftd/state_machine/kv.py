@@ -6,19 +6,13 @@ since it was created, and the lease with which it ends.
 
 A command that is refused changes nothing. Therefore everything that can be refused is checked
 before the first write (``_check``).
-
-Records, by their first byte: ``k`` + key -> create, mod, version, lease, value; ``l`` + lease ->
-seconds; ``m`` + name -> nothing, for clients that are refused; ``a`` + lease + key -> nothing, for
-the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers; ``s`` -> the last
-revision up to which keys were only deleted since the disks were full.
 """
 
 import hashlib
 import math
 import operator
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
-from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -32,6 +26,28 @@ from raftd.state_machine.interface import (
     HistoryAhead,
     LeaseHolder,
     Reader,
+)
+from raftd.state_machine.kv_records import (
+    ABSENT,
+    ATTACHED,
+    DENIED,
+    DENIED_END,
+    FULL,
+    KEY,
+    KEY_END,
+    LEASE,
+    LEASE_END,
+    META_BYTES,
+    REVISION,
+    U64,
+    fill,
+    keys_of,
+    pack_change,
+    pack_meta,
+    pair_of,
+    store,
+    unpack_changes,
+    unpack_meta,
 )
 from raftd.storage.kvstore import CorruptionError
 from raftwire.proto import kv_pb2 as pb
@@ -63,29 +79,9 @@ DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
 """Longest time of a lease, seconds."""
 
-_KEY: Final = b"k"
-_KEY_END: Final = b"l"
-_LEASE: Final = b"l"
-_LEASE_END: Final = b"m"
-_DENIED: Final = b"m"
-_DENIED_END: Final = b"n"
-_ATTACHED: Final = b"a"
-_REVISION: Final = b"r"
-_FULL: Final = b"s"
-
 _TO_THE_END: Final = b"\x00"
 """The end of a range that has none, as in etcd."""
 
-_U64: Final = Struct(">Q")
-# Create revision, mod revision, version, lease. The value follows.
-_META: Final = Struct(">QQQQ")
-_META_BYTES: Final = _META.size
-_pack_meta = _META.pack
-_unpack_meta = _META.unpack_from
-_ABSENT: Final = _pack_meta(0, 0, 0, 0)
-# Type, lengths of the key, its record, and its record before (0: none, or not kept).
-_EVENT: Final = Struct(">BIII")
-_pack_event = _EVENT.pack
 _PUT: Final = pb.KvWatchEvent.PUT
 _DELETE: Final = pb.KvWatchEvent.DELETE
 
@@ -98,14 +94,14 @@ _RELATIONS: Final = {
     pb.KvCompare.NOT_EQUAL: operator.ne,
 }
 _TARGETS: Final = ("create_revision", "mod_revision", "version", "lease")
-"""The numbers that can be compared, in the order of `_META`."""
+"""The numbers that can be compared, in the order of `unpack_meta`."""
 
 _SORT_KEYS: Final[Mapping[int, Callable[[tuple[bytes, bytes]], Any]]] = {
     pb.KvRange.KEY: operator.itemgetter(0),
-    pb.KvRange.VERSION: lambda pair: _unpack_meta(pair[1])[2],
-    pb.KvRange.CREATE: lambda pair: _unpack_meta(pair[1])[0],
-    pb.KvRange.MOD: lambda pair: _unpack_meta(pair[1])[1],
-    pb.KvRange.VALUE: lambda pair: pair[1][_META_BYTES:],
+    pb.KvRange.VERSION: lambda pair: unpack_meta(pair[1])[2],
+    pb.KvRange.CREATE: lambda pair: unpack_meta(pair[1])[0],
+    pb.KvRange.MOD: lambda pair: unpack_meta(pair[1])[1],
+    pb.KvRange.VALUE: lambda pair: pair[1][META_BYTES:],
 }
 
 
@@ -126,13 +122,13 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def open(self, reader: Reader) -> None:
         """Load the revision and the leases."""
-        stored = reader.get(_REVISION)
-        self.revision = self._stored_revision = _U64.unpack(stored)[0] if stored else 1
+        stored = reader.get(REVISION)
+        self.revision = self._stored_revision = U64.unpack(stored)[0] if stored else 1
         self.leases = {
-            _U64.unpack_from(key, 1)[0]: _U64.unpack(ttl)[0]
-            for key, ttl in reader.scan(_LEASE, _LEASE_END)
+            U64.unpack_from(key, 1)[0]: U64.unpack(ttl)[0]
+            for key, ttl in reader.scan(LEASE, LEASE_END)
         }
-        self.denied = {key[1:].decode() for key, _ in reader.scan(_DENIED, _DENIED_END)}
+        self.denied = {key[1:].decode() for key, _ in reader.scan(DENIED, DENIED_END)}
         self.history.open(reader)
 
     # -- commands --------------------------------------------------------------------------------
@@ -152,8 +148,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
                 if lease or not 0 < len(key) <= KEY_BYTES_MAX:
                     self._check_put(key, lease)
                 result.revision = revision = self.revision = self.revision + 1
-                record, before = _store(context, key, put.value, lease, revision)
-                self.history.append(context, revision, _event(_PUT, key, record, before))
+                record, before = store(context, key, put.value, lease, revision)
+                self.history.append(context, revision, pack_change(_PUT, key, record, before))
                 return result.SerializeToString()
         if kind == "lease_grant":
             result = self._grant(context, parsed.lease_grant)
@@ -229,9 +225,9 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         relation, wanted = _RELATIONS[compare.relation], getattr(compare, target)
         found = [record for _, record in touched.scan(reader, start, end, "compared")]
         if target == "value":
-            return bool(found) and all(relation(each[_META_BYTES:], wanted) for each in found)
+            return bool(found) and all(relation(each[META_BYTES:], wanted) for each in found)
         number = _TARGETS.index(target)
-        return all(relation(_unpack_meta(each)[number], wanted) for each in found or [_ABSENT])
+        return all(relation(unpack_meta(each)[number], wanted) for each in found or [ABSENT])
 
     def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant) -> pb.KvResult:
         if not 0 < grant.id < 1 << 63:
@@ -244,7 +240,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             raise CommandRefused(f"there are {LEASES_MAX} leases already, and no more are allowed")
         self.leases[grant.id] = grant.ttl
         self.changed_leases.add(grant.id)
-        context.put(_LEASE + _U64.pack(grant.id), _U64.pack(grant.ttl))
+        context.put(LEASE + U64.pack(grant.id), U64.pack(grant.ttl))
         return pb.KvResult(succeeded=True)
 
     def _revoke(self, context: ApplyContext, revoke: pb.KvLeaseRevoke) -> pb.KvResult:
@@ -262,7 +258,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         if not more:
             del self.leases[revoke.id]
             self.changed_leases.add(revoke.id)
-            context.delete(_LEASE + _U64.pack(revoke.id))
+            context.delete(LEASE + U64.pack(revoke.id))
         return pb.KvResult(succeeded=True, deleted=len(keys) - more, more=more)
 
     def _compact(self, context: ApplyContext, compact: pb.KvCompact) -> pb.KvResult:
@@ -279,10 +275,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         for name in deny.names:
             if deny.allow:
                 self.denied.discard(name)
-                context.delete(_DENIED + name.encode())
+                context.delete(DENIED + name.encode())
             else:
                 self.denied.add(name)
-                context.put(_DENIED + name.encode(), b"")
+                context.put(DENIED + name.encode(), b"")
         return pb.KvResult(succeeded=True, denied=sorted(self.denied))
 
     def end_lease(self, lease: int, term: int) -> bytes:
@@ -306,7 +302,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def make_room(self, context: ApplyContext) -> None:
         """Forget the history; watchers that have not read it are told where to start again."""
         self.history.clear(context)
-        context.put(_FULL, _U64.pack(self.revision))
+        context.put(FULL, U64.pack(self.revision))
 
     def restored(self, context: ApplyContext) -> None:
         """Leave out the revisions that lost changes may have had."""
@@ -321,7 +317,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Store the revision and the history of the commands applied together."""
         if self.revision != self._stored_revision:
             self._stored_revision = self.revision
-            context.put(_REVISION, _U64.pack(self.revision))
+            context.put(REVISION, U64.pack(self.revision))
         self.history.flush(context)
 
     # -- reads -----------------------------------------------------------------------------------
@@ -336,10 +332,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         if kind == "get":
             key = parsed.get.key
             _check_key(key)
-            record = reader.get(_KEY + key)
+            record = reader.get(KEY + key)
             result = pb.KvQueryResult()
             if record is not None:
-                _fill(result.kvs.add(), key, record)
+                fill(result.kvs.add(), key, record)
         elif kind == "range" and not _is_sorted(parsed.range):
             result = read_range(reader, parsed.range, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
         elif kind == "leases":
@@ -366,9 +362,9 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Yield the pairs of a range, all as they are at the first step."""
         start, end = _span(key, range_end)
         if range_end:
-            yield from (_pair(stored[1:], record) for stored, record in reader.scan(start, end))
+            yield from (pair_of(stored[1:], record) for stored, record in reader.scan(start, end))
         elif (record := reader.get(start)) is not None:
-            yield _pair(key, record)
+            yield pair_of(key, record)
 
     def changes(self, reader: Reader, request: bytes, start: int) -> ChangePage:
         """Return what a ``KvWatch`` asks for from revision ``start`` on, as ``KvWatchEvents``."""
@@ -380,25 +376,27 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         page = self.history.read(reader, start)
         answer = pb.KvWatchEvents(revision=page.next - 1)
         for change in page.records:
-            for kind, key, record, before in _events(change.payload):
-                if low <= _KEY + key < high:
+            for kind, key, record, before in unpack_changes(change.payload):
+                if low <= KEY + key < high:
                     event = answer.events.add(type=kind)
-                    _fill(event.kv, key, record)
+                    fill(event.kv, key, record)
                     if before and watch.prev_kv:
-                        _fill(event.prev, key, before)
+                        fill(event.prev, key, before)
         return ChangePage(answer.SerializeToString(), page.next, page.more, empty=not answer.events)
 
     def changed(self, reader: Reader, start: int) -> tuple[list[bytes], int]:
         """Return the stored keys changed from revision ``start`` on, in order, and the next one."""
         page = self.history.read(reader, start)
-        found = {_KEY + key for change in page.records for _, key, _, _ in _events(change.payload)}
+        found = {
+            KEY + key for change in page.records for _, key, _, _ in unpack_changes(change.payload)
+        }
         return sorted(found), page.next
 
     def digest(self, reader: Reader) -> bytes:
         """Return a hash over all pairs, leases, the revision and the history."""
-        total = hashlib.blake2b(_U64.pack(self.revision), digest_size=16)
-        for key, value in reader.scan(_KEY, _DENIED_END):
-            total.update(_U64.pack(len(key)) + key + _U64.pack(len(value)) + value)
+        total = hashlib.blake2b(U64.pack(self.revision), digest_size=16)
+        for key, value in reader.scan(KEY, DENIED_END):
+            total.update(U64.pack(len(key)) + key + U64.pack(len(value)) + value)
         total.update(self.history.digest(reader))
         return total.digest()
 
@@ -446,7 +444,7 @@ class _Touched:
             )
 
     def put(self, key: bytes) -> None:
-        key = _KEY + key
+        key = KEY + key
         if key in self._puts or any(start <= key < end for start, end in self._deletes):
             raise _changed_twice(key)
         self._puts.add(key)
@@ -524,13 +522,13 @@ class _Change:
         command = step.command
         if isinstance(command, pb.KvPut):
             key, value, lease = command.key, command.value, command.lease
-            before = self._context.get(_KEY + key)
+            before = self._context.get(KEY + key)
             if before and command.ignore_value:
-                value = before[_META_BYTES:]
+                value = before[META_BYTES:]
             if before and command.ignore_lease:
-                lease = _unpack_meta(before)[3]
-            self._note(_PUT, key, *_store(self._context, key, value, lease, self._revision))
-            previous = [_pair(key, before)] if command.prev_kv and before else ()
+                lease = unpack_meta(before)[3]
+            self._note(_PUT, key, *store(self._context, key, value, lease, self._revision))
+            previous = [pair_of(key, before)] if command.prev_kv and before else ()
             return pb.KvResult(succeeded=True, prev=previous)
         if isinstance(command, pb.KvDeleteRange):
             result = pb.KvResult(succeeded=True)
@@ -538,7 +536,7 @@ class _Change:
                 if before := self.delete(key):  # Unless an earlier step has deleted it.
                     result.deleted += 1
                     if command.prev_kv:
-                        _fill(result.prev.add(), key, before)
+                        fill(result.prev.add(), key, before)
             return result
         if isinstance(command, pb.KvRange):
             pairs_max = self._pairs_left if self._bytes_left > 0 else 0
@@ -555,13 +553,13 @@ class _Change:
 
     def delete(self, key: bytes) -> bytes | None:
         """Delete a key; return its record, None if there was none."""
-        before = self._context.get(_KEY + key)
+        before = self._context.get(KEY + key)
         if before is None:
             return None
-        if lease := _unpack_meta(before)[-1]:
-            self._context.delete(_ATTACHED + _U64.pack(lease) + key)
-        self._context.delete(_KEY + key)
-        self._note(_DELETE, key, _pack_meta(0, self._revision, 0, 0), before)
+        if lease := unpack_meta(before)[-1]:
+            self._context.delete(ATTACHED + U64.pack(lease) + key)
+        self._context.delete(KEY + key)
+        self._note(_DELETE, key, pack_meta(0, self._revision, 0, 0), before)
         return before
 
     def _note(self, kind: int, key: bytes, record: bytes, before: bytes) -> None:
@@ -574,40 +572,16 @@ class _Change:
     def finish(self) -> None:
         """Add the revision to the history, if anything has changed."""
         if self._events:
-            full = self._context.get(_FULL) == _U64.pack(self._machine.revision)
+            full = self._context.get(FULL) == U64.pack(self._machine.revision)
             if full and all(kind == _DELETE for kind, _, _ in self._events):
-                self._context.put(_FULL, _U64.pack(self._revision))
+                self._context.put(FULL, U64.pack(self._revision))
                 self._previous.clear()  # Many small deletes would fill the disk like a large one.
             self._machine.revision = self._revision
             payload = b"".join(
-                _event(kind, key, record, self._previous.get(key, b""))
+                pack_change(kind, key, record, self._previous.get(key, b""))
                 for kind, key, record in self._events
             )
             self._machine.history.append(self._context, self._revision, payload)
-
-
-def _store(
-    context: ApplyContext, key: bytes, value: bytes, lease: int, revision: int
-) -> tuple[bytes, bytes]:
-    """Set a key; return its record, and the one before, which is empty if there was none."""
-    stored = _KEY + key
-    before = context.get(stored)
-    if before is None:
-        created, version, old_lease = revision, 0, 0
-    else:
-        created, _, version, old_lease = _unpack_meta(before)
-    if lease != old_lease:
-        if old_lease:
-            context.delete(_ATTACHED + _U64.pack(old_lease) + key)
-        if lease:
-            context.put(_ATTACHED + _U64.pack(lease) + key, b"")
-    record = _pack_meta(created, revision, version + 1, lease) + value
-    context.put(stored, record)
-    return record, before or b""
-
-
-def _event(kind: int, key: bytes, record: bytes, before: bytes) -> bytes:
-    return b"".join((_pack_event(kind, len(key), len(record), len(before)), key, record, before))
 
 
 def _is_sorted(wanted: pb.KvRange) -> bool:
@@ -620,7 +594,7 @@ def read_range(
     """Return a page of pairs, or the number of keys."""
     start, end = _span(wanted.key, wanted.range_end, prefix=wanted.prefix)
     if wanted.after:
-        start = max(start, _KEY + wanted.after + b"\x00")
+        start = max(start, KEY + wanted.after + b"\x00")
     result = pb.KvQueryResult()
     if wanted.count_only:
         for stored, record in reader.scan(start, end, limit=count_max + 1):
@@ -641,14 +615,14 @@ def read_range(
     else:
         found = reader.scan(start, end, limit=limit + 1)
     for stored, record in found:
-        left -= len(stored) + (0 if wanted.keys_only else len(record) - _META_BYTES)
+        left -= len(stored) + (0 if wanted.keys_only else len(record) - META_BYTES)
         scan_bytes -= len(record)
         if len(result.kvs) == limit or (result.kvs and (left < 0 or scan_bytes < 0)):
             result.more = True
             result.next = last
             break
         last = stored[1:]
-        result.kvs.append(_pair(last, record[:_META_BYTES] if wanted.keys_only else record))
+        result.kvs.append(pair_of(last, record[:META_BYTES] if wanted.keys_only else record))
     return result
 
 
@@ -663,12 +637,12 @@ def _span(key: bytes, range_end: bytes = b"", *, prefix: bool = False) -> tuple[
         if range_end:
             raise CommandRefused("a request names a prefix or the end of a range, not both")
         bare = key.rstrip(b"\xff")
-        end = _KEY + bare[:-1] + bytes((bare[-1] + 1,)) if bare else _KEY_END
-        return _KEY + key, end
+        end = KEY + bare[:-1] + bytes((bare[-1] + 1,)) if bare else KEY_END
+        return KEY + key, end
     if not range_end:
         _check_key(key)
-        return _KEY + key, _KEY + key + b"\x00"
-    return _KEY + key, _KEY_END if range_end == _TO_THE_END else _KEY + range_end
+        return KEY + key, KEY + key + b"\x00"
+    return KEY + key, KEY_END if range_end == _TO_THE_END else KEY + range_end
 
 
 def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
@@ -678,41 +652,3 @@ def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
     except DecodeError:
         raise CommandRefused("this is not a watch of the state machine 'kv'") from None
     return watch, *_span(watch.key, watch.range_end, prefix=watch.prefix)
-
-
-def keys_of(reader: Reader, lease: int) -> Iterable[bytes]:
-    """Yield the keys that end with a lease."""
-    start = _ATTACHED + _U64.pack(lease)
-    end = _ATTACHED + _U64.pack(lease + 1)
-    return (key[len(start) :] for key, _ in reader.scan(start, end))
-
-
-def _pair(key: bytes, record: bytes) -> pb.KeyValue:
-    return _fill(pb.KeyValue(), key, record)
-
-
-def _fill(pair: pb.KeyValue, key: bytes, record: bytes) -> pb.KeyValue:
-    # Field by field takes half as long as a constructor with keywords, on the path of every get.
-    created, modified, version, lease = _unpack_meta(record)
-    pair.key = key
-    pair.value = record[_META_BYTES:]
-    pair.create_revision = created
-    pair.mod_revision = modified
-    pair.version = version
-    if lease:
-        pair.lease = lease
-    return pair
-
-
-def _events(payload: bytes) -> Iterator[tuple[pb.KvWatchEvent.Type, bytes, bytes, bytes]]:
-    """Yield (type, key, record, record before) of one revision's changes."""
-    at = 0
-    while at < len(payload):
-        if at + _EVENT.size > len(payload):
-            raise CorruptionError("a change in the history of 'kv' is cut short")
-        kind, key_bytes, record_bytes, before_bytes = _EVENT.unpack_from(payload, at)
-        key_at = at + _EVENT.size
-        record_at = key_at + key_bytes
-        before_at = record_at + record_bytes
-        at = before_at + before_bytes
-        yield kind, payload[key_at:record_at], payload[record_at:before_at], payload[before_at:at]

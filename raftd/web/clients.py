@@ -22,7 +22,8 @@ from raftd.admin.access import USERS_MAX, User, refusal
 from raftd.admin.budget import Account
 from raftd.admin.service import Asked, Service
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import KvMachine, keys_of
+from raftd.state_machine.kv import KvMachine
+from raftd.state_machine.kv_records import keys_of
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import ClientName, SecurityError, client_in
 from raftd.web import etcd_json as etcd

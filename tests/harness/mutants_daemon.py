@@ -23,7 +23,7 @@ plant(
     "I13 I12 lease",
     (
         "raftd.state_machine.kv:KvMachine.open",
-        "for key, ttl in reader.scan(_LEASE, _LEASE_END)",
+        "for key, ttl in reader.scan(LEASE, LEASE_END)",
         "for key, ttl in ()",
     ),
     needs=_LEASES,

@@ -9,7 +9,7 @@ import tomllib
 
 import pytest
 
-from tests.house.tree import ROOT, Module, generated, modules, project_files
+from tests.house.tree import PACKAGES, ROOT, Module, generated, modules, project_files, within
 
 TEXT = {
     "",
@@ -55,6 +55,11 @@ def test_every_module_has_a_docstring(module: Module) -> None:
     assert text, f"{module.label} does not start with a docstring"
     first = text.splitlines()[0]
     assert len(first) > 10, f"{module.label}: {first!r} is too short"
+
+
+def test_no_module_of_the_product_has_more_than_700_lines() -> None:
+    product = [module for module in modules() if within(module.name, *PACKAGES)]
+    assert not [module.label for module in product if module.path.read_text().count("\n") > 700]
 
 
 def test_no_path_of_one_machine() -> None:

@@ -1,0 +1,101 @@
+"""How ``kv`` stores pairs, leases and their changes. Part of the replicated format.
+
+Records, by their first byte: ``k`` + key -> create, mod, version, lease, value; ``l`` + lease ->
+seconds; ``m`` + name -> nothing, for clients that are refused; ``a`` + lease + key -> nothing, for
+the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers; ``s`` -> the last
+revision up to which keys were only deleted since the disks were full.
+"""
+
+from collections.abc import Iterable, Iterator
+from struct import Struct
+from typing import Final
+
+from raftd.state_machine.interface import ApplyContext, Reader
+from raftd.storage.kvstore import CorruptionError
+from raftwire.proto import kv_pb2 as pb
+
+KEY: Final = b"k"
+KEY_END: Final = b"l"
+LEASE: Final = b"l"
+LEASE_END: Final = b"m"
+DENIED: Final = b"m"
+DENIED_END: Final = b"n"
+ATTACHED: Final = b"a"
+REVISION: Final = b"r"
+FULL: Final = b"s"
+
+U64: Final = Struct(">Q")
+# Create revision, mod revision, version, lease. The value follows.
+_META: Final = Struct(">QQQQ")
+META_BYTES: Final = _META.size
+pack_meta = _META.pack
+unpack_meta = _META.unpack_from
+ABSENT: Final = pack_meta(0, 0, 0, 0)
+# Type, lengths of the key, its record, and its record before (0: none, or not kept).
+_EVENT: Final = Struct(">BIII")
+_pack_event = _EVENT.pack
+
+
+def store(
+    context: ApplyContext, key: bytes, value: bytes, lease: int, revision: int
+) -> tuple[bytes, bytes]:
+    """Set a key; return its record, and the one before, which is empty if there was none."""
+    stored = KEY + key
+    before = context.get(stored)
+    if before is None:
+        created, version, old_lease = revision, 0, 0
+    else:
+        created, _, version, old_lease = unpack_meta(before)
+    if lease != old_lease:
+        if old_lease:
+            context.delete(ATTACHED + U64.pack(old_lease) + key)
+        if lease:
+            context.put(ATTACHED + U64.pack(lease) + key, b"")
+    record = pack_meta(created, revision, version + 1, lease) + value
+    context.put(stored, record)
+    return record, before or b""
+
+
+def pack_change(kind: int, key: bytes, record: bytes, before: bytes) -> bytes:
+    """Return the change of one key as the history keeps it."""
+    return b"".join((_pack_event(kind, len(key), len(record), len(before)), key, record, before))
+
+
+def keys_of(reader: Reader, lease: int) -> Iterable[bytes]:
+    """Yield the keys that end with a lease."""
+    start = ATTACHED + U64.pack(lease)
+    end = ATTACHED + U64.pack(lease + 1)
+    return (key[len(start) :] for key, _ in reader.scan(start, end))
+
+
+def pair_of(key: bytes, record: bytes) -> pb.KeyValue:
+    """Return the pair that a record holds."""
+    return fill(pb.KeyValue(), key, record)
+
+
+def fill(pair: pb.KeyValue, key: bytes, record: bytes) -> pb.KeyValue:
+    """Set ``pair`` to what a record holds, and return it."""
+    # Field by field takes half as long as a constructor with keywords, on the path of every get.
+    created, modified, version, lease = unpack_meta(record)
+    pair.key = key
+    pair.value = record[META_BYTES:]
+    pair.create_revision = created
+    pair.mod_revision = modified
+    pair.version = version
+    if lease:
+        pair.lease = lease
+    return pair
+
+
+def unpack_changes(payload: bytes) -> Iterator[tuple[pb.KvWatchEvent.Type, bytes, bytes, bytes]]:
+    """Yield (type, key, record, record before) of one revision's changes."""
+    at = 0
+    while at < len(payload):
+        if at + _EVENT.size > len(payload):
+            raise CorruptionError("a change in the history of 'kv' is cut short")
+        kind, key_bytes, record_bytes, before_bytes = _EVENT.unpack_from(payload, at)
+        key_at = at + _EVENT.size
+        record_at = key_at + key_bytes
+        before_at = record_at + record_bytes
+        at = before_at + before_bytes
+        yield kind, payload[key_at:record_at], payload[record_at:before_at], payload[before_at:at]
