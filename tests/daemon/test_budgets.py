@@ -21,7 +21,7 @@ from tests.harness.users import WATCHERS, as_nobody
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be other users")
 
-COUNT = 25_000
+COUNT = 100_000
 QUERIES = 20_000
 
 EVERYTHING = KvQuery(range=KvRange(prefix=True)).SerializeToString()
@@ -139,7 +139,8 @@ def test_a_large_change_is_not_kept_many_times_for_a_watch_that_is_not_read(node
 
 
 def test_a_user_with_read_only_access_has_a_limit_of_streams(node: Node) -> None:
-    asked = b"".join(encode(n, admin.watch(QUIET).request) for n in range(1, 400))
+    from_now = KvWatch(key=b"quiet").SerializeToString()
+    asked = b"".join(encode(n, admin.watch(from_now).request) for n in range(1, 400))
 
     def ask() -> int:
         refused = 0
