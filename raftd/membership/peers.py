@@ -304,7 +304,7 @@ class Peers:
         says itself: by the leader, and by followers for the leader and those it does not reach.
         """
         node, leader_id = self.node, self.node.raft.leader_id
-        for_followers = {leader_id, *self.conditions.unreached_by(leader_id)}
+        for_followers = {leader_id, *self.conditions.unreached().get(leader_id, ())}
         for peer_id, agreed in self.book.replicated.items():
             link = self.outbound.link(peer_id)
             if link is None or not (node.is_leader or peer_id in for_followers):

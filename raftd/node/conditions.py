@@ -102,10 +102,13 @@ class Conditions:
         """Return how many seconds a message to each member and back takes."""
         return {peer_id: said.round_trip for peer_id, said in self._valid().items()}
 
-    def unreached_by(self, peer_id: int) -> set[int]:
-        """Return the members that a peer does not reach, if it has said so lately."""
-        said = self._valid().get(peer_id)
-        return {*self._node.raft.prs.ids()} - {peer_id, *said.condition.reaches} if said else set()
+    def unreached(self) -> dict[int, set[int]]:
+        """Return for each member the others that it does not reach."""
+        members = {*self._node.raft.prs.ids()}
+        return {
+            peer_id: members - {peer_id, *said.condition.reaches}
+            for peer_id, said in self._valid().items()
+        }
 
     def _valid(self) -> dict[int, _Said]:
         since = self._loop.time() - _VALID_SECONDS
@@ -144,7 +147,7 @@ class Conditions:
         """Return the members that reach all that this node reaches, and more."""
         members, reachable = {*self._node.raft.prs.ids()}, self._node.cluster.reachable
         missing = {member for member in members - {self._node.id} if not reachable(member)}
-        return {peer_id for peer_id in self._valid() if self.unreached_by(peer_id) < missing}
+        return {peer_id for peer_id, unreached in self.unreached().items() if unreached < missing}
 
     def stop(self) -> None:
         """Look no more."""
