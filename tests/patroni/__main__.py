@@ -76,14 +76,17 @@ class Postgres:
                 env={"PATH": os.environ["PATH"], "HOME": str(self.folder)}, start_new_session=True,
             )  # fmt: skip
 
-    def kill(self) -> None:
+    def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
         """Kill both, as when a host fails."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
         with contextlib.suppress(OSError, ValueError):
-            pid = int(self.folder.joinpath("data/postmaster.pid").read_text().split()[0])
-            os.kill(pid, signal.SIGKILL)
+            pid_file = self.folder / "data/postmaster.pid"
+            pid = int(pid_file.read_text().split()[0])
+            os.kill(pid, number)
+            if number != signal.SIGKILL:
+                wait_for("PostgreSQL to end", lambda: not pid_file.exists())
 
     def says(self, path: str) -> dict[str, Any]:
         """Return what Patroni answers; nothing if it does not."""
@@ -319,7 +322,7 @@ def main() -> None:
             raise
         finally:
             for server in servers:
-                server.kill()
+                server.kill(signal.SIGQUIT)  # After SIGKILL its shared memory would remain.
 
 
 main()
