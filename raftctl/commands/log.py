@@ -215,7 +215,7 @@ def entry_text(out: Output, entry: LogEntry, decode: str) -> str:
 
 
 def _decoded(data: bytes, decode: str) -> str:
-    if decode == "auto" and not data[:1].isalnum():
+    if decode == "auto" and not data.decode("latin-1").isprintable():
         from raftctl.commands.kv import command_text
 
         return command_text(data) or printable(data)
