@@ -83,6 +83,8 @@ class Proxies:
                 self._tasks.add(task)
                 try:
                     await self._serve(node_id, target, reader, writer)
+                except asyncio.CancelledError:
+                    writer.transport.abort()  # By `close`; asyncio would print it as a failure.
                 finally:
                     self._tasks.discard(task)
 
