@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Sequence
-from errno import EACCES, ECONNREFUSED, ENOENT, EPERM, errorcode
+from contextlib import ExitStack
+from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
 from functools import partial
 from time import monotonic
 from typing import Any, Final
@@ -82,6 +83,21 @@ class Sockets:
         return encode_frame(request.SerializeToString())
 
 
+def connect(path: str) -> socket.socket:
+    """Return a connected socket that does not block, or raise an AdminError. It never waits."""
+    check_path(path)
+    try:
+        with ExitStack() as unless_returned:
+            sock = unless_returned.enter_context(socket.socket(socket.AF_UNIX))
+            sock.setblocking(False)
+            sock.connect(path)
+            check_server(path, sock)
+            unless_returned.pop_all()
+    except OSError as error:
+        raise cannot_connect(path, error) from None
+    return sock
+
+
 def check_path(path: str) -> None:
     """Refuse a path that is longer than the kernel allows."""
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
@@ -119,6 +135,9 @@ def cannot_connect(path: str, error: OSError) -> AdminError:
     elif error.errno == ECONNREFUSED:
         why = "no process listens: raftd has ended without removing its socket"
         hint = "start raftd again, or remove the file"
+    elif error.errno == EAGAIN:
+        why = "too many clients wait to be accepted: raftd is suspended or overloaded"
+        hint = "try again, or ask another member"
     else:
         why = f"cannot connect: {error.strerror or error}"
     details = {"socket": path, "errno": errorcode.get(error.errno or 0, "")}

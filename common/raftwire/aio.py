@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import cached_property
 from itertools import islice
 from math import inf
-from os import getpid
+from os import getpid, read
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
@@ -24,7 +24,7 @@ from raftwire._attempts import (
     timed_out,
     wrong_answer,
 )
-from raftwire._socket import RECEIVE_BYTES, Sockets, cannot_connect, check_path, check_server
+from raftwire._socket import RECEIVE_BYTES, Sockets, connect
 from raftwire.admin import Call, Proposed, Response, Stream, Wait, Whole
 from raftwire.errors import AdminError, Code, LocalError, RemoteError
 from raftwire.frame import FrameDecoder
@@ -145,7 +145,7 @@ class AsyncClient(Sockets, Requests, Asyncio):
             link = self._link
             try:
                 if link is None or link.closed:
-                    link = await self._connect(deadline)
+                    link = await self._connect()
                 return await self._ask(link, call, deadline, timeout)
             except AdminError as error:
                 if attempts is None:
@@ -166,8 +166,8 @@ class AsyncClient(Sockets, Requests, Asyncio):
                     await link.writable.wait()
             except TimeoutError:
                 raise not_taken(link.path) from None
-            if link.closed:
-                raise connection_lost(call, link.path, sent=False)
+        if link.closed:
+            raise link.lost(call, sent=False)
         request_id = link.last_id = link.last_id + 1
         frame = self._encode(call, request_id, deadline - monotonic())
         waiter = link.send(request_id, frame, deadline + GRACE_S)
@@ -182,7 +182,7 @@ class AsyncClient(Sockets, Requests, Asyncio):
         self.last = response
         return read_answer(call, response)
 
-    async def _connect(self, deadline: float) -> _Link:
+    async def _connect(self) -> _Link:
         async with self._dialing:
             if self._link is not None:
                 if not self._link.closed:
@@ -192,22 +192,11 @@ class AsyncClient(Sockets, Requests, Asyncio):
             path = self._path
             loop = asyncio.get_running_loop()
             try:
-                check_path(path)
-                async with asyncio.timeout(max(deadline - monotonic(), 0.001)):
-                    transport, link = await loop.create_unix_connection(
-                        lambda: _Link(loop, path), path
-                    )
-                try:
-                    check_server(path, transport.get_extra_info("socket"))
-                except AdminError:
-                    link.close()
-                    raise
-            except OSError as error:
-                self._turn()
-                raise cannot_connect(path, error) from None
+                sock = connect(path)
             except AdminError:
                 self._turn()
                 raise
+            _, link = await loop.create_unix_connection(lambda: _Link(loop, path), sock=sock)
             self._link = link
             return link
 
@@ -216,23 +205,21 @@ class AsyncClient(Sockets, Requests, Asyncio):
         return self.read(Answers(call._replace(timeout=timeout)))
 
     async def _answers(self, call: Call[T], timeout: float | None) -> AsyncGenerator[T]:
-        path = self._path
-        check_path(path)
-        try:
-            async with asyncio.timeout(self.timeout):
-                reader, writer = await asyncio.open_unix_connection(path, limit=RECEIVE_BYTES)
-        except OSError as error:
-            raise cannot_connect(path, error) from None
+        # A plain socket: a transport drops what has arrived when a write fails.
+        path, loop = self._path, asyncio.get_running_loop()
+        sock = connect(path)
         decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
         inbox: deque[Response] = deque()
         try:
-            check_server(path, writer.get_extra_info("socket"))
-            writer.write(self._encode(call, 1, timeout))
+            with suppress(ConnectionError):  # The node says why it has closed the connection.
+                async with asyncio.timeout(self.timeout):
+                    await loop.sock_sendall(sock, self._encode(call, 1, timeout))
             more = True
             while more:
                 while not inbox:
+                    await asyncio.sleep(0)  # Other tasks run even if there is always more to read.
                     async with asyncio.timeout(None if timeout is None else timeout + GRACE_S):
-                        data = await reader.read(RECEIVE_BYTES)
+                        data = await loop.sock_recv(sock, RECEIVE_BYTES)
                     if not data:
                         raise connection_lost(call, path)
                     inbox.extend(map(admin.parse_response, decoder.feed(data)))
@@ -246,7 +233,7 @@ class AsyncClient(Sockets, Requests, Asyncio):
         except RemoteError as error:
             raise wrong_answer(call, error) from None
         finally:
-            writer.close()
+            sock.close()
 
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
         """Return an iterator of what a stream holds; what makes streams is in ``methods``."""
@@ -395,6 +382,12 @@ class _Link(asyncio.Protocol):
             self.connection_lost(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if exc is not None and self._transport is not None:
+            # After a write has failed the transport reads no more, but answers may have arrived.
+            with suppress(OSError):
+                descriptor = self._transport.get_extra_info("socket").fileno()
+                while not self.closed and (data := read(descriptor, RECEIVE_BYTES)):
+                    self.data_received(data)
         self.close()
         self.resume_writing()
         for waiter, _ in self._waiters.values():
@@ -408,11 +401,11 @@ class _Link(asyncio.Protocol):
     def resume_writing(self) -> None:
         self.writable.set()
 
-    def lost(self, call: Call[Any]) -> AdminError:
+    def lost(self, call: Call[Any], *, sent: bool = True) -> AdminError:
         """Return the error of a request that waited when the connection ended."""
-        if self._failure is not None:
+        if self._failure is not None and sent:
             return wrong_answer(call, self._failure)
-        return connection_lost(call, self.path, refusal=self._refusal)
+        return connection_lost(call, self.path, sent=sent, refusal=self._refusal)
 
     def send(
         self, request_id: int, frame: bytes, deadline: float

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cached_property
@@ -20,7 +19,7 @@ from raftwire._attempts import (
     timed_out,
     wrong_answer,
 )
-from raftwire._socket import RECEIVE_BYTES, Sockets, cannot_connect, check_path, check_server
+from raftwire._socket import RECEIVE_BYTES, Sockets, connect
 from raftwire.admin import Call, Proposed, Response, Stream, Wait, Whole
 from raftwire.errors import AdminError, RemoteError
 from raftwire.frame import FrameDecoder
@@ -133,7 +132,7 @@ class Client(Sockets, Requests, Blocking):
             sleep(delay)
 
     def _ask(self, call: Call[T], deadline: float, timeout: float) -> T:
-        connection = self._take(deadline)
+        connection = self._take()
         try:
             connection.last_id += 1
             frame = self._encode(call, connection.last_id, deadline - monotonic())
@@ -150,18 +149,15 @@ class Client(Sockets, Requests, Blocking):
         self.last = response
         return read_answer(call, response)
 
-    def _take(self, deadline: float) -> _Connection:
+    def _take(self) -> _Connection:
         """Return a connection that no other request uses and that this process has made."""
         while self._idle:
             connection = self._idle.pop()
             if connection.path == self._path and connection.pid == getpid():
                 return connection
             connection.close()
-        return self._connect(deadline)
-
-    def _connect(self, deadline: float) -> _Connection:
         try:
-            return _Connection(self._path, deadline)
+            return _Connection(self._path)
         except AdminError:
             self._turn()
             raise
@@ -176,7 +172,7 @@ class Client(Sockets, Requests, Blocking):
 
     def _answers(self, call: Call[T], timeout: float | None) -> Iterator[T]:
         begin_until = monotonic() + self.timeout
-        connection = _Connection(self._path, begin_until)
+        connection = _Connection(self._path)
         try:
             connection.send(self._encode(call, connection.last_id, timeout), begin_until)
             more = True
@@ -242,24 +238,14 @@ class Client(Sockets, Requests, Blocking):
 class _Connection:
     """One connected socket: a frame out, its answers in."""
 
-    def __init__(self, path: str, deadline: float) -> None:
-        check_path(path)
+    def __init__(self, path: str) -> None:
         self.path = path
         self.pid = getpid()  # After a fork the child must not use it.
         self.last_id = 1
         self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
         self._inbox: deque[Response] = deque()
         self._sent = False
-        self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            self._sock.settimeout(max(deadline - monotonic(), 0.001))
-            self._sock.connect(path)
-            check_server(path, self._sock)
-        except BaseException as error:
-            self._sock.close()
-            if isinstance(error, OSError):
-                raise cannot_connect(path, error) from None
-            raise
+        self._sock = connect(path)
 
     def close(self) -> None:
         self._sock.close()

@@ -381,9 +381,16 @@ class _Connection(asyncio.Protocol):
 
     def _end(self, refusal: Answer) -> None:
         """Write a short answer, the last one."""
-        if not self._transport.is_closing():
-            self._transport.write(_head(refusal, close=True) + cast(bytes, refusal.body))
+        transport = self._transport
+        if transport.is_closing():
+            return
+        transport.write(_head(refusal, close=True) + cast(bytes, refusal.body))
+        if refusal.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             self._close()
+            return
+        # The client still sends, and would get a reset instead of the answer: drop the rest.
+        self._abort_after(self._limits.request)
+        transport.resume_reading()
 
 
 def _head(answer: Answer, *, close: bool) -> bytes:

@@ -306,22 +306,17 @@ def test_bodies_streams_and_limits() -> None:
         last = b"GET / HTTP/1.1\r\nX-More: end\r\nConnection: close\r\n\r\n"
         answers = raw(many + b"1" + many + b"2" + last)
         assert re.findall(rb"\r\n\r\n(\w+)", answers) == [b"1HTTP", b"2HTTP", b"end"]
-        for status, bad in {
-            b"400": b"hello\r\n\r\n",
-            b"431": b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 2000 + b"\r\n",
-            b"413": b"POST / HTTP/1.1\r\nContent-Length: 9000\r\n\r\n" + b"x" * 9000,
-        }.items():
-            assert raw(bad).split()[1] == status
-        chunked = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        assert raw(b"hello\r\n\r\n").split()[1] == b"400"
+        assert raw(b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 2000 + b"\r\n").split()[1] == b"431"
         with socket.create_connection(("127.0.0.1", port), timeout=10) as endless:
             endless.sendall(b"GET / HTTP/1.1\r\nA: ")
             while not select.select([endless], [], [], 0.05)[0]:
                 endless.sendall(b"b" * 9000)
             assert endless.recv(12) == b"HTTP/1.1 431"
-        assert raw(chunked + b"1\r\nx\r\n" * 6000).split()[1] == b"413"
         # Of two clients whose requests take too much memory together, the faster one is served.
         with socket.create_connection(("127.0.0.1", port), timeout=10) as slow:
             slow.sendall(b"POST / HTTP/1.1\r\nContent-Length: 6000\r\n\r\n" + b"x" * 5999)
+            raw(last)  # By its answer the server has read what was sent before.
             connection.request("POST", "/", b"y" * 7000)
             assert connection.getresponse().read() == b"y" * 7000
             with contextlib.suppress(ConnectionError):
@@ -330,17 +325,27 @@ def test_bodies_streams_and_limits() -> None:
             b"POST / HTTP/1.1\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
         )
         assert raw(smuggled).split()[1] == b"400"
-        # Idle connections are closed in time: without, during, and after a request.
+        # Most clients read the answer only after they have sent everything.
+        for body in bytes(8001), bytes(20_000_000), [b"x"] * 6000:
+            connection.request("POST", "/", body)
+            with connection.getresponse() as answer:
+                assert answer.status == 413
+
+    def idle(port: int) -> None:
+        """Idle connections are closed in time: without, during, and after a request."""
+        raw = Web(port).raw
         assert raw(b"") == raw(b"GET / HT") == b""
+        assert b" 413 " in raw(b"POST / HTTP/1.1\r\nContent-Length: 99999\r\n\r\n" + bytes(9000))
         offers = b"Upgrade: h2c\r\nConnection: Upgrade\r\nExpect: 100-continue\r\n"
         answers = raw(b"POST / HTTP/1.1\r\n" + offers + b"Content-Length: 3\r\n\r\nabc")
         assert re.findall(rb"HTTP/1.1 (\d+)", answers) == [b"100", b"200"]
         assert answers.endswith(b"abc")
 
     async def main() -> None:
-        limits = Limits(3, body_bytes=8000, request=0.3, idle=0.3, held_bytes=10_000)
-        async with serving(handle, limits) as port:
-            await asyncio.to_thread(client, port)
+        for use, wait in (client, 60), (idle, 1):
+            limits = Limits(9, body_bytes=8000, request=wait, idle=wait, held_bytes=10_000)
+            async with serving(handle, limits) as port:
+                await asyncio.to_thread(use, port)
 
     asyncio.run(main())
 

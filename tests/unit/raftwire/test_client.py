@@ -13,10 +13,12 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from queue import Queue
 from typing import Any, Protocol
 from zlib import crc32
 
 import pytest
+import uvloop
 
 import raftwire
 from raftwire import admin, kv
@@ -65,8 +67,10 @@ class Blocking:
 
 
 class Asyncio:
+    new_loop: Any = staticmethod(asyncio.new_event_loop)
+
     def __init__(self, *sockets: str, **options: Any) -> None:
-        self.runner = asyncio.Runner()
+        self.runner = asyncio.Runner(loop_factory=self.new_loop)
 
         async def make() -> raftwire.AsyncClient:
             return raftwire.AsyncClient(*sockets, **options)
@@ -99,6 +103,10 @@ class Asyncio:
         self.runner.close()
 
 
+class Uvloop(Asyncio):
+    new_loop = staticmethod(uvloop.new_event_loop)
+
+
 def attribute(client: object, path: str) -> Callable[..., Any]:
     value: Any = client
     for name in path.split("."):
@@ -109,7 +117,7 @@ def attribute(client: object, path: str) -> Callable[..., Any]:
 Make = Callable[..., Facing]
 
 
-@pytest.fixture(params=[Blocking, Asyncio])
+@pytest.fixture(params=[Blocking, Asyncio, Uvloop])
 def make(request: pytest.FixtureRequest) -> Iterator[Make]:
     made: list[Facing] = []
 
@@ -323,6 +331,9 @@ def test_a_node_that_never_accepts(make: Make, short_dir: Path) -> None:
         with pytest.raises(AdminError) as caught:
             make(path, timeout=0.1)("propose", b"x")
         assert caught.value.outcome is Outcome.UNKNOWN
+        with pytest.raises(AdminError, match="too many clients wait") as caught:
+            make(path)("propose", b"x")
+        assert (caught.value.code, caught.value.outcome) == (Code.CONNECT, Outcome.NOT_APPLIED)
 
 
 def test_no_socket(make: Make, short_dir: Path) -> None:
@@ -385,6 +396,22 @@ def test_a_refusal_without_a_request_id(make: Make, node: Node) -> None:
         make(node(handle).socket)("propose", b"x" * 3_000_000)
     assert caught.value.code is Code.TOO_LARGE
     assert caught.value.outcome is Outcome.NOT_APPLIED
+
+
+@pytest.mark.parametrize("asked", [("propose", b"x"), ("events",)], ids=["request", "stream"])
+def test_a_refusal_is_read_when_the_request_cannot_be_written(
+    make: Make, short_dir: Path, monkeypatch: pytest.MonkeyPatch, asked: tuple[Any, ...]
+) -> None:
+    def refuse(*_: object) -> None:
+        with listener.accept()[0] as sock:
+            sock.sendall(encode_frame(refusal(Code.PERMISSION).SerializeToString()))
+
+    # It is called between connecting and writing.
+    monkeypatch.setattr("raftwire._socket.check_server", refuse)
+    with socket.create_server(str(short_dir / "s"), family=socket.AF_UNIX) as listener:
+        with pytest.raises(AdminError) as caught:
+            make(listener.getsockname())(*asked)
+        assert (caught.value.code, caught.value.outcome) == (Code.PERMISSION, Outcome.NOT_APPLIED)
 
 
 def test_a_key_that_is_too_long_is_not_sent(make: Make, node: Node) -> None:
@@ -463,6 +490,27 @@ def test_propose_many_continues_after_a_lost_connection(make: Make, node: Node) 
     assert [result.reply.index for result in results[:3]] == [1, 1, 1]
     assert results[-1].reply.index == 2
     assert [result.key for result in results] == [key for _, key in items]
+
+
+def test_an_answer_is_read_when_a_later_request_cannot_be_written(make: Make, node: Node) -> None:
+    held: Queue[tuple[Request, FakeConnection]] = Queue()
+
+    def hold(request: Request, connection: FakeConnection) -> bool:
+        held.put((request, connection))
+        return True
+
+    def items() -> Iterator[bytes]:
+        yield from (b"1", b"2")
+        request, connection = held.get(timeout=30)
+        # More than the client reads before it writes again.
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2**20)
+        connection.answer(request, propose_reply(2, result=bytes(300_000)))
+        connection.sock.shutdown(socket.SHUT_RDWR)
+        yield b"3"
+
+    one = node(in_turn(always(propose_reply), hold, hang_up))
+    results = make(one.socket)("propose_many", items(), inflight=2)
+    assert [result.error for result in results[:2]] == [None, None]
 
 
 def test_propose_many_without_keys_after_a_lost_connection(make: Make, node: Node) -> None:
