@@ -293,7 +293,7 @@ def abort(
 
     The old majority is enough, even if the new one is dead. Works as long as the change is not
     finalized. If there is no leader and none is elected, the old voters campaign for it, one after
-    the other; --campaign has this node do so at once. Learners that joined for the change stay.
+    the other; with --campaign this node begins at once. Learners that joined for the change stay.
     """
     if not dry_run:
         session.confirm("Go back to the cluster as it was before the change?")

@@ -50,11 +50,11 @@ class MembershipService(Subject):
             else:
                 reply = await self._record(caller, request, end)
         except AdminError as error:
-            stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM)
+            stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
             joint = node.raft.prs.is_in_membership_change()
             if request.no_forward or not (abort and stuck and joint):
                 raise
-            reply = await self._abort_without_leader(caller, change, end)
+            reply = await self._abort_without_leader(caller, change, end, error)
         if not (change.no_wait or reply.unchanged):
             await self._member.membership.complete(change, reply, end)
         reply.took_ms = int((node.loop.time() - started) * 1000)
@@ -93,20 +93,21 @@ class MembershipService(Subject):
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
 
     async def _abort_without_leader(
-        self, caller: Caller, change: pb.MemberChangeRequest, end: float
+        self, caller: Caller, change: pb.MemberChangeRequest, end: float, failure: AdminError
     ) -> pb.MemberChangeReply:
         """Have one old voter after the other campaign by the old majority alone.
 
         Taking the change back is what was asked for, and with no leader there is no other way.
+        ``failure`` is that of the attempt before; the last one is raised.
         """
         node = self._node
         old = node.raft.prs.configuration.voters
         others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
-        failure = node.cluster.no_leader_error()
+        stands = node.id in old and failure.code != Code.CAMPAIGN_LOST
         request = Request(id=1, no_forward=True)
         request.member_change.CopyFrom(change)
         request.member_change.campaign = True
-        for peer_id in [node.id, *others] if node.id in old else others:
+        for peer_id in [node.id, *others] if stands else others:
             left = end - self._node.loop.time()
             if left <= 0:
                 break

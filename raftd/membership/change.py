@@ -202,7 +202,8 @@ class Membership:
             leader_leaves=self._node.id not in target.voters,
         )
         _warn(reply, target, unreachable)
-        if not request.unsafe:
+        # A change that is recorded continues in any case, and waits for the nodes that it needs.
+        if not request.unsafe and not self._is_planned(request):
             require_majority(target.voters, unreachable)
             _require_new_voters(target.voters - {*before.voters}, unreachable)
         self._set_addresses(reply, target.ids, addresses)

@@ -328,6 +328,10 @@ def test_an_interrupted_command_leaves_the_change_to_the_cluster(cluster: Cluste
     wait_for("node 4 to have run for a second", is_up)
     assert links(leader, 4) == ["peer connected"], "it was disconnected before it was added"
     cluster[4].signal(signal.SIGSTOP)
+    with leader.client(30.0) as client:
+        client.member_change([1, 2, 4], no_wait=True)
+    # Now a new change would be refused. The same one is continued.
+    wait_for("node 4 to count as silent", lambda: "peer unreachable" in links(leader, 4))
     running = start_ctl(cluster, 1, "member", "change", "--voters", "1,2,4")
     try:
         assert running.stderr is not None

@@ -27,6 +27,25 @@ def leaderless(cluster: Cluster, node_id: int) -> bool:
     return status is not None and status.leader == 0
 
 
+def test_abort_at_a_node_whose_log_is_too_short_to_be_elected() -> None:
+    with running_cluster() as cluster:
+        join(cluster, 4, 5)
+        lead(cluster, 2)
+        with cluster[1].client(30.0) as client:
+            change(client, "begin", voters=[1, 4, 5])
+            wait_for("node 3 to be joint", lambda: phases(cluster, 3) == {"joint"})
+            cluster[3].kill()
+            client.propose(b"node 3 lacks this", "key")
+        for node_id in 4, 5, 2:
+            cluster[node_id].kill()
+        cluster[3].start()
+        wait_for("no leader", lambda: leaderless(cluster, 1) and leaderless(cluster, 3))
+        ran = ctl(cluster, 3, "member", "abort", "--campaign", "--timeout", "60s")
+        assert ran.code == 0, ran.err
+        assert "node 1 campaigned" in ran.out + ran.err
+        same_configuration(cluster, (1, 3), voters=[1, 2, 3])
+
+
 @pytest.mark.parametrize("leader_dies", [False, True])
 def test_abort_when_the_new_majority_is_dead(leader_dies: bool) -> None:
     with running_cluster() as cluster:
