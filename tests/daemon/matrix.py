@@ -16,6 +16,7 @@ from __future__ import annotations
 import argparse
 import json
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -544,6 +545,7 @@ def main() -> int:
     parser.add_argument("--only", default="", metavar="ITEM[:ROLE]", help="a part of the table")
     parser.add_argument("--budget", type=float, default=3600.0, metavar="SECONDS")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the data is removed.
     end = time.monotonic() + options.budget
     chosen = cells(options.only)
     found: dict[tuple[str, str], str] = {}

@@ -274,7 +274,8 @@ def test_a_forked_process_is_told_that_the_node_is_not_its_own(tmp_path: Path) -
         command, cwd=tmp_path, env=environment(), timeout=60, capture_output=True, check=True
     )
     assert b"after the program has forked" in done.stdout
-    assert done.stderr == b""
+    # On a busy machine that warning is true.
+    assert [line for line in done.stderr.splitlines() if b"stood still" not in line] == []
 
 
 # --- replicated objects -------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import tempfile
 from typing import TYPE_CHECKING
 
 from raft.eraftpb import ConfState, Entry
@@ -31,12 +32,12 @@ def check_restored(world: World, rng: random.Random) -> None:
     if not world.files:
         return
     world.checker.count("restored")
-    file = os.memfd_create("snapshot")
-    os.write(file, rng.choice([*world.files.values()]))
-    os.lseek(file, 0, os.SEEK_SET)
-    with open(os.dup(file), "rb") as stream:
+    with tempfile.TemporaryFile(buffering=0) as stream:
+        stream.write(rng.choice([*world.files.values()]))
+        stream.seek(0)
         index = StreamReader(stream).header.index
-    os.lseek(file, 0, os.SEEK_SET)
+        stream.seek(0)
+        file = os.dup(stream.fileno())  # `restore` closes it.
     store = MemoryStore()
     identity = Identity(bytes(16), 1, "kv")
     log = restore(store, file, identity, ConfState(voters=[1]), {1: "host1"})
