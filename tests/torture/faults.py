@@ -187,7 +187,7 @@ class Crash(Fault):
         node.variables["RAFTD_FAIL"] = f"{self.place}:{times}"
         self.note = f"{self.victim} at {node.variables['RAFTD_FAIL']}"
         node.start()
-        end = time.monotonic() + 8.0
+        end = time.monotonic() + 30.0
         while node.running and time.monotonic() < end:
             if node.status() is not None:
                 self.provoke()

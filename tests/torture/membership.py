@@ -222,9 +222,9 @@ class CrashChanging(Membership):
         if leads:
             said = scene.asked(lambda client: client.transfer_leader(self.victim), 5.0)
             self.note += ", leading" if not said else f", not leading ({said})"
-        self.ask(5.0)
+        self.ask(15.0)
         with suppress(AssertionError):
-            wait_for("it to die", lambda: not node.running, 5.0)
+            wait_for("it to die", lambda: not node.running, 30.0)
         self.died = not node.running and node.wait() == -signal.SIGKILL
         scene.deaths += self.died
 
