@@ -558,3 +558,14 @@ def test_a_log_behaves_as_a_list_of_terms(data: st.DataObject) -> None:
         high = min(model.committed, log.persisted)
         assert log.has_next_entries() is (high > model.applied)
         assert [e.index for e in log.next_entries()] == list(range(model.applied + 1, high + 1))
+
+
+@pytest.mark.parametrize("first", [2, 3, 4])
+def test_entries_that_replace_stored_ones_are_applied_only_once_stored(first: int) -> None:
+    log = log_of(1, 1, 1)
+    assert log.append(entries((first, 2))) == first
+    assert log.persisted == first - 1
+    log.commit_to(first)
+    assert log.has_next_entries()
+    log.applied_to(first - 1)
+    assert not log.has_next_entries()
