@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import tempfile
 from typing import TYPE_CHECKING
@@ -32,15 +31,13 @@ def check_restored(world: World, rng: random.Random) -> None:
     if not world.files:
         return
     world.checker.count("restored")
-    with tempfile.TemporaryFile(buffering=0) as stream:
-        stream.write(rng.choice([*world.files.values()]))
-        stream.seek(0)
-        index = StreamReader(stream).header.index
-        stream.seek(0)
-        file = os.dup(stream.fileno())  # `restore` closes it.
     store = MemoryStore()
     identity = Identity(bytes(16), 1, "kv")
-    log = restore(store, file, identity, ConfState(voters=[1]), {1: "host1"})
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(rng.choice([*world.files.values()]))
+        with open(file.name, "rb") as stream:
+            index = StreamReader(stream).header.index
+        log = restore(store, file.name, identity, ConfState(voters=[1]), {1: "host1"})
     applier = Applier(log, create("kv"), lambda _: ConfState())
     if applier.index <= world.checker.committed:
         raise Violation("I13", f"index {applier.index} is used again after a restore")
