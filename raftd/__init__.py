@@ -9,7 +9,7 @@ storage/          the log, the key-value store below it, the identity of the dat
 config/           options, their values, the daemon's settings, reloading them
 state_machine/    the interface for plug-ins, applying entries, client keys, ``kv``, ``log``
 transport/        sockets, TLS, frames between members
-node/             the loop that owns the Raft core: proposals, reads, flushes, admission, compaction
+consensus/        the loop that owns the Raft core: proposals, reads, flushes, admission, compaction
 membership/       the other members, their addresses, membership changes
 snapshot/         format, making, sending, receiving, installing
 member.py         all of the above in one object: a member of a cluster

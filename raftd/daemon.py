@@ -282,7 +282,7 @@ class Daemon:
         process = ProcessService(config, self._reloader, self._events, metrics, self.log)
         admin.service.handlers |= process.handlers
         pages = Pages(member, watchdog, Overview(member, self._events), metrics)
-        raft = member.node.raft
+        raft = member.consensus.raft
         logging.set_context(lambda: {"term": raft.term, "index": raft.raft_log.applied})
         ports: list[_Port] = []
         if config.metrics_listen is not None:
@@ -328,7 +328,7 @@ class Daemon:
         """Log the state of the node and of every task (SIGUSR1); nothing that clients sent."""
         out = io.StringIO()
         if self._member is not None:
-            node = self._member.node
+            node = self._member.consensus
             out.write(f"{node.cluster.summary()}, leader: {node.raft.leader_id}\n")
             out.write(f"commit: {node.raft.raft_log.committed}, pending: {len(node.proposals)}\n")
             for name, value in sorted(self._member.counters().items()):
@@ -361,7 +361,7 @@ class Daemon:
         error = context.get("exception")
         if isinstance(error, _FATAL) and not isinstance(error, StoreClosed):
             if self._member is not None:
-                self._member.node.fail(error)
+                self._member.consensus.fail(error)
             else:
                 self._failed(error)
 

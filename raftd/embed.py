@@ -16,8 +16,8 @@ from raftd.bootstrap import open_member
 from raftd.config.daemon_config import DaemonConfig, load
 from raftd.config.options import BY_NAME
 from raftd.config.reload import Reloader
+from raftd.consensus.pending import Awaited
 from raftd.member import Member
-from raftd.node.pending import Awaited
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.replicated_object import Replicated
@@ -221,7 +221,7 @@ class Node:
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
         client, timeout = Awaited(), min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000)
-        refused = self._running().node.propose(client, 0, command, key, timeout)
+        refused = self._running().consensus.propose(client, 0, command, key, timeout)
         applied: Applied = await client.result(refused)
         if applied.outcome != ApplyOutcome.APPLIED:
             raise refused_by_machine(applied)
@@ -236,7 +236,7 @@ class Node:
             raftd.AdminError: There is no leader, or this node lags behind.
         """
         client = Awaited()
-        await client.result(self._running().node.read(client, 0, None, timeout))
+        await client.result(self._running().consensus.read(client, 0, None, timeout))
 
     async def query(
         self, request: bytes, *, linearizable: bool = True, timeout: float = TIMEOUT
@@ -260,7 +260,7 @@ class Node:
         except CommandRefused as refusal:
             raise AdminError(Code.REFUSED, str(refusal)) from None
         except StoreError as error:
-            member.node.fail(error)  # A node that cannot read its data must not vote either.
+            member.consensus.fail(error)  # A node that cannot read its data must not vote either.
             raise
 
     # --- leadership and members ---------------------------------------------------------------
@@ -271,12 +271,12 @@ class Node:
         member = self._member  # Read once: other threads ask, too.
         if member is None or self._failure is not None:
             return False
-        return 0 < member.node.leading_term == member.applier.term
+        return 0 < member.consensus.leading_term == member.applier.term
 
     @property
     def leader(self) -> int:
         """The id of the leader that this node knows; 0: none."""
-        return self._running().node.raft.leader_id
+        return self._running().consensus.raft.leader_id
 
     @property
     def members(self) -> dict[int, str]:
@@ -295,7 +295,7 @@ class Node:
         """
         async with asyncio.timeout(timeout):
             while not (found := condition()):
-                await self._running().node.changed()
+                await self._running().consensus.changed()
             return found
 
     async def ready(self, *, timeout: float | None = None) -> None:
@@ -349,7 +349,7 @@ class Node:
 
     def _leads_after(self, term: int | None) -> int:
         """Return the term in which this node leads, if it is later than ``term``; else 0."""
-        now = self._running().node.raft.term
+        now = self._running().consensus.raft.term
         return now if self.is_leader and now > (term or 0) else 0
 
     async def membership(self) -> AsyncIterator[dict[int, str]]:
@@ -363,7 +363,7 @@ class Node:
 
     def leads_in(self, term: int) -> bool:
         """Return whether this node still leads in ``term``."""
-        return self.is_leader and self._running().node.raft.term == term
+        return self.is_leader and self._running().consensus.raft.term == term
 
 
 class Term(int):

@@ -15,20 +15,20 @@ from typing import Final, Protocol
 from raft import Config, RawNode, ReadOnlyOption, Ready
 from raft.eraftpb import ConfState
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
+from raftd.consensus.compaction import Compaction
+from raftd.consensus.conditions import Conditions
+from raftd.consensus.flush import Threads
+from raftd.consensus.health import Health, judge
+from raftd.consensus.leader import LeaderDuties
+from raftd.consensus.lease_expiry import LeaseKeeper
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
+from raftd.consensus.quota import Quota
+from raftd.consensus.ready import Driver
 from raftd.failpoints import hit_changes
 from raftd.membership.change import Membership
 from raftd.membership.peers import Peers, RequestServer
 from raftd.membership.planned import PlannedChange
-from raftd.node.compaction import Compaction
-from raftd.node.conditions import Conditions
-from raftd.node.flush import Threads
-from raftd.node.health import Health, judge
-from raftd.node.leader import LeaderDuties
-from raftd.node.leases import LeaseKeeper
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
-from raftd.node.quota import Quota
-from raftd.node.ready import Driver
 from raftd.snapshot.install import clear_stage
 from raftd.snapshot.snapshots import Snapshots
 from raftd.state_machine import StateMachine
@@ -100,7 +100,7 @@ class Member:
         self.peers = Peers(config, store, self.applier, incarnation, security, log)
         self.book, self.relays = self.peers.book, self.peers.relays
         self.outbound = self.peers.outbound
-        self.node = RaftLoop(
+        self.consensus = RaftLoop(
             config,
             raw,
             Driver(raw, self._persist, partial(hit_changes, "durable")),
@@ -111,17 +111,19 @@ class Member:
             log=log,
             loop=loop,
         )
-        self._planned = PlannedChange(self.node, self.applier, store.identity.cluster_id)
-        self.membership = Membership(self.node, self._planned, self.book, self.peers.probe)
+        self._planned = PlannedChange(self.consensus, self.applier, store.identity.cluster_id)
+        self.membership = Membership(self.consensus, self._planned, self.book, self.peers.probe)
         self._threads = threads = Threads()
         dial = self.peers.dial_for_snapshot
-        self.snapshots = Snapshots(self.node, self._writer, dial, threads)
-        self.compaction = Compaction(self.node, self._writer, self.snapshots.needed_from, threads)
-        self.duties = LeaderDuties(self.node, self.applier)
-        self.quota = Quota(self.node, self._writer, self.compaction, self.duties)
-        self.conditions = Conditions(self.node, self.quota, self.applier, now_ms)
+        self.snapshots = Snapshots(self.consensus, self._writer, dial, threads)
+        self.compaction = Compaction(
+            self.consensus, self._writer, self.snapshots.needed_from, threads
+        )
+        self.duties = LeaderDuties(self.consensus, self.applier)
+        self.quota = Quota(self.consensus, self._writer, self.compaction, self.duties)
+        self.conditions = Conditions(self.consensus, self.quota, self.applier, now_ms)
         holder = machine if isinstance(machine, LeaseHolder) else None
-        self.leases = LeaseKeeper(self.node, holder, loop) if holder is not None else None
+        self.leases = LeaseKeeper(self.consensus, holder, loop) if holder is not None else None
 
     def _persist(self, ready: Ready) -> Sequence[Applied]:
         started = time.perf_counter()
@@ -134,16 +136,16 @@ class Member:
     def attach(self, requests: Requests) -> None:
         """Take what serves the requests of clients and of other members."""
         self.requests = requests
-        self.peers.attach(self.node, self.snapshots, self.conditions, requests)
+        self.peers.attach(self.consensus, self.snapshots, self.conditions, requests)
 
     def start(self) -> None:
         """Serve clients; `peers.connect` takes part in the cluster."""
-        self.node.start()
+        self.consensus.start()
         self.conditions.start()
 
     async def wind_down(self, seconds: float) -> None:
         """Hand leadership over and finish what clients wait for, within ``seconds``."""
-        node = self.node
+        node = self.consensus
         deadline = self.loop.time() + seconds
         node.closing = True
         if self.config.transfer_on_stop and node.is_leader:
@@ -163,7 +165,7 @@ class Member:
         self.conditions.stop()
         if self.leases is not None:
             self.leases.close()
-        self.node.stop()
+        self.consensus.stop()
 
     async def close(self, clean: bool) -> None:
         """Close all connections and the data, after `stop`; ``clean``: the node has not failed.
@@ -186,7 +188,7 @@ class Member:
                 raise
             self._log.error("the data could not be closed in good order", reason=str(error))
 
-    # --- what the node's loop reports: see `raftd.node.context.Owner` -------------------------
+    # --- what the node's loop reports: see `raftd.consensus.context.Owner` -------------------------
 
     def failed(self, error: BaseException) -> None:
         """The member must stop."""
@@ -231,14 +233,16 @@ class Member:
 
     def peer_ids(self) -> list[int]:
         """Return the ids of all other members."""
-        return [peer_id for peer_id in self.node.raft.prs.ids() if peer_id != self.node.id]
+        return [
+            peer_id for peer_id in self.consensus.raft.prs.ids() if peer_id != self.consensus.id
+        ]
 
     def health(self, max_lag: int = 0) -> Health:
         """Return the health of the cluster, as this node sees it.
 
         More than ``max_lag`` committed entries to be applied make it degraded; 0: no limit.
         """
-        node, material = self.node, self.security.material
+        node, material = self.consensus, self.security.material
         log = node.raft.raft_log
         return judge(
             replace(
@@ -254,10 +258,10 @@ class Member:
 
     def counters(self) -> dict[str, int]:
         """Return the number of events since the start, by name."""
-        counters = self.node.counters
+        counters = self.consensus.counters
         found = {name: getattr(counters, name) for name in type(counters).__slots__}
         found["messages_dropped"] = self.peers.outbound.dropped
-        for kind, count in self.node.refusals.items():
+        for kind, count in self.consensus.refusals.items():
             found[f"refused_message_{kind}"] = count
         for reason, count in self.peers.inbound.refused.items():
             found[f"refused_connection_{reason}"] = count

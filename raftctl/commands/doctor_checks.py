@@ -71,7 +71,7 @@ def running(seen: Seen) -> list[Finding]:
 
 
 def _health(seen: Seen) -> Iterator[Finding]:
-    """Repeat what the node itself says of the cluster's health; see raftd/node/health.py."""
+    """Repeat what the node itself says of the cluster's health; see raftd/consensus/health.py."""
     health = seen.status.health
     for reason in health.reasons:
         state = WARN if reason.state == "degraded" else FAIL

@@ -21,7 +21,7 @@ class Answers:
     def __init__(self, member: Member, log: Log) -> None:
         self._log = log
         self._machine_failure = ""
-        self._raft = member.node.raft
+        self._raft = member.consensus.raft
         self._applier = member.applier
         self._cluster_id = member.identity.cluster_id.hex()
         self._failure: AdminError | None = None

@@ -47,7 +47,7 @@ class LogService(Subject):
 
     async def _log_stat(self, caller: Caller, request: Request) -> Message:
         store = self._member.store
-        log = self._member.node.raft.raft_log
+        log = self._member.consensus.raft.raft_log
         info = self._member.snapshots.info()
         stat = pb.LogStatReply(
             first_index=store.first_index(),
@@ -104,7 +104,7 @@ class LogService(Subject):
             if not left:
                 position = found[-1].index + 1
             if found or pace.due(position):
-                log = self._member.node.raft.raft_log
+                log = self._member.consensus.raft.raft_log
                 pace.told(position)
                 yield pb.LogReadReply(
                     entries=found,
@@ -204,7 +204,7 @@ class _Pace:
         timeout = None if self.knows(position) else _UNTOLD_SECONDS
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._member.node.changed()
+                await self._member.consensus.changed()
 
 
 class _Bell:
@@ -254,7 +254,7 @@ class _Bell:
     async def _follow(self, machine: KvMachine) -> None:
         while True:
             behind = self._position <= machine.revision
-            await (asyncio.sleep(0) if behind else self._member.node.changed())
+            await (asyncio.sleep(0) if behind else self._member.consensus.changed())
             start = self._position
             try:
                 keys, self._position = machine.changed(self._member.applier.reader, start)
@@ -337,7 +337,7 @@ class _RaftLog:
 
     def __init__(self, member: Member, read: pb.LogReadRequest) -> None:
         self._store = member.store
-        self._log = member.node.raft.raft_log
+        self._log = member.consensus.raft.raft_log
         self._read = read
         self._types = frozenset(read.types) or frozenset({"normal", "noop", "control", "conf"})
 

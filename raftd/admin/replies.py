@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from raft import ProgressState, majority
+from raftd.consensus import health
+from raftd.consensus.health import MemberStatus
 from raftd.member import Member
 from raftd.membership.change import configuration_message
-from raftd.node import health
-from raftd.node.health import MemberStatus
 from raftd.telemetry.timing import now_ms
 from raftd.version import __version__
 from raftwire import admin, peer
@@ -27,7 +27,7 @@ _STATES: Final = {
 
 def status_reply(member: Member) -> pb.StatusReply:
     """Return the node's own view of itself and the cluster."""
-    node, config = member.node, member.config
+    node, config = member.consensus, member.config
     raft = node.raft
     log = raft.raft_log
     now = member.loop.time()
@@ -140,7 +140,7 @@ def health_message(found: health.Health) -> pb.Health:
 
 def progress_reply(member: Member) -> pb.ProgressReply:
     """Return the leader's view of every member; on another node, only its own row."""
-    node = member.node
+    node = member.consensus
     raft = node.raft
     prs = raft.prs
     last = raft.raft_log.last_index()
@@ -196,7 +196,7 @@ def progress_reply(member: Member) -> pb.ProgressReply:
 
 
 def member_list_reply(member: Member) -> pb.MemberListReply:
-    node = member.node
+    node = member.consensus
     prs = node.raft.prs
     state = prs.to_conf_state()
     now = member.loop.time()
@@ -225,7 +225,7 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
 
 def member_status_reply(member: Member) -> pb.MemberStatusReply:
     """Return how far a change of membership is, and what to do next."""
-    node = member.node
+    node = member.consensus
     raft = node.raft
     prs = raft.prs
     state = node.cluster.configuration()
@@ -273,7 +273,7 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
 
 
 def _acked(member: Member, node_id: int, pending: int) -> bool:
-    node = member.node
+    node = member.consensus
     if pending and node.is_leader:
         progress = node.raft.prs.get(node_id)
         return progress is not None and progress.matched >= pending

@@ -18,7 +18,7 @@ from raftd.admin.budget import Account
 from raftd.admin.handler import Caller
 from raftd.admin.service import MemberRequests, Service
 from raftd.config.daemon_config import DaemonConfig
-from raftd.node.pending import over_limit
+from raftd.consensus.pending import over_limit
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import error_response, parse_request, read_id

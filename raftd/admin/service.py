@@ -17,9 +17,9 @@ from raftd.admin.access import AccessLog, Right, User, refusal, rule_of
 from raftd.admin.answers import Answers
 from raftd.admin.budget import Account, Rounds
 from raftd.admin.handler import Caller, Handler, handlers_of, seconds_of
+from raftd.consensus.pending import HOLD_ELECTIONS, Awaited, Client, Told, over_limit
 from raftd.member import Member
 from raftd.membership.change import error_of
-from raftd.node.pending import HOLD_ELECTIONS, Awaited, Client, Told, over_limit
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import Request, Response, error_from_message, parse_response
@@ -177,7 +177,7 @@ class Service:
     # --- proposals and reads ------------------------------------------------------------------
 
     def _propose(self, caller: Caller, request: Request) -> AdminError | None:
-        propose, node = request.propose, self.member.node
+        propose, node = request.propose, self.member.consensus
         key = propose.key
         if key and len(key.encode()) > limits.KEY_BYTES_MAX:
             return AdminError(Code.TOO_LARGE, f"a key has at most {limits.KEY_BYTES_MAX} bytes")
@@ -217,12 +217,12 @@ class Service:
             return AdminError(Code.TOO_LARGE, f"the proposal has {size} bytes; the limit is {most}")
         command = ControlCommand()
         command.noop.padding = request.propose.data
-        return self.member.node.proposals.propose_control(
+        return self.member.consensus.proposals.propose_control(
             client, request.id, command.SerializeToString(), seconds_of(request)
         )
 
     def _query(self, caller: Caller, request: Request) -> AdminError | None:
-        query, node = request.query, self.member.node
+        query, node = request.query, self.member.consensus
         if query.consistency == pb.QueryRequest.STALE:
             stale_ms = min(
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
@@ -251,7 +251,7 @@ class Service:
     async def linearize(self, request: Request) -> int:
         """Wait until this node's state holds all that was acknowledged by now; return its index."""
         client = Awaited()
-        refused = self.member.node.read(client, 0, None, seconds_of(request))
+        refused = self.member.consensus.read(client, 0, None, seconds_of(request))
         index: int = await client.result(refused)
         return index
 
@@ -269,11 +269,11 @@ class Service:
         most, count = limits.LEASES_PER_REQUEST_MAX, len(wanted.ids)
         if count > most:
             raise AdminError(Code.TOO_LARGE, f"a request names at most {most} leases, not {count}")
-        if not self.member.node.is_leader:
+        if not self.member.consensus.is_leader:
             return await self.relay(caller, request)
         # Confirms that this node leads now, and applies all that was acknowledged.
         await self.linearize(request)
-        if not self.member.node.is_leader:
+        if not self.member.consensus.is_leader:
             raise self.not_leader()
         times = keeper.renew(wanted.ids) if wanted.renew else keeper.left(wanted.ids)
         return pb.LeasesReply(
@@ -284,7 +284,7 @@ class Service:
 
     def not_leader(self) -> AdminError:
         """Return the refusal of what only the leader does."""
-        raft = self.member.node.raft
+        raft = self.member.consensus.raft
         return AdminError(
             Code.NOT_LEADER,
             f"node {raft.id} does not lead; the leader is "
@@ -296,7 +296,7 @@ class Service:
         """Have the leader serve ``request``, unless it was passed on before already."""
         if request.no_forward:
             raise self.not_leader()
-        node, seconds = self.member.node, seconds_of(request)
+        node, seconds = self.member.consensus, seconds_of(request)
         started = node.loop.time()
         if not leader_id:
             patience = min(seconds, HOLD_ELECTIONS * node.election_timeout)
@@ -336,7 +336,7 @@ class Subject(ABC):
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._member, self._node = service.member, service.member.node
+        self._member, self._node = service.member, service.member.consensus
         service.handlers |= handlers_of(*self.serves())
 
     @abstractmethod
@@ -405,7 +405,7 @@ class MemberRequests:
         user = User(relay.uid, relay.pid, relay.role, relay.name)
         client = _Passed(service, user, self._account, peer_id)
         client.tasks = self._tasks
-        if peer_id in service.member.node.raft.prs.ids():
+        if peer_id in service.member.consensus.raft.prs.ids():
             service.serve(client, request)
             return True
         service.record.refused(user, request.WhichOneof("body") or "", peer_id)

@@ -36,13 +36,13 @@ async def cluster_status(member: Member, seconds: float) -> pb.StatusReply:
 
 async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
     """Return the leader's view of every member; without a leader, what this node knows."""
-    leader = member.node.raft.leader_id
-    if leader and not member.node.is_leader:
+    leader = member.consensus.raft.leader_id
+    if leader and not member.consensus.is_leader:
         question = Request(id=1, deadline_ms=int(seconds * 1000), progress=pb.ProgressRequest())
         try:
             return (await member.relays.read(leader, question, seconds)).progress
         except AdminError as error:
-            member.node.log.debug("no progress from the leader", reason=str(error))
+            member.consensus.log.debug("no progress from the leader", reason=str(error))
     return replies.progress_reply(member)
 
 

@@ -10,12 +10,12 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped, majority
 from raft.eraftpb import ConfState, member_ids
+from raftd.consensus.health import MemberStatus
+from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import LOOK_SECONDS, PlannedChange, in_words, win_for_rollback
 from raftd.membership.reach import Probe, Reach, quorum_of, require_majority
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
-from raftd.node.health import MemberStatus
-from raftd.node.loop import RaftLoop
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand

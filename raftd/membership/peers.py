@@ -9,12 +9,12 @@ from typing import Final, Protocol
 
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
+from raftd.consensus.conditions import Conditions
+from raftd.consensus.health import MemberStatus
+from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.membership.join import announce
 from raftd.membership.peer_requests import Relays
-from raftd.node.conditions import Conditions
-from raftd.node.health import MemberStatus
-from raftd.node.loop import RaftLoop
 from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
 from raftd.storage.kvstore import StoreError
@@ -74,7 +74,7 @@ class RequestServer(Protocol):
 class Peers:
     """The connections to other members, in both directions.
 
-    It is the `raftd.node.context.Network` of the node's loop, and transport reports to it.
+    It is the `raftd.consensus.context.Network` of the node's loop, and transport reports to it.
     """
 
     def __init__(

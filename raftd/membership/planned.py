@@ -13,10 +13,10 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, Error, ProgressState, majority
 from raft.eraftpb import BeginMembershipChange, ConfChange, ConfState, member_ids
+from raftd.consensus.context import Timer
+from raftd.consensus.loop import RaftLoop
 from raftd.failpoints import hit
 from raftd.membership.target import Kind, Target, reached, target_of
-from raftd.node.context import Timer
-from raftd.node.loop import RaftLoop
 from raftd.state_machine.applier import Applier
 from raftd.storage.entry_text import ids_in_words
 from raftwire.envelope import CONTROL, pack_origin

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from raft import majority
+from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
-from raftd.node.loop import RaftLoop
 from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
 from raftwire.proto.admin_pb2 import Quorum
 

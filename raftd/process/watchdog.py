@@ -43,7 +43,7 @@ class Watchdog:
 
     def look(self, now: float) -> None:
         """Look once, at loop time ``now``."""
-        member, node = self._member, self._member.node
+        member, node = self._member, self._member.consensus
         ticks = node.counters.ticks
         self.moving = ticks > self._ticks and not member.conditions.disk_hangs
         self._ticks = ticks

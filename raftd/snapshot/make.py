@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from raft import InvariantViolation
+from raftd.consensus.flush import Threads
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
-from raftd.node.flush import Threads
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
 from raftd.snapshot.files import PartialFile, SnapshotFile, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, StreamWriter
 from raftd.state_machine.applier import Applier

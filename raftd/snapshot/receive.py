@@ -14,10 +14,10 @@ from typing import Final, Literal
 from google.protobuf.message import DecodeError
 
 from raft.eraftpb import Message, MsgSnapshot
+from raftd.consensus.flush import SETTLE_BYTES, Threads
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
-from raftd.node.flush import SETTLE_BYTES, Threads
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager

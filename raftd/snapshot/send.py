@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import BinaryIO, Final
 
 from raft.eraftpb import Message
-from raftd.node.flush import Threads
-from raftd.node.loop import RaftLoop
+from raftd.consensus.flush import Threads
+from raftd.consensus.loop import RaftLoop
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
 from raftd.snapshot.format import SnapshotError, verify
 from raftd.transport.dial import Dialer

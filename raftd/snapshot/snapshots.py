@@ -9,9 +9,9 @@ from pathlib import Path
 
 from raft import SnapshotTemporarilyUnavailable
 from raft.eraftpb import Snapshot, member_ids
-from raftd.node.flush import Threads
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
+from raftd.consensus.flush import Threads
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.log_hold import Hold
 from raftd.snapshot.make import Making

@@ -159,7 +159,7 @@ class ClientPort:
     # --- asking the node ----------------------------------------------------------------------
 
     def _header(self, revision: int = 0) -> dict[str, str]:
-        raft = self._member.node.raft
+        raft = self._member.consensus.raft
         return {
             "cluster_id": self._cluster_id,
             "member_id": str(raft.id),
@@ -470,7 +470,7 @@ class ClientPort:
         return {"header": self._header(), "members": members}
 
     async def _status(self, client: _Client, body: bytes) -> dict[str, Any]:
-        own, raft = self._member, self._member.node.raft
+        own, raft = self._member, self._member.consensus.raft
         size = str(own.store.kv.disk_usage())
         return {
             "header": self._header(), "version": ETCD_VERSION, "dbSize": size, "dbSizeInUse": size,

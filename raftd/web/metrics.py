@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from raftd.admin.replies import progress_reply, resident_bytes
+from raftd.consensus.cluster_view import ROLES
+from raftd.consensus.health import State
 from raftd.member import Member
-from raftd.node.cluster_view import ROLES
-from raftd.node.health import State
 from raftd.process.watchdog import Watchdog
 from raftd.telemetry.timing import Durations
 from raftd.version import __version__
@@ -134,7 +134,7 @@ class Metrics:
     def text(self) -> str:
         started = time.perf_counter()
         found = self._node() | self._cluster() | self._requests() | self._peers()
-        if self._member.node.is_leader:
+        if self._member.consensus.is_leader:
             found |= self._followers()
         found |= self._storage() | self._refused() | self._tls() | _process()
         lines = [line for name, samples in found.items() for line in _lines(name, samples)]
@@ -143,7 +143,7 @@ class Metrics:
 
     def _node(self) -> dict[str, Samples]:
         member = self._member
-        node, identity = member.node, member.identity
+        node, identity = member.consensus, member.identity
         raft, counters = node.raft, node.counters
         log, cluster = raft.raft_log, identity.cluster_id.hex()
         build = (__version__, node.id, cluster, identity.state_machine, member.loop_name)
@@ -167,7 +167,7 @@ class Metrics:
         }
 
     def _cluster(self) -> dict[str, Samples]:
-        state, health = self._member.node.raft.prs.to_conf_state(), self._member.health()
+        state, health = self._member.consensus.raft.prs.to_conf_state(), self._member.health()
         voters = len({*state.voters, *state.voters_outgoing})
         return {
             "raftd_members": {"voter": voters, "learner": len(state.learners)},
@@ -179,7 +179,7 @@ class Metrics:
         }
 
     def _requests(self) -> dict[str, Samples]:
-        member, node = self._member, self._member.node
+        member, node = self._member, self._member.consensus
         counters = node.counters
         return {
             "raftd_proposals_total": {
@@ -250,7 +250,7 @@ class Metrics:
         member, requests = self._member, self._member.requests.refusals()
         return {
             "raftd_refused_connections_total": dict(sorted(member.peers.inbound.refused.items())),
-            "raftd_refused_messages_total": dict(sorted(member.node.refusals.items())),
+            "raftd_refused_messages_total": dict(sorted(member.consensus.refusals.items())),
             "raftd_refused_clients_total": {
                 name.removeprefix("refused_"): number for name, number in requests.items()
             },

@@ -111,7 +111,7 @@ class Pages:
 
     def _ready(self) -> Answer:
         health = self._member.health()
-        if self._member.node.closing:
+        if self._member.consensus.closing:
             return Answer(503, b"stopping\n")
         text = "".join(f"{reason.text}: {reason.advice}\n" for reason in health.reasons)
         return Answer(200 if health.ready else 503, (text or "ready\n").encode())

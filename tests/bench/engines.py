@@ -157,12 +157,12 @@ class Bench:
                     sender.outbound._links[receiver.node.id] = wire  # type: ignore[assignment]
         self.loop.set_exception_handler(self._broken)
         for member, _ in self.members:
-            member.node.start()
-            member.node.links_changed()
+            member.consensus.start()
+            member.consensus.links_changed()
         first = self.members[0][0].node
         first.call(first.raw.campaign)
         deadline = self.loop.time() + 10
-        while not all(member.node.raft.leader_id == 1 for member, _ in self.members):
+        while not all(member.consensus.raft.leader_id == 1 for member, _ in self.members):
             if self.loop.time() > deadline:
                 raise BenchError("nobody was elected")
             await asyncio.sleep(0.01)
@@ -209,12 +209,12 @@ class Bench:
         return (time.process_time() - began) / count * 1e6, (self._turns() - turns) / count
 
     def _turns(self) -> int:
-        return sum(member.node.counters.turns for member, _ in self.members)
+        return sum(member.consensus.counters.turns for member, _ in self.members)
 
     def close(self) -> None:
         """Close the stores."""
         for member, _ in self.members:
-            member.node.stop()
+            member.consensus.stop()
             member.outbound._links.clear()
             member.store.kv.close()
 

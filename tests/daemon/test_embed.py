@@ -136,7 +136,7 @@ async def move_a_job(folder: Path) -> None:
             first, other = nodes[id - 1], nodes[id % 3]
             await first.propose(b"1")
             member = first._member
-            member.node.call(lambda: member.node.raw.transfer_leader(other.id))
+            member.consensus.call(lambda: member.consensus.raw.transfer_leader(other.id))
             assert ended or (await ran.get())[1] > term
         assert ended[0] == term
         assert not jobs[first.id - 1].done(), "it must wait to lead again"

@@ -34,7 +34,7 @@ from raft.eraftpb import (
     MsgSnapshot,
 )
 from raftd.config.daemon_config import ConfigError, load
-from raftd.node.validate import misdirected, valid_forward
+from raftd.consensus.validate import misdirected, valid_forward
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
 from raftd.snapshot.format import (
     SnapshotDamaged,

@@ -39,7 +39,11 @@ plant(
     "lease-without-new-time",
     "a leader that is elected again goes on with the times of its former term",
     "lease",
-    ("raftd.node.leases:LeaseKeeper._update", "ends.clear()\n        self._queue.clear()", "pass"),
+    (
+        "raftd.consensus.lease_expiry:LeaseKeeper._update",
+        "ends.clear()\n        self._queue.clear()",
+        "pass",
+    ),
     needs=_DEPOSED,
 )
 plant(
@@ -69,7 +73,7 @@ plant(
     "full-leader-stays",
     "a leader without room refuses writes, and does not hand over",
     "liveness",
-    ("raftd.node.conditions:Conditions._hand_over", "if target and", "if False and"),
+    ("raftd.consensus.conditions:Conditions._hand_over", "if target and", "if False and"),
     needs={**_ENGINE, "fills": True, "voters": 3},
 )
 _FULL = {**_ENGINE, "quota": 200_000, "large_share": 0.5, "think_ms": 2.0}
@@ -88,7 +92,7 @@ plant(
     "full-disk-keeps-the-history",
     "what deleted keys held stays in the history for watchers, so the alarm never ends",
     "liveness",
-    ("raftd.node.leader:LeaderDuties.make_room", "if full and", "if False and"),
+    ("raftd.consensus.leader:LeaderDuties.make_room", "if full and", "if False and"),
     needs=_FULL,
 )
 plant(
@@ -181,7 +185,7 @@ plant(
     "a leader takes commands, those that administer too, from a node that is no member",
     "outsider",
     (
-        "raftd.node.proposals:Proposals._take_forwards",
+        "raftd.consensus.proposals:Proposals._take_forwards",
         "self._raft.is_leader() and peer_id in self._raft.prs.ids()",
         "self._raft.is_leader()",
     ),

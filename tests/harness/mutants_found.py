@@ -49,7 +49,7 @@ plant(
     "a late refusal of a leader is taken for that of a later leader with the same proposal",
     "I12",
     (
-        "raftd.node.proposals:Proposals.receive_refusal",
+        "raftd.consensus.proposals:Proposals.receive_refusal",
         "if proposal is None or proposal.term != refused.term:",
         "if proposal is None:",
     ),

@@ -646,7 +646,7 @@ plant(
     "a confirmed read is served though the state is older than its index",
     "I11 linearizability",
     (
-        "raftd.node.reads:Reads.answer",
+        "raftd.consensus.reads:Reads.answer",
         "while confirmed and confirmed[0][0] <= applied:",
         "while confirmed:",
     ),
@@ -851,7 +851,7 @@ plant(
         "pass",
     ),
     (
-        "raftd.node.persist:Replica._write",
+        "raftd.consensus.persist:Replica._write",
         "self.store.set_hard_state(batch, self._hard_state)",
         "old = self.store.hard_state.commit\n"
         "        new = self._hard_state\n"

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 from raft import RawNode, Ready, StateRole
 from raft.eraftpb import ConfState, Entry, Message, Snapshot, conf_state_of, member_ids
 from raft.errors import SnapshotTemporarilyUnavailable
-from raftd.node.persist import Replica
-from raftd.node.ready import Driver
+from raftd.consensus.persist import Replica
+from raftd.consensus.ready import Driver
 from raftd.snapshot.files import SnapshotManifest
 from raftd.snapshot.format import FAMILIES, StreamWriter
 from raftd.snapshot.install import Stager, clear_stage

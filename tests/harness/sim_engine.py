@@ -20,16 +20,16 @@ from raft.eraftpb import ConfState, Entry, Message, MsgSnapshot
 from raftd.admin.budget import Rounds
 from raftd.admin.log import LogService
 from raftd.admin.service import MemberRequests, Service
+from raftd.consensus.conditions import Conditions
+from raftd.consensus.flush import Flusher
+from raftd.consensus.leader import LeaderDuties
+from raftd.consensus.lease_expiry import LeaseKeeper
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.quota import Quota
 from raftd.membership.addresses import AddressBook
 from raftd.membership.peers import Peers, PeerSession
 from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
-from raftd.node.conditions import Conditions
-from raftd.node.flush import Flusher
-from raftd.node.leader import LeaderDuties
-from raftd.node.leases import LeaseKeeper
-from raftd.node.loop import RaftLoop
-from raftd.node.quota import Quota
 from raftd.state_machine.applier import Applied
 from raftd.state_machine.interface import LeaseHolder
 from raftd.transport.tls import PLAINTEXT
@@ -287,7 +287,7 @@ class EngineNode(DaemonNode):
 
     @property
     def node(self) -> RaftLoop:
-        """As `Member.node`."""
+        """As `Member.consensus`."""
         return self.engine
 
     @property

@@ -110,7 +110,7 @@ RULES = {
         ("raftwire",), ("asyncio",), but=("raftwire.aio", "raftwire.lock")
     ),
     "ready has no I/O": Rule(
-        ("raftd.node.ready",),
+        ("raftd.consensus.ready",),
         (*IO, "raftwire", "raftd", "raftctl", "google"),
         # A crash point for tests.
         save=("raftd.failpoints.hit_changes",),
@@ -126,7 +126,7 @@ RULES = {
     "one module uses RocksDB": Rule(("raftd",), ("rocksdict",), but=("raftd.storage.rocksdb",)),
     "what the simulator runs has no clock, socket or thread": Rule(
         (
-            "raftd.node.ready",
+            "raftd.consensus.ready",
             "raftd.state_machine.applier",
             "raftd.state_machine.sessions",
             "raftd.storage.log_store",

@@ -9,11 +9,11 @@ from typing import Any, cast
 import pytest
 
 from raft import ReadState
-from raftd.node.admission import Admission
-from raftd.node.cluster_view import ClusterView
-from raftd.node.context import Counters, NodeContext
-from raftd.node.proposals import Proposals
-from raftd.node.reads import Reads
+from raftd.consensus.admission import Admission
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import Counters, NodeContext
+from raftd.consensus.proposals import Proposals
+from raftd.consensus.reads import Reads
 from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
 from raftwire import AdminError, Code
 from raftwire.errors import Outcome as Fate

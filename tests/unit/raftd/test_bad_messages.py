@@ -23,7 +23,7 @@ from raft.eraftpb import (
     MsgUnreachable,
     SnapshotMetadata,
 )
-from raftd.node.validate import Reason
+from raftd.consensus.validate import Reason
 from tests.unit.raftd.test_ticking import Clock, an_engine
 
 TERM = 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftd.node.validate import valid_forward
+from raftd.consensus.validate import valid_forward
 from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
 from raftwire.limits import KEY_BYTES_MAX
 from raftwire.peer import ControlCommand

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raft.eraftpb import ConfState
-from raftd.node.health import Facts, MemberStatus, Refusal, judge
+from raftd.consensus.health import Facts, MemberStatus, Refusal, judge
 
 THREE = ConfState(voters=[1, 2, 3], config_index=5)
 JOINT = ConfState(voters=[1, 4, 5], voters_outgoing=[1, 2, 3], begin_index=9)

@@ -9,8 +9,8 @@ from typing import NoReturn
 
 import pytest
 
-from raftd.node.leases import LOOK_SECONDS, RETRY_SECONDS, LeaseKeeper
-from raftd.node.pending import Client
+from raftd.consensus.lease_expiry import LOOK_SECONDS, RETRY_SECONDS, LeaseKeeper
+from raftd.consensus.pending import Client
 from raftd.state_machine.kv import KvMachine
 from raftwire.errors import AdminError, Code
 from raftwire.proto.kv_pb2 import KvCommand

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from raft.eraftpb import AddLearnerNode, MsgAppendResponse, MsgHeartbeatResponse
+from raftd.consensus.health import MemberStatus
+from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.membership.change import Membership
 from raftd.membership.planned import PlannedChange
-from raftd.node.health import MemberStatus
-from raftd.node.loop import RaftLoop
 from raftd.storage.cluster_settings import ClusterSettings
 from raftwire.errors import AdminError, Code
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest

@@ -13,7 +13,7 @@ from raft.eraftpb import (
     MsgAppendResponse,
     MsgRequestVoteResponse,
 )
-from raftd.node.ready import Driver
+from raftd.consensus.ready import Driver
 
 
 class Disk:

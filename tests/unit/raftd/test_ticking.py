@@ -11,7 +11,7 @@ import pytest
 
 from raft import Config, MemStorage, RawNode, ReadOnlyOption
 from raft.eraftpb import HardState, Message, MsgHeartbeat
-from raftd.node.loop import RaftLoop
+from raftd.consensus.loop import RaftLoop
 
 INTERVAL = 0.025
 ELECTION_TICK = 40

@@ -13,11 +13,11 @@ from unittest.mock import MagicMock
 import pytest
 
 from raftd.config.daemon_config import load
+from raftd.consensus.conditions import Conditions
+from raftd.consensus.flush import FlushTimes
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.quota import Quota
 from raftd.member import Member
-from raftd.node.conditions import Conditions
-from raftd.node.flush import FlushTimes
-from raftd.node.loop import RaftLoop
-from raftd.node.quota import Quota
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import WARN_SECONDS, Watchdog
 from raftd.state_machine.applier import Applier
@@ -50,7 +50,7 @@ class Setup:
         config = load({"node_id": "1", "peers": "1=127.0.0.1:1", **flags}, {})
         self.log = Lines()
         self.member = MagicMock()
-        self.node = self.member.node
+        self.node = self.member.consensus
         self.node.counters.ticks = 10
         self.node.cluster.summary.return_value = "leader"
         self.node.raft.prs.is_in_membership_change.return_value = False

@@ -14,10 +14,10 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from raft import Error, ReadState
-from raftd.node.admission import Requests
-from raftd.node.cluster_view import ClusterView
-from raftd.node.context import NodeContext
-from raftd.node.pending import HOLD_ELECTIONS, Client, Read, Told
+from raftd.consensus.admission import Requests
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import NodeContext
+from raftd.consensus.pending import HOLD_ELECTIONS, Client, Read, Told
 from raftwire.errors import AdminError, Code
 
 _CONTEXT: Final = Struct(">QQQ")

@@ -15,9 +15,9 @@ import math
 import sys
 from typing import Final
 
-from raftd.node.cluster_view import ClusterView
-from raftd.node.context import NodeContext
-from raftd.node.pending import over_limit
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import NodeContext
+from raftd.consensus.pending import over_limit
 from raftwire.errors import AdminError, Code
 
 _TARGET_LEAST: Final = 1 / 8

@@ -13,10 +13,10 @@ from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from raft import majority
-from raftd.node.context import Timer
-from raftd.node.health import Refusal
-from raftd.node.loop import RaftLoop
-from raftd.node.quota import Quota
+from raftd.consensus.context import Timer
+from raftd.consensus.health import Refusal
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.quota import Quota
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
 from raftwire.proto.peer_pb2 import Condition

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from raftd.node.context import EventLoop, Timer
-from raftd.node.loop import RaftLoop
-from raftd.node.pending import Told
+from raftd.consensus.context import EventLoop, Timer
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import Told
 from raftd.state_machine.interface import LeaseHolder
 from raftwire.errors import AdminError, Outcome
 

@@ -10,11 +10,10 @@ from struct import Struct
 from typing import Final
 
 from raft import DropReason, ProposalDropped
-from raftd.failpoints import hit
-from raftd.node.admission import Requests
-from raftd.node.cluster_view import ClusterView
-from raftd.node.context import NodeContext
-from raftd.node.pending import (
+from raftd.consensus.admission import Requests
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import NodeContext
+from raftd.consensus.pending import (
     HOLD_ELECTIONS,
     Awaited,
     Client,
@@ -23,7 +22,8 @@ from raftd.node.pending import (
     Told,
     over_limit,
 )
-from raftd.node.validate import Reason, valid_forward
+from raftd.consensus.validate import Reason, valid_forward
+from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
 from raftwire.envelope import CONTROL, PROPOSAL, pack_origin

@@ -11,8 +11,8 @@ from typing import Final
 
 from raft import StateRole
 from raft.eraftpb import ConfState
-from raftd.node.context import NodeContext
-from raftd.node.health import Facts, MemberStatus, in_words, why_no_leader
+from raftd.consensus.context import NodeContext
+from raftd.consensus.health import Facts, MemberStatus, in_words, why_no_leader
 from raftwire.errors import AdminError, Code
 
 REMOVED_EVENT: Final = "removed from the cluster"

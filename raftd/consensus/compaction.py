@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from raftd.consensus.flush import Threads
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
-from raftd.node.flush import Threads
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
 from raftwire.limits import KIB, MIB
 
 HELD_FACTOR: Final = 8

@@ -26,14 +26,14 @@ from raft import (
 )
 from raft.eraftpb import ConfState, Message, MsgPropose, MsgRequestVoteResponse, MsgSnapshot
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
+from raftd.consensus.flush import Flusher, FlushTimes
+from raftd.consensus.proposals import Proposals
+from raftd.consensus.reads import Reads
+from raftd.consensus.ready import Driver, Effects
+from raftd.consensus.validate import Reason, misdirected
 from raftd.failpoints import armed, hit
-from raftd.node.cluster_view import ClusterView
-from raftd.node.context import EventLoop, Network, NodeContext, Owner, Timer
-from raftd.node.flush import Flusher, FlushTimes
-from raftd.node.proposals import Proposals
-from raftd.node.reads import Reads
-from raftd.node.ready import Driver, Effects
-from raftd.node.validate import Reason, misdirected
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.logger import Log
 from raftwire.errors import AdminError, Code, HelloRefused

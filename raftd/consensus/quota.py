@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from raftd.node.compaction import Compaction
-from raftd.node.leader import LeaderDuties
-from raftd.node.loop import RaftLoop
-from raftd.node.persist import Replica
+from raftd.consensus.compaction import Compaction
+from raftd.consensus.leader import LeaderDuties
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
 

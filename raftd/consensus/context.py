@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from raft import RawNode
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
-from raftd.node.validate import Reason
+from raftd.consensus.validate import Reason
 from raftd.telemetry.logger import Log
 from raftwire.peer import PeerFrame
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftd.config.daemon_config import DaemonConfig
-from raftd.node.loop import RaftLoop
-from raftd.node.pending import Told
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import Told
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.storage.cluster_settings import ClusterSettings
 from raftwire.errors import Code
