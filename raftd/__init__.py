@@ -14,7 +14,7 @@ membership/       the other members, their addresses, membership changes
 snapshot/         format, making, sending, receiving, installing
 member.py         all of the above in one object: a member of a cluster
 offline/          work on the data of a stopped node, recovery
-admin/            the admin socket and its answers
+service/          requests of clients: rights, budgets, forwarding, answers; the Unix socket
 process/          watchdog, systemd, memory
 web/              metrics, probes, the live page, the port for clients on other hosts
 bootstrap.py      opening the data directory, or making one; what serves requests

@@ -6,16 +6,16 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from raft.eraftpb import ConfState
-from raftd.admin.log import LogService
-from raftd.admin.membership import MembershipService
-from raftd.admin.server import AdminServer
-from raftd.admin.service import Service
-from raftd.admin.snapshots import DataService
-from raftd.admin.status import StatusService
 from raftd.config.daemon_config import DaemonConfig
 from raftd.member import Member
 from raftd.membership.join import find_group
 from raftd.offline import recover
+from raftd.service.log import LogService
+from raftd.service.maintenance import DataService
+from raftd.service.membership import MembershipService
+from raftd.service.service import Service
+from raftd.service.status import StatusService
+from raftd.service.unix_socket import AdminServer
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
 from raftd.storage.data_dir import is_initialized

@@ -2,8 +2,8 @@
 
 import os
 
-from raftd.admin.access import group_id
 from raftd.config.daemon_config import DaemonConfig
+from raftd.service.access import group_id
 from raftd.transport.tls import SecurityError, load
 
 

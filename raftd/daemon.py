@@ -16,8 +16,6 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
 
 from raft import InvariantViolation
-from raftd.admin.process import ProcessService
-from raftd.admin.server import AdminServer, SocketInUse
 from raftd.bootstrap import StartRefused, open_member, will_join
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
@@ -26,6 +24,8 @@ from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
+from raftd.service.process import ProcessService
+from raftd.service.unix_socket import AdminServer, SocketInUse
 from raftd.state_machine.applier import ApplyError
 from raftd.state_machine.interface import MachineError, StateMachine
 from raftd.state_machine.kv import KvMachine

@@ -9,9 +9,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
-from raftd.admin.answers import refused_by_machine
-from raftd.admin.process import ProcessService
-from raftd.admin.server import AdminServer
 from raftd.bootstrap import open_member
 from raftd.config.daemon_config import DaemonConfig, load
 from raftd.config.options import BY_NAME
@@ -21,6 +18,9 @@ from raftd.member import Member
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.replicated_object import Replicated
+from raftd.service.answers import refused_by_machine
+from raftd.service.process import ProcessService
+from raftd.service.unix_socket import AdminServer
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, StateMachine
 from raftd.state_machine.registry import UnknownStateMachine, create

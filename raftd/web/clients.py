@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
-from raftd.admin.access import USERS_MAX, User, refusal
-from raftd.admin.budget import Account
-from raftd.admin.service import Asked, Service
+from raftd.service.access import USERS_MAX, User, refusal
+from raftd.service.budget import Account
+from raftd.service.service import Asked, Service
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv_records import keys_of

@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from raftd.admin.replies import progress_reply, resident_bytes
 from raftd.consensus.cluster_view import ROLES
 from raftd.consensus.health import State
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
+from raftd.service.replies import progress_reply, resident_bytes
 from raftd.telemetry.timing import Durations
 from raftd.version import __version__
 

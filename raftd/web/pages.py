@@ -15,9 +15,9 @@ from collections.abc import Callable
 from importlib import resources
 from typing import Any, Final
 
-from raftd.admin.status import cluster_status, leader_progress
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
+from raftd.service.status import cluster_status, leader_progress
 from raftd.telemetry.events import EventLog
 from raftd.web.server import Answer, Request
 from raftwire.message_json import to_dict

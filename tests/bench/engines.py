@@ -21,12 +21,12 @@ from typing import Any, Final
 
 import uvloop
 
-from raftd.admin.server import AdminConnection, AdminServer
 from raftd.bootstrap import open_member
 from raftd.config.daemon_config import load
 from raftd.member import Member
 from raftd.membership.peers import PeerSession
 from raftd.process import memory as heap
+from raftd.service.unix_socket import AdminConnection, AdminServer
 from raftd.telemetry import logger as log
 from raftd.transport.inbound import Connection
 from raftd.transport.tls import PLAINTEXT

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftd.admin.access import group_id
+from raftd.service.access import group_id
 from raftwire import AdminError, Client, admin
 from raftwire.proto.kv_pb2 import KvCommand, KvCompact
 from tests.harness.false_peer import FalsePeer

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftd.admin.access import RULES, Right
+from raftd.service.access import RULES, Right
 from raftwire import admin
 from raftwire.admin import Request, Response
 from raftwire.frame import FrameDecoder, encode_frame

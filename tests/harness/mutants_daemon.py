@@ -32,7 +32,7 @@ plant(
     "lease-renewed-by-an-old-leader",
     "a lease is renewed by a node that only thinks that it leads",
     "lease",
-    ("raftd.admin.service:Service._leases", "await self.linearize(request)", "pass"),
+    ("raftd.service.service:Service._leases", "await self.linearize(request)", "pass"),
     needs=_DEPOSED,
 )
 plant(

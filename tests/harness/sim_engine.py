@@ -17,9 +17,6 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 from raft.eraftpb import ConfState, Entry, Message, MsgSnapshot
-from raftd.admin.budget import Rounds
-from raftd.admin.log import LogService
-from raftd.admin.service import MemberRequests, Service
 from raftd.consensus.conditions import Conditions
 from raftd.consensus.flush import Flusher
 from raftd.consensus.leader import LeaderDuties
@@ -30,6 +27,9 @@ from raftd.membership.addresses import AddressBook
 from raftd.membership.peers import Peers, PeerSession
 from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
+from raftd.service.budget import Rounds
+from raftd.service.log import LogService
+from raftd.service.service import MemberRequests, Service
 from raftd.state_machine.applier import Applied
 from raftd.state_machine.interface import LeaseHolder
 from raftd.transport.tls import PLAINTEXT

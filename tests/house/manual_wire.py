@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from raftd.admin.access import RULES, Right
+from raftd.service.access import RULES, Right
 from raftd.state_machine.interface import StateMachine
 from raftwire import Client, Kv, admin, limits
 from raftwire.errors import Code

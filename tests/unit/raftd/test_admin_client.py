@@ -12,8 +12,8 @@ from typing import Any, cast
 
 import uvloop
 
-from raftd.admin.budget import READER_BURST, Account, Rounds
-from raftd.admin.server import AdminConnection, AdminServer
+from raftd.service.budget import READER_BURST, Account, Rounds
+from raftd.service.unix_socket import AdminConnection, AdminServer
 from raftwire.admin import Request
 from raftwire.frame import encode_frame
 from raftwire.limits import ADMIN_PIPELINE_MAX, ADMIN_QUEUED_BYTES_MAX, KIB, MIB

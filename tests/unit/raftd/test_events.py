@@ -11,7 +11,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from raftd.admin.access import USERS_MAX, AccessLog, User
+from raftd.service.access import USERS_MAX, AccessLog, User
 from raftd.telemetry.events import NAMES, EventLog
 from raftd.telemetry.logger import _Lines, _Values
 from tests.house.tree import Module, modules, within

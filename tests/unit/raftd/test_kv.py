@@ -12,7 +12,7 @@ from typing import Any, NoReturn, cast
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies as st
 
-from raftd.admin.log import _Bell
+from raftd.service.log import _Bell
 from raftd.state_machine import history as history_module, kv as kv_module
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
@@ -552,7 +552,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         # Changes that came before it waited did not concern it: its client is told all the same.
         assert await bell.wait(bench.machine, seven, 16, told=False) == 16
 
-    monkeypatch.setattr("raftd.admin.log._BELL_SECONDS", 0.01)
+    monkeypatch.setattr("raftd.service.log._BELL_SECONDS", 0.01)
     asyncio.run(watch())
 
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raftd.admin.handler import Caller, Handler, seconds_of
-from raftd.admin.service import Subject
 from raftd.membership.peer_requests import answers_of
+from raftd.service.handler import Caller, Handler, seconds_of
+from raftd.service.service import Subject
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.admin import Request

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Callable
 
 from google.protobuf.message import Message
 
-from raftd.admin.handler import Caller, handlers_of
 from raftd.config.daemon_config import ConfigError
 from raftd.config.options import OPTIONS, DaemonConfig
 from raftd.config.reload import Reloader
+from raftd.service.handler import Caller, handlers_of
 from raftd.telemetry import logger as logging
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import Log

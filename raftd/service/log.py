@@ -11,9 +11,9 @@ from google.protobuf.message import Message
 
 from raft import Compacted
 from raft.eraftpb import Entry
-from raftd.admin.handler import Caller, Handler
-from raftd.admin.service import Service, Subject
 from raftd.member import Member
+from raftd.service.handler import Caller, Handler
+from raftd.service.service import Service, Subject
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import CommandRefused, HistoryAhead, HistoryCompacted
 from raftd.state_machine.kv import KvMachine, watched

@@ -2,11 +2,11 @@
 
 from google.protobuf.message import Message
 
-from raftd.admin import replies
-from raftd.admin.handler import Caller, Handler, seconds_of
-from raftd.admin.service import Subject
 from raftd.member import Member
 from raftd.membership.peer_requests import answers_of
+from raftd.service import replies
+from raftd.service.handler import Caller, Handler, seconds_of
+from raftd.service.service import Subject
 from raftd.version import __version__
 from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request
 from raftwire.errors import AdminError, Code

@@ -13,13 +13,13 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 
 from raft import Error
-from raftd.admin.access import AccessLog, Right, User, refusal, rule_of
-from raftd.admin.answers import Answers
-from raftd.admin.budget import Account, Rounds
-from raftd.admin.handler import Caller, Handler, handlers_of, seconds_of
 from raftd.consensus.pending import HOLD_ELECTIONS, Awaited, Client, Told, over_limit
 from raftd.member import Member
 from raftd.membership.change import error_of
+from raftd.service.access import AccessLog, Right, User, refusal, rule_of
+from raftd.service.answers import Answers
+from raftd.service.budget import Account, Rounds
+from raftd.service.handler import Caller, Handler, handlers_of, seconds_of
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import Request, Response, error_from_message, parse_response

@@ -6,10 +6,10 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raft import Error
-from raftd.admin.handler import Caller, Handler, seconds_of
-from raftd.admin.service import Subject
 from raftd.consensus.cluster_view import OUTSIDE
 from raftd.membership.change import error_of
+from raftd.service.handler import Caller, Handler, seconds_of
+from raftd.service.service import Subject
 from raftwire.admin import Request, error_from_message
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto import admin_pb2 as pb

@@ -13,12 +13,12 @@ from collections import deque
 from pathlib import Path
 from typing import Final, cast
 
-from raftd.admin.access import User, group_id, is_owner, role_of
-from raftd.admin.budget import Account
-from raftd.admin.handler import Caller
-from raftd.admin.service import MemberRequests, Service
 from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.pending import over_limit
+from raftd.service.access import User, group_id, is_owner, role_of
+from raftd.service.budget import Account
+from raftd.service.handler import Caller
+from raftd.service.service import MemberRequests, Service
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import error_response, parse_request, read_id

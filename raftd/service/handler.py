@@ -8,9 +8,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftd.admin.access import ALLOWED, User
-from raftd.admin.answers import Answers
-from raftd.admin.budget import Account
+from raftd.service.access import ALLOWED, User
+from raftd.service.answers import Answers
+from raftd.service.budget import Account
 from raftd.state_machine.applier import Applied
 from raftwire.admin import Request, Response
 from raftwire.errors import AdminError
