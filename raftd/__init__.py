@@ -16,7 +16,8 @@ member.py         all of the above in one object: a member of a cluster
 offline/          work on the data of a stopped node, recovery
 service/          requests of clients: rights, budgets, forwarding, answers; the Unix socket
 process/          watchdog, systemd, memory
-web/              metrics, probes, the live page, the port for clients on other hosts
+web/              metrics, probes, the live page; the HTTP server
+etcd/             the API of etcd on the client port
 bootstrap.py      opening the data directory, or making one; what serves requests
 replicated_object.py  objects whose methods run on every member
 embed.py          the node inside another program

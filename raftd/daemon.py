@@ -19,6 +19,7 @@ from raft import InvariantViolation
 from raftd.bootstrap import StartRefused, open_member, will_join
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
+from raftd.etcd.api import LIMITS, ClientPort
 from raftd.member import Member
 from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
@@ -46,7 +47,6 @@ from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security, SecurityError
 from raftd.version import __version__
-from raftd.web.clients import LIMITS, ClientPort
 from raftd.web.metrics import Metrics
 from raftd.web.pages import Overview, Pages
 from raftd.web.server import HttpServer, Limits

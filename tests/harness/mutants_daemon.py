@@ -122,21 +122,21 @@ plant(
     "port-read-not-confirmed",
     "the client port answers a linearizable range from the state that its node has",
     "I11",
-    ("raftd.web.clients:ClientPort._range", "self._read(client, stale=stale)", "asyncio.sleep(0)"),
+    ("raftd.etcd.api:ClientPort._range", "self._read(client, stale=stale)", "asyncio.sleep(0)"),
     needs=_PORT,
 )
 plant(
     "port-watch-begins-late",
     "a watch misses what changes between its first answer and its registration",
     "I13",
-    ("raftd.web.clients:ClientPort._watch", " or self._machine.revision + 1", ""),
+    ("raftd.etcd.api:ClientPort._watch", " or self._machine.revision + 1", ""),
     needs=_PORT,
 )
 plant(
     "port-progress-ahead",
     "a watcher is told the revision of the store, whose changes it has not been sent",
     "I13",
-    ("raftd.web.clients:ClientPort._changes", "return line(found.revision) if", "return line() if"),
+    ("raftd.etcd.api:ClientPort._changes", "return line(found.revision) if", "return line() if"),
     needs=_PORT,
 )
 plant(
@@ -144,7 +144,7 @@ plant(
     "a transaction with an unknown outcome is repeated, and then finds its own changes",
     "I5 I12",
     (
-        "raftd.web.clients:ClientPort.write",
+        "raftd.etcd.api:ClientPort.write",
         "response = await self._ask(client, request)",
         "try:\n            response = await self._ask(client, request)\n"
         "        except AdminError:\n            response = await self._ask(client, request)",

@@ -23,6 +23,7 @@ from raftd.consensus.leader import LeaderDuties
 from raftd.consensus.lease_expiry import LeaseKeeper
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.quota import Quota
+from raftd.etcd.api import ClientPort
 from raftd.membership.addresses import AddressBook
 from raftd.membership.peers import Peers, PeerSession
 from raftd.membership.planned import PlannedChange
@@ -33,7 +34,6 @@ from raftd.service.service import MemberRequests, Service
 from raftd.state_machine.applier import Applied
 from raftd.state_machine.interface import LeaseHolder
 from raftd.transport.tls import PLAINTEXT
-from raftd.web.clients import ClientPort
 from raftwire import kv
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import Hello, HelloReply, PeerFrame, check_hello

@@ -11,7 +11,8 @@ import random
 from asyncio import sleep
 from typing import TYPE_CHECKING, Any, Final
 
-from raftd.web import etcd_json, server
+from raftd.etcd import codec as etcd_json
+from raftd.web import server
 from raftwire import kv
 from raftwire.admin import Request, Response
 from tests.harness.checkers import Spec, Violation

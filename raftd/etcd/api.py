@@ -18,6 +18,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
+from raftd.etcd import codec as etcd
+from raftd.etcd.codec import Fields, Refused
 from raftd.service.access import USERS_MAX, User, refusal
 from raftd.service.budget import Account
 from raftd.service.service import Asked, Service
@@ -26,8 +28,6 @@ from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv_records import keys_of
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import ClientName, SecurityError, client_in
-from raftd.web import etcd_json as etcd
-from raftd.web.etcd_json import Fields, Refused
 from raftd.web.server import Answer, Limits, Request
 from raftwire import kv
 from raftwire.admin import (
