@@ -29,7 +29,7 @@ from raftd.service.process import ProcessService
 from raftd.service.unix_socket import AdminServer, SocketInUse
 from raftd.state_machine.applier import ApplyError
 from raftd.state_machine.interface import MachineError, StateMachine
-from raftd.state_machine.kv import KvMachine
+from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import (

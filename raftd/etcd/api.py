@@ -24,8 +24,8 @@ from raftd.service.access import USERS_MAX, User, refusal
 from raftd.service.budget import Account
 from raftd.service.service import Asked, Service
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import KvMachine
-from raftd.state_machine.kv_records import keys_of
+from raftd.state_machine.kv.machine import KvMachine
+from raftd.state_machine.kv.records import keys_of
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import ClientName, SecurityError, client_in
 from raftd.web.server import Answer, Limits, Request

@@ -16,7 +16,7 @@ from raftd.service.handler import Caller, Handler
 from raftd.service.service import Service, Subject
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import CommandRefused, HistoryAhead, HistoryCompacted
-from raftd.state_machine.kv import KvMachine, watched
+from raftd.state_machine.kv.machine import KvMachine, watched
 from raftd.state_machine.log import LogMachine
 from raftd.storage.entry_text import describe
 from raftd.storage.log_store import LogStore

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftd.state_machine.interface import StateMachine
-from raftd.state_machine.kv import KvMachine
+from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.log import LogMachine
 
 ENTRY_POINT_GROUP: Final = "raftd.state_machine"

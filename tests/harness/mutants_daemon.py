@@ -22,7 +22,7 @@ plant(
     "a node that is restarted, or receives a snapshot, knows no leases any more",
     "I13 I12 lease",
     (
-        "raftd.state_machine.kv:KvMachine.open",
+        "raftd.state_machine.kv.machine:KvMachine.open",
         "for key, ttl in reader.scan(LEASE, LEASE_END)",
         "for key, ttl in ()",
     ),
@@ -51,7 +51,7 @@ plant(
     "the end of a lease is applied though a later leader has given it new time",
     "I12 lease",
     (
-        "raftd.state_machine.kv:KvMachine._revoke",
+        "raftd.state_machine.kv.machine:KvMachine._revoke",
         "if revoke.term not in (0, context.term):",
         "if False:",
     ),
@@ -82,7 +82,7 @@ plant(
     "the way out of the alarm needs what the alarm forbids",
     "alarm",
     (
-        "raftd.state_machine.kv:KvMachine.frees_space",
+        "raftd.state_machine.kv.machine:KvMachine.frees_space",
         "return _only_deletes(_parse(command))",
         "return False",
     ),
@@ -111,7 +111,7 @@ plant(
     "after a restored snapshot revisions are used a second time",
     "I13",
     (
-        "raftd.state_machine.kv:KvMachine.restored",
+        "raftd.state_machine.kv.machine:KvMachine.restored",
         "self.history.skip(context, self.revision)\n    self.revision = self.history.last",
         "pass",
     ),

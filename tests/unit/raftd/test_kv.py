@@ -13,10 +13,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies as st
 
 from raftd.service.log import _Bell
-from raftd.state_machine import history as history_module, kv as kv_module
+from raftd.state_machine import history as history_module
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import KvMachine
+from raftd.state_machine.kv import machine as kv_module
+from raftd.state_machine.kv.machine import KvMachine
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import LogStore
 from raftwire import kv as wire

@@ -11,7 +11,7 @@ import pytest
 
 from raftd.consensus.lease_expiry import LOOK_SECONDS, RETRY_SECONDS, LeaseKeeper
 from raftd.consensus.pending import Client
-from raftd.state_machine.kv import KvMachine
+from raftd.state_machine.kv.machine import KvMachine
 from raftwire.errors import AdminError, Code
 from raftwire.proto.kv_pb2 import KvCommand
 

@@ -27,7 +27,7 @@ from raftd.state_machine.interface import (
     LeaseHolder,
     Reader,
 )
-from raftd.state_machine.kv_records import (
+from raftd.state_machine.kv.records import (
     ABSENT,
     ATTACHED,
     DENIED,
