@@ -19,8 +19,9 @@ process/          watchdog, systemd, memory
 web/              metrics, probes, the live page; the HTTP server
 etcd/             the API of etcd on the client port
 bootstrap.py      opening the data directory, or making one; what serves requests
-replicated_object.py  objects whose methods run on every member
-embed.py          the node inside another program
+objects/          objects whose methods run on every member
+replicated_object.py  the released import path of objects/
+embed/            the node inside another program
 check_config.py   what only shows when files and groups of the host are looked at
 daemon.py         the daemon: a member with signals, systemd and web pages
 cli.py            the command ``raftd``
@@ -34,7 +35,7 @@ from raftd.version import __version__ as __version__
 if TYPE_CHECKING:
     from raftd.config.daemon_config import ConfigError
     from raftd.embed import BlockingNode, Node, Term
-    from raftd.replicated_object import (
+    from raftd.objects.replicated import (
         MethodFailed,
         Replicated,
         ReplicatedCounter,
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "raftd.embed": ("BlockingNode", "Node", "Term"),
-    "raftd.replicated_object": (
+    "raftd.objects.replicated": (
         "MethodFailed", "Replicated", "ReplicatedCounter", "ReplicatedDict", "ReplicatedQueue",
         "replicated",
     ),

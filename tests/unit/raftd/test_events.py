@@ -55,7 +55,7 @@ def said(module: Module) -> Iterator[tuple[str | None, str]]:
 #: Modules that log names which they get from others.
 PASSED_ON = (
     "raftd.telemetry.logger",
-    "raftd.replicated_object",  # Logs for the program that embeds a node.
+    "raftd.objects.replicated",  # Logs for the program that embeds a node.
 )
 
 

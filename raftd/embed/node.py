@@ -15,9 +15,9 @@ from raftd.config.options import BY_NAME
 from raftd.config.reload import Reloader
 from raftd.consensus.pending import Awaited
 from raftd.member import Member
+from raftd.objects.replicated import Replicated
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
-from raftd.replicated_object import Replicated
 from raftd.service.answers import refused_by_machine
 from raftd.service.process import ProcessService
 from raftd.service.unix_socket import AdminServer

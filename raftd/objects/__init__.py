@@ -1,0 +1,1 @@
+"""Replicated objects: Python objects whose methods run on every member."""
