@@ -76,7 +76,7 @@ demo: setup
 test:
 	@.ci/run $(ARGS)
 
-CORE_TESTS := tests/unit/raft tests/conformance tests/paper tests/datadriven
+CORE_TESTS := tests/unit/raft tests/core/conformance tests/core/paper tests/core/datadriven
 
 .PHONY: coverage
 coverage: setup
@@ -122,8 +122,8 @@ $(eval $(call long,torture,tests.torture,kill$(comma) pause and cut real daemons
 $(eval $(call long,matrix,tests.daemon.matrix,kill each role at each step of a change of membership (5 min)))
 $(eval $(call long,search,tests.search,take a change of membership through every order of events (15 min)))
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and search for the harm))
-$(eval $(call long,mutants,tests.mutants,plant known bugs and prove that the tests find them))
-$(eval $(call long,mutation,tests.mutation,change the core at random and see which changes no test notices))
+$(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
+$(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
 $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged bytes,$$(SECONDS:%=--seconds %)))
 
 .PHONY: siege
@@ -146,8 +146,8 @@ proto: setup
 
 .PHONY: manual
 manual: setup
-	$(BIN)/python -m tests.house.shipped
-	$(BIN)/python -m tests.house.schemas
+	$(BIN)/python -m tests.repo.shipped
+	$(BIN)/python -m tests.repo.schemas
 
 .PHONY: wheel
 wheel: setup

@@ -46,7 +46,7 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-_LONG = ("torture", "simulation", "daemon", "cli", "mutants", "search")
+_LONG = ("torture", "simulation", "daemon", "cli", "mutation", "search")
 """Folders with the longest tests, which run first."""
 
 

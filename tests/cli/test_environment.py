@@ -22,8 +22,8 @@ from tests.cli.conftest import Ctl
 from tests.cli.fake import FakeNode
 from tests.harness.ctl import Ran
 from tests.harness.processes import environment
-from tests.house.test_shipped import leaves
-from tests.house.tree import ROOT
+from tests.repo.test_shipped import leaves
+from tests.repo.tree import ROOT
 
 RAFTCTL = Path(sys.executable).with_name("raftctl")
 

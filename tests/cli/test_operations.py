@@ -23,7 +23,7 @@ import pytest
 
 from raftctl.ports import free_port
 from tests.harness.processes import environment, running_cluster, wait_for
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 README = (ROOT / "README.md").read_text()
 OPERATIONS = (ROOT / "man/src/raftd-operations.7.md").read_text()

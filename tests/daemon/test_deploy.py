@@ -19,7 +19,7 @@ import raftd
 from tests.daemon.test_web import Watched
 from tests.harness.needs import needs
 from tests.harness.processes import environment, wait_for
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 DEPLOY = Path(raftd.__file__).parent / "deploy"
 ALERTS = DEPLOY / "prometheus" / "alerts.yml"

@@ -28,7 +28,7 @@ import raftd
 from raftctl.ports import free_port
 from raftd.storage.identity import IdentityError
 from tests.harness.processes import environment, wait_for
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 MANUAL = (ROOT / "man/src/raftd-embed.7.md").read_text()
 QUICK: dict[str, Any] = {"heartbeat": 0.02, "election_timeout": 0.2}

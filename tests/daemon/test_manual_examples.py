@@ -15,7 +15,7 @@ from raftwire.errors import Code
 from raftwire.frame import encode_frame
 from raftwire.proto.admin_pb2 import Outcome, Request, Response
 from tests.harness.processes import Cluster, environment, running_cluster
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 SOURCES = ROOT / "man" / "src"
 

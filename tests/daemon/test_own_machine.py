@@ -15,7 +15,7 @@ from raftwire import AdminError, Client
 from raftwire.errors import Code
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, wait_for
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 METADATA = "Metadata-Version: 2.1\nName: bank\nVersion: 1.0\n"
 ENTRY_POINTS = "[raftd.state_machine]\nbank = bank:BankMachine\n"

@@ -21,7 +21,7 @@ from tests.harness.processes import (
     running_cluster,
     wait_for,
 )
-from tests.house.tree import ROOT
+from tests.repo.tree import ROOT
 
 
 def collected(node: Node, folder: Path) -> Path:

@@ -28,8 +28,8 @@ from raftd.web.server import Answer, HttpServer, Limits, Request
 from tests.harness.ctl import run_ctl
 from tests.harness.needs import needs
 from tests.harness.processes import Cluster, wait_for
-from tests.house.shipped import metric_names
-from tests.house.tree import ROOT
+from tests.repo.shipped import metric_names
+from tests.repo.tree import ROOT
 
 
 class Web:

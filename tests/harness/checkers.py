@@ -53,7 +53,7 @@ from raft.eraftpb import (
 
 if TYPE_CHECKING:
     from tests.harness.cluster import Op
-    from tests.harness.sim_node import SimNode
+    from tests.simulation.engine.node import SimNode
 
 _LEADER: Final = StateRole.Leader
 _ORIGIN: Final = Struct(">QQQ")

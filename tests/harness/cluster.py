@@ -39,15 +39,15 @@ from raft.eraftpb import (
 from raftd.storage.kvstore import StoreWriteError
 from raftwire.peer import RefusedByPeer
 from raftwire.proto.kv_pb2 import KvCommand
-from tests.harness import sim_daemon, sim_engine, sim_node
 from tests.harness.checkers import REFUSED, Checker, Conf, Spec, Violation
 from tests.harness.disk import DiskFailure
-from tests.harness.sim_daemon import DaemonNode
-from tests.harness.sim_engine import EngineNode
-from tests.harness.sim_node import PROPOSAL, SimCrash, SimNode, decode_context
-from tests.harness.sim_outsider import OUTSIDER, speak
-from tests.harness.sim_port import LEASE_MS, Remote
-from tests.harness.sim_swarm import Settings
+from tests.simulation.engine import daemon as sim_daemon, engine as sim_engine, node as sim_node
+from tests.simulation.engine.daemon import DaemonNode
+from tests.simulation.engine.engine import EngineNode
+from tests.simulation.engine.node import PROPOSAL, SimCrash, SimNode, decode_context
+from tests.simulation.engine.outsider import OUTSIDER, speak
+from tests.simulation.engine.port import LEASE_MS, Remote
+from tests.simulation.engine.swarm import Settings
 
 _REFUSALS = (
     ProposalDropped,

@@ -1,13 +1,13 @@
 """Planted bugs of forty families: mistakes that implementations of Raft have made.
 
 `number` is the family of a bug. `caught_by` has the checks of `tests.harness.checkers` that should
-detect the bug. `python -m tests.mutants` prints which check detects it, and at which seed.
+detect the bug. `python -m tests.mutation.planted` prints which check detects it, and at which seed.
 """
 
 from __future__ import annotations
 
 from tests.harness.mutants import plant
-from tests.harness.sim_swarm import lease_rates
+from tests.simulation.engine.swarm import lease_rates
 
 _RAFT = "raft.core:Raft"
 _LOG = "raft.raft_log:RaftLog"

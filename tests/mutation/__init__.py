@@ -1,1 +1,1 @@
-"""Mutation tests of the core: small changes of its code, each of which a test should detect."""
+"""Tests of the tests: planted bugs and random mutations that they must detect."""

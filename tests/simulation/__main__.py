@@ -17,8 +17,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.harness.all_mutants import MUTANTS
-from tests.harness.sim_run import run_seed
-from tests.harness.sim_swarm import draw
 from tests.simulation.campaign import (
     Total,
     git_commit,
@@ -28,6 +26,8 @@ from tests.simulation.campaign import (
     take_apart,
 )
 from tests.simulation.coverage_counters import EXPECTED, missing
+from tests.simulation.engine.run import run_seed
+from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
 
 _FOUND = Path(tempfile.gettempdir()) / "raft-simulation"

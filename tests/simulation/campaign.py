@@ -14,9 +14,9 @@ from typing import Any
 from zlib import crc32
 
 from tests.harness.checkers import Violation
-from tests.harness.sim_record import record, shrink
-from tests.harness.sim_run import Run, run_seed, run_settings
-from tests.harness.sim_swarm import FAULTS, Settings
+from tests.simulation.engine.record import record, shrink
+from tests.simulation.engine.run import Run, run_seed, run_settings
+from tests.simulation.engine.swarm import FAULTS, Settings
 from tests.simulation.recordings import Recording
 
 CHUNK = 10

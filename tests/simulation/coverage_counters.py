@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from tests.harness.sim_faults import POINTS
+from tests.simulation.engine.faults import POINTS
 
 _ROLES = ("Follower", "PreCandidate", "Candidate", "Leader")
 _ANYWHERE = (

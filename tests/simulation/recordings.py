@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.harness.checkers import Violation
-from tests.harness.sim_record import Replayed, Step
-from tests.harness.sim_run import run_settings
-from tests.harness.sim_swarm import Settings
+from tests.simulation.engine.record import Replayed, Step
+from tests.simulation.engine.run import run_settings
+from tests.simulation.engine.swarm import Settings
 
 REGRESSIONS: Final = Path(__file__).parent / "regressions"
 """The recordings of corrected bugs."""

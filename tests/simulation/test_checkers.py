@@ -1,4 +1,4 @@
-"""Checks of the simulator that no planted bug of `tests.mutants` triggers first."""
+"""Checks of the simulator that no planted bug of `tests.mutation.planted` triggers first."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 from raft.eraftpb import Entry, Message, MsgAppend
 from tests.harness.checkers import Violation
 from tests.harness.cluster import Op, World
-from tests.harness.sim_node import SimNode
-from tests.harness.sim_swarm import Settings
+from tests.simulation.engine.node import SimNode
+from tests.simulation.engine.swarm import Settings
 
 
 def a_cluster() -> World:

@@ -28,10 +28,10 @@ from raftwire.proto.peer_pb2 import ControlCommand, ForwardRefused, PeerFrame, V
 from tests.harness.builders import a_member, a_snapshot, entries_of, of_type, only
 from tests.harness.cluster import World
 from tests.harness.network import Network
-from tests.harness.sim_engine import EngineNode
-from tests.harness.sim_outsider import WORDS, speak
-from tests.harness.sim_run import Run
-from tests.harness.sim_swarm import Settings
+from tests.simulation.engine.engine import EngineNode
+from tests.simulation.engine.outsider import WORDS, speak
+from tests.simulation.engine.run import Run
+from tests.simulation.engine.swarm import Settings
 
 
 def test_an_answer_to_a_message_from_before_a_crash_is_valid() -> None:

@@ -16,9 +16,9 @@ from typing import Final
 import pytest
 
 from tests.harness.all_mutants import MUTANTS
-from tests.harness.sim_swarm import draw
 from tests.simulation.campaign import Total, run_some, take_apart
 from tests.simulation.coverage_counters import focus, missing
+from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
 
 SEEDS: Final = int(os.environ.get("SEEDS", "80"))

@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from tests.harness.sim_run import Run
-from tests.harness.sim_swarm import Settings
+from tests.simulation.engine.run import Run
+from tests.simulation.engine.swarm import Settings
 
 KEPT = 5
 CLIENTS = 5

@@ -14,7 +14,7 @@ import pytest
 from raftd.service.access import USERS_MAX, AccessLog, User
 from raftd.telemetry.events import NAMES, EventLog
 from raftd.telemetry.logger import _Lines, _Values
-from tests.house.tree import Module, modules, within
+from tests.repo.tree import Module, modules, within
 
 SAYING = ("info", "warning", "error", "critical")
 

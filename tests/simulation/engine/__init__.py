@@ -1,0 +1,1 @@
+"""The deterministic simulator: nodes, links, disks and faults on a virtual clock."""
