@@ -126,6 +126,11 @@ $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove tha
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
 $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged bytes,$$(SECONDS:%=--seconds %)))
 
+.PHONY: long
+long: setup
+	@$(BIN)/python -m pytest -q -m long --timeout 1800 $(ARGS)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test
+
 .PHONY: siege
 siege: setup
 	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py $(ARGS)
