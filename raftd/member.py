@@ -188,7 +188,7 @@ class Member:
                 raise
             self._log.error("the data could not be closed in good order", reason=str(error))
 
-    # --- what the node's loop reports: see `raftd.consensus.context.Owner` -------------------------
+    # --- what the node's loop reports: see `raftd.consensus.context.Owner` --------------------
 
     def failed(self, error: BaseException) -> None:
         """The member must stop."""

@@ -456,7 +456,7 @@ class ClientPort:
 
     async def _members(self, client: _Client, body: bytes) -> dict[str, Any]:
         own, now = self._member, self._member.loop.time()
-        raft, prs = own.node.raft, own.node.raft.prs
+        raft, prs = own.consensus.raft, own.node.raft.prs
         members = []
         for node_id in sorted(prs.ids()):
             link = own.outbound.link(node_id)
@@ -474,7 +474,7 @@ class ClientPort:
         size = str(own.store.kv.disk_usage())
         return {
             "header": self._header(), "version": ETCD_VERSION, "dbSize": size, "dbSizeInUse": size,
-            "leader": str(own.node.cluster.leader), "raftIndex": str(raft.raft_log.committed),
+            "leader": str(own.consensus.cluster.leader), "raftIndex": str(raft.raft_log.committed),
             "raftTerm": str(raft.term), "raftAppliedIndex": str(raft.raft_log.applied),
         }  # fmt: skip
 

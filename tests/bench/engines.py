@@ -152,14 +152,16 @@ class Bench:
                     connection = Connection(receiver.peers.inbound)
                     connection._transport = SimpleNamespace(is_closing=lambda: False)  # type: ignore[assignment]
                     connection._decoder.bytes_max = PEER_FRAME_BYTES_MAX
-                    connection._session = PeerSession(receiver.peers, sender.node.id, connection)
+                    connection._session = PeerSession(
+                        receiver.peers, sender.consensus.id, connection
+                    )
                     wire = _Wire(self.loop, connection)
-                    sender.outbound._links[receiver.node.id] = wire  # type: ignore[assignment]
+                    sender.outbound._links[receiver.consensus.id] = wire  # type: ignore[assignment]
         self.loop.set_exception_handler(self._broken)
         for member, _ in self.members:
             member.consensus.start()
             member.consensus.links_changed()
-        first = self.members[0][0].node
+        first = self.members[0][0].consensus
         first.call(first.raw.campaign)
         deadline = self.loop.time() + 10
         while not all(member.consensus.raft.leader_id == 1 for member, _ in self.members):

@@ -47,7 +47,7 @@ def test_a_requested_snapshot_removes_no_acknowledged_entries() -> None:
         MsgAppend, 2, term=2, index=1, log_term=1, entries=entries_of([2, 2, 2]), commit=2
     )
     assert only(sent).index == 4
-    member.consensus.request_snapshot(2)
+    member.node.request_snapshot(2)
     asked = of_type(member.pump(), MsgAppendResponse)
     assert asked[-1].request_snapshot == 4
     # This snapshot was sent before. The leader may have counted entries 3 and 4 of this node.
@@ -61,7 +61,7 @@ def test_a_node_that_waits_for_a_snapshot_acknowledges_its_entries() -> None:
     # The snapshot waits for the commit, and the commit for the lost acknowledgement of this node.
     member = a_member()
     member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries_of([2]), commit=1)
-    member.consensus.request_snapshot(2)
+    member.node.request_snapshot(2)
     member.pump()
     answers = member.receive(MsgHeartbeat, 2, term=2)
     assert not of_type(answers, MsgHeartbeatResponse)
@@ -195,7 +195,7 @@ def test_a_removed_node_helps_members_that_have_forgotten_the_removal(
 
 def test_committed_entries_are_not_written_again_when_later_ones_are_replaced() -> None:
     # A storage that truncates and then appends would be without entry 2 for a moment.
-    node = a_member().consensus
+    node = a_member().node
     append = partial(Message, msg_type=MsgAppend, to=1, commit=2)
     node.step(append(from_=2, term=2, index=1, log_term=1, entries=entries_of([2, 2])))
     ready = node.ready()

@@ -1,7 +1,8 @@
 """Change the core in small ways, and report the changes that no test detects.
 
-Start it by ``python -m tests.mutation.random`` or ``make mutation``. The exit status is 1 if tests detect
-fewer than ``--least`` percent. For each survivor a test is missing, or the code is not needed.
+Start it by ``python -m tests.mutation.random`` or ``make mutation``. The exit status is 1 if
+tests detect fewer than ``--least`` percent. For each survivor a test is missing,
+or the code is not needed.
 """
 
 from __future__ import annotations

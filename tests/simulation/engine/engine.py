@@ -532,7 +532,7 @@ class EngineNode(DaemonNode):
             raise Violation("alarm", f"node {self.id} refuses to delete a key: {error}")
 
     def remote(self, what: str, *args: Any) -> None:
-        """Receive a request of a client on another host; see `sim_port`."""
+        """Receive a request of a client on another host; see `port`."""
 
         def ended(task: Task[None]) -> None:
             if not task.cancelled():

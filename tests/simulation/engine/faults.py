@@ -34,7 +34,7 @@ POINTS: Final = {
 
 
 class Faults:
-    """The faults of one run, by the names in `sim_swarm.FAULTS`: method ``_fault_`` + name."""
+    """The faults of one run, by the names in `swarm.FAULTS`: method ``_fault_`` + name."""
 
     def __init__(self, run: Run) -> None:
         self.run = run

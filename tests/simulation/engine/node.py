@@ -2,7 +2,7 @@
 
 The loop of the application has one of two styles: ``simple`` is the loop of the documentation with
 `advance`; ``append`` uses `advance_append` and processes messages during a flush. The asynchronous
-loop is that of the daemon, see `sim_engine`. A node can crash at points between the steps of
+loop is that of the daemon, see `engine`. A node can crash at points between the steps of
 processing a Ready.
 """
 
