@@ -8,7 +8,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-builtin-rules --no-print-directory
 
-# The interpreter that makes .venv: 3.11 or newer.
+# The interpreter that makes .venv: 3.11 to 3.14.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -45,7 +45,7 @@ help:
 setup: $(STAMP) ;@:
 
 $(STAMP): requirements.lock pyproject.toml
-	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(v < (3, 11) and f"Python 3.11 or newer is needed, this is {v[0]}.{v[1]}: set PYTHON=")'
+	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(not (3, 11) <= v[:2] <= (3, 14) and f"Python 3.11 to 3.14 is needed, this is {v[0]}.{v[1]}: set PYTHON=")'
 	@test -x $(BIN)/python || { echo "making $(VENV)"; $(PYTHON) -m venv $(VENV); }
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes -r requirements.lock
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --no-deps --no-build-isolation -e .
@@ -72,9 +72,21 @@ demo: setup
 
 # ---- checks --------------------------------------------------------------------------------------
 
+# All checks run even when one fails, and the last line printed is pytest's. ARGS goes to pytest.
+# One file stays on one worker, so its fixtures are made once. Tests with real nodes mostly wait, so
+# there are more workers than processors; tests/conftest.py puts them first.
 .PHONY: test
-test:
-	@.ci/run $(ARGS)
+test: setup
+	@$(BIN)/python -m tests.harness.needs
+	@failed=0; \
+	for check in "ruff format --check --quiet ." "ruff check --quiet ." "mypy --no-error-summary"; do \
+	  echo "== $$check"; \
+	  $(BIN)/$$check || failed=1; \
+	done; \
+	if ((failed)); then echo "== one of the checks above failed; the tests follow"; fi; \
+	echo "== pytest"; \
+	$(BIN)/pytest -q -n "$$(($$(nproc) * 2))" --dist loadfile --no-loadscope-reorder $(ARGS) || failed=1; \
+	exit "$$failed"
 
 CORE_TESTS := tests/unit/raft tests/core/conformance tests/core/paper tests/core/datadriven
 
@@ -147,7 +159,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni')have Patroni lead two Po
 
 .PHONY: proto
 proto: setup
-	cd common && ../$(BIN)/protoc -I . --python_out=. --pyi_out=. $(PROTOS:common/%=%)
+	cd common && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. $(PROTOS:common/%=%)
 
 .PHONY: manual
 manual: setup

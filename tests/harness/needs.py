@@ -17,6 +17,8 @@ import pytest
 
 PACKAGES: Final = {
     "chromium": "chromium",
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
     "fish": "fish",
     "mandoc": "mandoc",
     "promtool": "prometheus",
