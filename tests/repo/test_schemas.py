@@ -9,13 +9,13 @@ from typing import Any
 import jsonschema
 import pytest
 
+from raftctl import _schemagen as schemas
 from raftctl.commands.about import of_command, whole
 from raftctl.errors import CtlError
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberAnswer, StatusReply
 from tests.harness import answers
 from tests.harness.ctl import run_ctl
-from tests.repo import schemas
 from tests.repo.test_shipped import COMMANDS
 
 NAMES = [" ".join(path) for path in COMMANDS]

@@ -1,6 +1,6 @@
 """Writes raftctl/schemas.json: the JSON Schema of every answer that raftctl gives to programs.
 
-``python -m tests.repo.schemas`` writes the file, and a test compares it. Schemas for the messages
+``python -m raftctl._schemagen`` writes the file, and a test compares it. Schemas for the messages
 of the admin protocol are made from their descriptors, by the rules of ``raftwire.message_json`` and
 with the comments of the .proto files. The others are written here. A message inside a message is a
 reference, because StatusReply can contain itself.
@@ -11,20 +11,20 @@ from __future__ import annotations
 import json
 import sys
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from raftctl._proto_comments import comments
 from raftctl.commands.about import references
 from raftctl.output import SCHEMA
 from raftwire.proto import admin_pb2 as wire, kv_pb2 as kv
-from tests.repo.protos import comments
-from tests.repo.tree import ROOT
 
 Schema = dict[str, Any]
 
-TARGET: Final = ROOT / "raftctl" / "schemas.json"
+TARGET: Final = Path(__file__).with_name("schemas.json")
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 
 
@@ -521,7 +521,7 @@ def main() -> None:
     made = text()
     if not TARGET.exists() or TARGET.read_text() != made:
         TARGET.write_text(made)
-        sys.stdout.write(f"wrote {TARGET.relative_to(ROOT)}\n")
+        sys.stdout.write(f"wrote {TARGET}\n")
 
 
 if __name__ == "__main__":
