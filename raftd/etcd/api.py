@@ -456,7 +456,7 @@ class ClientPort:
 
     async def _members(self, client: _Client, body: bytes) -> dict[str, Any]:
         own, now = self._member, self._member.loop.time()
-        raft, prs = own.consensus.raft, own.node.raft.prs
+        raft, prs = own.consensus.raft, own.consensus.raft.prs
         members = []
         for node_id in sorted(prs.ids()):
             link = own.outbound.link(node_id)

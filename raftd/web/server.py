@@ -1,17 +1,23 @@
 """An HTTP/1.1 server on the node's event loop: a stalled loop must not look alive to a probe.
 
+A port can serve other protocols too (`HttpServer.protocols`). With TLS, ALPN chooses one; without,
+the first bytes do.
+
 httptools parses, with the strict parser of Node.js. This module bounds what a client can take:
 connections, the size of a request, the time for each step of it, and the memory for requests and
-answers that are under way. When all connections are taken, a new one takes the place of one of the
+answers in flight. When all connections are taken, a new one takes the place of one of the
 client that has the most of them, so no client can keep others out.
 """
 
 import asyncio
+import math
 import socket
+from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, cast
 
@@ -23,6 +29,13 @@ from raftd.transport.inbound import listen
 from raftd.transport.tls import PLAINTEXT, Admission, Security, SecurityError
 from raftwire.limits import KIB, MIB
 
+HTTP1: Final = "http/1.1"
+HTTP2: Final = "h2"
+RAFTWIRE: Final = "raftwire"
+"""The protocols of a port, by their names in ALPN. HTTP/1.1 is preferred, so curl keeps JSON."""
+
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0"
+_FRAMING: Final = ("content-length", "transfer-encoding")
 _PIPELINED_MAX: Final = 16
 _CHUNKS_MAX: Final = 5000
 """Of one body: each takes time, whatever its size."""
@@ -47,10 +60,11 @@ class Request:
     body: bytes | bytearray = b""
     certificate: Mapping[str, Any] | None = None
     keep_alive: bool = False
+    version: str = "1.1"
 
 
 class Answer(NamedTuple):
-    """What is sent back; a body that is not known yet is sent piece by piece."""
+    """What is sent back; a body that is not known yet is sent chunk by chunk."""
 
     status: int
     body: bytes | bytearray | AsyncGenerator[bytes]
@@ -66,26 +80,44 @@ class Limits:
     head_bytes: int = 8 * KIB
     body_bytes: int = 0
     request: float = 5.0  # From the first byte of a request, or the connection, to its last.
+    body_rate: int = 4 * KIB  # So many bytes of a body earn its client another second.
     idle: float = 15.0  # Between two requests.
     write: float = 10.0  # For the client to read the next of what is queued for it.
-    held_bytes: int = 128 * MIB  # Of requests and answers under way, of all clients together.
+    held_bytes: int = 128 * MIB  # Of requests and answers in flight, of all clients together.
+
+
+class Pending(ABC):
+    """An answer that needs no task: whoever makes it calls ``send`` later, once."""
+
+    send: Callable[[Answer], None]
+    """Set by the server, before the event loop runs anything else."""
+
+    @abstractmethod
+    def cancel(self) -> None:
+        """Note that the client is gone."""
+
+
+Handler = Callable[[Request], Answer | Pending | Awaitable[Answer]]
 
 
 class HttpServer:
-    """Listens, and has ``handle`` answer every request; over TLS if ``security`` has clients'."""
+    """Listens, and has ``handle`` answer every request; over TLS if ``security`` has clients'.
+
+    Attributes:
+        protocols: What serves a connection, by the name of its protocol. Add to it before
+            `listen`. The `Connection` passes all calls of the transport on to that protocol,
+            beginning with ``connection_made``.
+    """
 
     def __init__(
-        self,
-        handle: Callable[[Request], Awaitable[Answer]],
-        limits: Limits,
-        log: Log,
-        security: Security = PLAINTEXT,
+        self, handle: Handler, limits: Limits, log: Log, security: Security = PLAINTEXT
     ) -> None:
+        self.protocols: dict[str, Callable[[Connection], asyncio.Protocol]] = {HTTP1: _Http1}
         self.handle = handle
         self.security = security
         self.limits = limits
         self.log = log
-        self._connections: dict[_Connection, None] = {}
+        self._connections: dict[Connection, None] = {}
         self._held = 0
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: dict[asyncio.Task[None], None] = {}
@@ -105,10 +137,13 @@ class HttpServer:
     async def _shake_hands(self, sock: socket.socket) -> None:
         """Shake hands with a client, if that is wanted, and serve it."""
         context = self.security.clients
-        seconds = self.limits.request if context is not None else None
+        seconds = None
+        if context is not None:
+            seconds = self.limits.request
+            context.set_alpn_protocols(list(self.protocols))  # A reload makes a new context.
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: _Connection(self), sock, ssl=context, ssl_handshake_timeout=seconds
+                lambda: Connection(self), sock, ssl=context, ssl_handshake_timeout=seconds
             )
         except OSError:
             sock.close()
@@ -116,7 +151,7 @@ class HttpServer:
             sock.close()
             raise
 
-    def admit(self, connection: "_Connection") -> bool:
+    def admit(self, connection: "Connection") -> bool:
         """Take in a connection, if need be in the place of another, best of one that is silent."""
         if len(self._connections) >= self.limits.connections:
             most = Counter(one.client for one in self._connections).most_common(1)[0][0]
@@ -130,13 +165,13 @@ class HttpServer:
         self._connections[connection] = None
         return True
 
-    def silent(self, connection: "_Connection") -> None:
+    def silent(self, connection: "Connection") -> None:
         """A connection has been answered and waits: it is now the last to be closed."""
         if connection in self._connections:
             del self._connections[connection]
             self._connections[connection] = None
 
-    def hold(self, connection: "_Connection", size: int) -> None:
+    def hold(self, connection: "Connection", size: int) -> None:
         """Note that a client's requests and answers take ``size`` bytes more.
 
         If all together take too much, the client that has taken its time the longest is cut off.
@@ -153,7 +188,7 @@ class HttpServer:
             slowest.abort()
             self.forget(slowest)
 
-    def forget(self, connection: "_Connection") -> None:
+    def forget(self, connection: "Connection") -> None:
         if connection in self._connections:
             del self._connections[connection]
             self._held -= connection.held
@@ -162,79 +197,220 @@ class HttpServer:
         for task in (*self._accepting, *self._handshakes):
             task.cancel()
         for connection in list(self._connections):
-            connection.abort()
+            connection.shut_down()
 
 
-class _Connection(asyncio.Protocol):
-    """One client; its requests are answered one after the other."""
+class Connection(asyncio.Protocol):
+    """One admitted client, in whatever protocol: its certificate, deadline and share of memory.
 
-    _transport: asyncio.Transport
+    It is closed when its certificate expires or its CA is replaced.
+
+    Attributes:
+        certificate: As from ``getpeercert``; None without TLS.
+        busy: Whether requests are in flight. Idle connections make room for new ones first.
+        on_shutdown: Called when the server closes; by default it cuts the client off.
+    """
+
+    transport: asyncio.Transport
 
     def __init__(self, server: HttpServer) -> None:
-        self._server, self._limits = server, server.limits
-        self._loop = asyncio.get_running_loop()
-        self._parser = httptools.HttpRequestParser(self)
-        self._request = Request()
-        self._url, self._size, self._chunks = b"", 0, 0
-        self._uncounted = 0  # Bytes since the parser last reported any: it collects a whole header.
+        self.server = server
+        self.certificate: Mapping[str, Any] | None = None
+        self.busy = False
+        self.on_shutdown: Callable[[], None] | None = None
         self.held, self.held_since = 0, 0.0
-        """Bytes of requests and answers under way, and since when there are any."""
-        self._refusal: Answer | None = None
-        self._bad_status = 400
-        self._waiting: deque[Request] = deque()
-        self._task: asyncio.Task[None] | None = None
-        self._certificate: Mapping[str, Any] | None = None
+        """Bytes of requests and answers in flight, and since when there are any."""
+        self._loop = asyncio.get_running_loop()
+        self._protocol: asyncio.Protocol | None = None
+        self._first_bytes = b""
         self._admission: Admission | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._writable = asyncio.Event()
-        self._writable.set()
+        self._deadline = self._timer_due = math.inf
 
     @property
     def client(self) -> object:
-        """What its certificate names; None: there is none."""
-        return self._certificate and self._certificate.get("subjectAltName")
-
-    @property
-    def busy(self) -> bool:
-        return self._task is not None
-
-    # --- the transport ------------------------------------------------------------------------
+        """The names in its certificate; None: there is none."""
+        return self.certificate and self.certificate.get("subjectAltName")
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        tune(transport, self._limits.write)  # A client whose host is gone says nothing.
+        self.transport = cast(asyncio.Transport, transport)
+        server = self.server
+        tune(transport, server.limits.write)  # A client whose host is gone says nothing.
         tls = transport.get_extra_info("ssl_object")
+        name = HTTP1
         if tls is not None:
-            self._certificate = tls.getpeercert()
-        if self._server.admit(self):
-            if tls is not None:
-                try:
-                    self._admission = self._server.security.admit_client(
-                        transport, lambda _: self.abort()
-                    )
-                except SecurityError:  # The files have changed since the handshake began.
-                    self.abort()
-            self._abort_after(self._limits.request)
+            self.certificate = tls.getpeercert()
+            name = tls.selected_alpn_protocol() or HTTP1
+        if not server.admit(self):
+            if name == HTTP1:
+                refusal = b"too many connections\n"
+                self.transport.write(_head(Answer(503, refusal), close=True) + refusal)
+            self.close()
+            return
+        self.abort_after(server.limits.request)
+        if tls is not None:
+            try:
+                self._admission = server.security.admit_client(transport, lambda _: self.abort())
+            except SecurityError:  # The files have changed since the handshake began.
+                self.abort()
+                return
+            self._speak(name)
+
+    def _speak(self, name: str) -> asyncio.Protocol:
+        if name != HTTP1:
+            # Such a protocol keeps its own times.
+            self.busy = True
+            self.abort_after(None)
+        protocol = self._protocol = self.server.protocols[name](self)
+        protocol.connection_made(self.transport)
+        return protocol
+
+    def data_received(self, data: bytes) -> None:
+        protocol = self._protocol
+        if protocol is None:
+            if self.transport.is_closing():
+                return
+            data, self._first_bytes = self._first_bytes + data, b""
+            name = _protocol_of(data)
+            if name is None:
+                self._first_bytes = data
+                return
+            protocol = self._speak(name if name in self.server.protocols else HTTP1)
+        protocol.data_received(data)
+
+    def pause_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._admission is not None:
+            self.server.security.forget(self._admission)
+        self.server.forget(self)
+        protocol, self._protocol, self.on_shutdown = self._protocol, None, None
+        if protocol is not None:
+            protocol.connection_lost(exc)
+        self._set_timer(math.inf)
+
+    def hold(self, size: int) -> None:
+        """Note that requests and answers of this client take ``size`` bytes more, or less."""
+        self.server.hold(self, size)
+
+    def idle(self) -> None:
+        """Note that all requests are answered: the client is cut off unless it sends another."""
+        self.busy = False
+        self.server.silent(self)
+        self.abort_after(self.server.limits.idle)
+
+    def shut_down(self) -> None:
+        """End the connection because the server closes."""
+        (self.on_shutdown or self.abort)()
+
+    def close(self) -> None:
+        """Close once the client has read everything, or too slowly."""
+        if not self.transport.is_closing():
+            self.transport.close()
+            self.abort_after(self.server.limits.write)
+
+    def abort(self) -> None:
+        self.transport.abort()
+
+    def abort_after(self, seconds: float | None) -> None:
+        """Set the deadline. Each request moves it three times, so the timer follows lazily."""
+        self._deadline = math.inf if seconds is None else self._loop.time() + seconds
+        if self._deadline < self._timer_due:
+            self._set_timer(self._deadline)
+
+    def extend_deadline(self, seconds: float) -> None:
+        """Give a client that makes progress more time, but no more than a request has."""
+        if self._deadline != math.inf:
+            latest = self._loop.time() + self.server.limits.request
+            self._deadline = max(self._deadline, min(self._deadline + seconds, latest))
+
+    def _set_timer(self, when: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_due = when
+        self._timer = None if when == math.inf else self._loop.call_at(when, self._timer_fired)
+
+    def _timer_fired(self) -> None:
+        if self._deadline <= self._timer_due:
+            self.abort()
         else:
-            self._end(Answer(503, b"too many connections\n"))
+            self._set_timer(self._deadline)
+
+
+def _protocol_of(first_bytes: bytes) -> str | None:
+    """Return the protocol of a connection without TLS; None if more bytes are needed to tell."""
+    if first_bytes.startswith(b"\x00"):  # The length of a frame: less than 16 MiB.
+        return RAFTWIRE
+    if first_bytes.startswith(_HTTP2_PREFACE):
+        return HTTP2
+    return None if _HTTP2_PREFACE.startswith(first_bytes) else HTTP1
+
+
+class _Http1(asyncio.Protocol):
+    """HTTP/1.0 and 1.1: the requests of a connection are answered one after the other."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection, self._transport = connection, connection.transport
+        self._server, self._limits = connection.server, connection.server.limits
+        self._loop = asyncio.get_running_loop()
+        self._parser = httptools.HttpRequestParser(self)
+        self._request: Request | None = None  # The one that is being read.
+        self._url, self._size, self._chunks = b"", 0, 0
+        self._resumed: Request | None = None  # See `_feed`.
+        self._uncounted = 0  # Bytes since the parser last reported any: it collects a whole header.
+        self._refusal: Answer | None = None
+        self._bad_status = 400
+        self._waiting: deque[Request] = deque()  # The first one is being answered.
+        self._answering: Pending | asyncio.Future[Any] | None = None
+        self._paused = False
+        self._writable = asyncio.Event()
+        self._writable.set()
+
+    # --- the transport ------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         if self._refusal is not None:
             return
         self._uncounted += len(data)
         try:
-            # The parser would drop the body of a request that offers to change the protocol, as
-            # Java's and Apache's clients do. No body that is accepted has such a line.
-            self._parser.feed_data(data.replace(b"\r\nUpgrade:", b"\r\nIgnored:"))
+            self._feed(data)
             if self._uncounted > self._limits.head_bytes:
                 self._refuse(431)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             phrase = HTTPStatus(self._bad_status).phrase
             self._refusal = Answer(self._bad_status, f"{phrase}\n".encode())
-        if self._task is not None:
+        if self._answering is not None:
+            # Not before: reading on is how the end of the connection is noticed.
+            self._paused = True
             self._transport.pause_reading()
         elif self._waiting or self._refusal is not None:
-            self._task = self._loop.create_task(self._serve())
+            self._answer_next()
+
+    def _feed(self, data: bytes) -> None:
+        """Parse ``data``, and ignore offers to change the protocol.
+
+        Java's and Apache's clients make them. The parser stops before the body of such a request,
+        so a new one is given the headers again that say how the body is framed.
+        """
+        while True:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as upgrade:
+                request = self._request
+                if request is None or request.method == "CONNECT":
+                    raise
+                lines = [f"{request.method} / HTTP/{request.version}"]
+                lines += [f"{n}: {request.headers[n]}" for n in _FRAMING if n in request.headers]
+                self._resumed = request
+                self._parser = httptools.HttpRequestParser(self)
+                data = "\r\n".join([*lines, "", ""]).encode("latin-1") + data[upgrade.args[0] :]
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -243,41 +419,41 @@ class _Connection(asyncio.Protocol):
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._request = Request()  # The parser and this object refer to each other.
-        self._abort_after(None)
-        if self._admission is not None:
-            self._server.security.forget(self._admission)
-        if self._task is not None:
-            self._task.cancel()
-        self._server.forget(self)
-
-    def abort(self) -> None:
-        self._transport.abort()
-
-    def _abort_after(self, seconds: float | None) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = None if seconds is None else self._loop.call_later(seconds, self.abort)
+        self._request = None  # The parser and this object refer to each other.
+        self._waiting.clear()
+        if self._answering is not None:
+            self._answering.cancel()
 
     # --- the parser ---------------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
         self._request, self._url = Request(body=bytearray()), b""
         self._size = self._chunks = 0
-        if self._task is None:
-            self._abort_after(self._limits.request)
+        if self._answering is None:
+            self._connection.abort_after(self._limits.request)
 
     def on_url(self, url: bytes) -> None:
         self._url += url
         self._count(len(url), self._limits.head_bytes, 431)
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        assert self._request is not None
         self._request.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
         self._count(len(name) + len(value) + 4, self._limits.head_bytes, 431)
 
     def on_headers_complete(self) -> None:
         self._size = 0
-        if "expect" in self._request.headers and not self.busy and not self._waiting:
+        if self._resumed is not None:
+            self._request, self._resumed = self._resumed, None
+            return
+        request, parser = self._request, self._parser
+        assert request is not None
+        request.method = parser.get_method().decode("latin-1")
+        request.path = self._url.split(b"?", 1)[0].decode("latin-1")
+        request.version = parser.get_http_version()
+        request.keep_alive = parser.should_keep_alive()
+        request.certificate = self._connection.certificate
+        if "expect" in request.headers and not self._waiting and request.version != "1.0":
             # Before it sends a body, such a client waits for this, or for a second.
             self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
@@ -287,19 +463,21 @@ class _Connection(asyncio.Protocol):
             self._refuse(413)
 
     def on_body(self, body: bytes) -> None:
+        assert self._request is not None
         self._count(len(body), self._limits.body_bytes, 413)
-        self._server.hold(self, len(body))
+        self._server.hold(self._connection, len(body))
+        self._connection.extend_deadline(len(body) / self._limits.body_rate)
         self._request.body += body
 
     def on_message_complete(self) -> None:
         request = self._request
-        request.method = self._parser.get_method().decode("latin-1")
-        request.path = self._url.split(b"?", 1)[0].decode("latin-1")
-        request.keep_alive = self._parser.should_keep_alive()
+        assert request is not None
+        if self._parser.should_upgrade():
+            return
         if len(self._waiting) >= _PIPELINED_MAX:
             self._refuse(429)
         self._waiting.append(request)
-        self._request = Request()  # An idle connection keeps no body.
+        self._request = None  # An idle connection keeps no body.
 
     def _count(self, size: int, most: int, status: int) -> None:
         self._size += size
@@ -314,93 +492,142 @@ class _Connection(asyncio.Protocol):
 
     # --- answering ----------------------------------------------------------------------------
 
-    async def _serve(self) -> None:
-        transport = self._transport
-        self._abort_after(None)
-        transport.pause_reading()
-        while self._waiting and not transport.is_closing():
-            request = self._waiting.popleft()
-            request.certificate = self._certificate
-            try:
-                answer = await self._server.handle(request)
-            except Exception as error:
-                self._server.log.error("page failed", path=request.path, exc_info=error)
-                answer = Answer(500, b"this failed; the reason is in the log\n")
-            self._server.hold(self, -len(request.body))
-            await self._send(request, answer)
-            if not request.keep_alive:
-                self._close()
-        self._task = None
-        if self._refusal is not None:
+    def _answer_next(self) -> None:
+        """Begin to answer the next request, or wait for one."""
+        connection = self._connection
+        self._answering = None
+        if self._transport.is_closing():
+            return
+        if self._paused and not self._waiting:
+            self._paused = False
+            self._transport.resume_reading()
+        if self._waiting:
+            connection.busy = True
+            connection.abort_after(None)
+            self._handle(self._waiting[0])
+        elif self._refusal is not None:
             self._end(self._refusal)
-        elif not transport.is_closing():
-            self._server.silent(self)
-            self._abort_after(self._limits.idle)
-            transport.resume_reading()
+        else:
+            connection.idle()
+            if self._request is not None:
+                connection.abort_after(self._limits.request)
 
-    async def _send(self, request: Request, answer: Answer) -> None:
-        transport = self._transport
-        head, body = _head(answer, close=not request.keep_alive), answer.body
+    def _handle(self, request: Request) -> None:
+        try:
+            answer = self._server.handle(request)
+        except Exception as error:
+            answer = self._failed(request, error)
+        if isinstance(answer, Answer):
+            self._send(answer)
+        elif isinstance(answer, Pending):
+            self._answering = answer
+            answer.send = self._send
+        else:
+            task = self._answering = asyncio.ensure_future(answer)
+            task.add_done_callback(self._task_ended)
+
+    def _task_ended(self, task: "asyncio.Future[Answer]") -> None:
+        if task.cancelled() or not self._waiting:
+            return
+        error = task.exception()
+        self._send(task.result() if error is None else self._failed(self._waiting[0], error))
+
+    def _failed(self, request: Request, error: BaseException) -> Answer:
+        self._server.log.error("page failed", path=request.path, exc_info=error)
+        return Answer(500, b"this failed; the reason is in the log\n")
+
+    def _send(self, answer: Answer) -> None:
+        """Send the answer to the first request: at once if it is short, else by a task."""
+        if self._transport.is_closing() or not self._waiting:
+            return
+        request, body = self._waiting[0], answer.body
+        self._server.hold(self._connection, -len(request.body))
+        request.body = b""
+        whole = isinstance(body, (bytes, bytearray))
+        old = request.version == "1.0"
+        if old and not whole:
+            request.keep_alive = False  # It knows no chunks: the body ends with the connection.
+        head = _head(answer, close=not request.keep_alive, old=old)
         if request.method == "HEAD":
-            transport.write(head)
-        elif not isinstance(body, AsyncGenerator):
+            body = b""
+        short = isinstance(body, (bytes, bytearray)) and len(body) <= _WRITE_BYTES
+        if short and self._writable.is_set():
+            self._transport.write(head + cast(bytes, body))
+            self._sent()
+        else:
+            self._answering = self._loop.create_task(self._send_slowly(request, head, body))
+
+    def _sent(self) -> None:
+        if not self._waiting.popleft().keep_alive:
+            self._connection.close()
+        self._answer_next()
+
+    async def _send_slowly(
+        self, request: Request, head: bytes, body: bytes | bytearray | AsyncGenerator[bytes]
+    ) -> None:
+        if isinstance(body, (bytes, bytearray)):
             await self._write(head, body)
         else:
-            transport.write(head)
-            # Read on, or the end of the connection would not be noticed.
-            transport.resume_reading()
+            self._transport.write(head)
+            chunked = request.version != "1.0"
             try:
                 async with aclosing(body):  # Also when the client is cut off.
-                    async for piece in body:
-                        if piece:
-                            await self._write(b"%x\r\n" % len(piece), piece, b"\r\n")
+                    async for chunk in body:
+                        if chunk and chunked:
+                            await self._write(b"%x\r\n" % len(chunk), chunk, b"\r\n")
+                        elif chunk:
+                            await self._write(b"", chunk)
             except Exception as error:
-                self._server.log.error("page failed", path=request.path, exc_info=error)
-                self.abort()
-            transport.write(b"0\r\n\r\n")
-            transport.pause_reading()
+                self._failed(request, error)
+                self._connection.abort()
+                return
+            if chunked and not self._transport.is_closing():
+                self._transport.write(b"0\r\n\r\n")
+        if self._waiting:
+            self._sent()
 
     async def _write(self, head: bytes, body: bytes | bytearray, end: bytes = b"") -> None:
         """Write as fast as the client reads; cut off one that does not."""
-        self._server.hold(self, len(body))
+        self._connection.hold(len(body))
         for at in range(0, len(body) or 1, _WRITE_BYTES):
+            if self._transport.is_closing():
+                raise asyncio.CancelledError
             last = at + _WRITE_BYTES >= len(body)
             self._transport.write(head + body[at : at + _WRITE_BYTES] + (end if last else b""))
             head = b""
             if not self._writable.is_set():
-                self._abort_after(self._limits.write)
+                self._connection.abort_after(self._limits.write)
                 await self._writable.wait()
-                self._abort_after(None)
-        self._server.hold(self, -len(body))
-
-    def _close(self) -> None:
-        """Close once the client has read everything, or too slowly."""
-        if not self._transport.is_closing():
-            self._transport.close()
-            self._abort_after(self._limits.write)
+                self._connection.abort_after(None)
+            elif not last:
+                await asyncio.sleep(0)
+        self._connection.hold(-len(body))
 
     def _end(self, refusal: Answer) -> None:
         """Write a short answer, the last one."""
-        transport = self._transport
-        if transport.is_closing():
-            return
-        transport.write(_head(refusal, close=True) + cast(bytes, refusal.body))
-        if refusal.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            self._close()
-            return
-        # The client still sends, and would get a reset instead of the answer: drop the rest.
-        self._abort_after(self._limits.request)
-        transport.resume_reading()
+        self._transport.write(_head(refusal, close=True) + cast(bytes, refusal.body))
+        if refusal.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            # The client still sends, and would get a reset instead of the answer: drop the rest.
+            self._connection.abort_after(self._limits.request)
+        else:
+            self._connection.close()
 
 
-def _head(answer: Answer, *, close: bool) -> bytes:
-    headers = {"Content-Type": answer.kind, **_COMMON, **answer.headers}
-    if isinstance(answer.body, AsyncGenerator):
-        headers["Transfer-Encoding"] = "chunked"
-    else:
-        headers["Content-Length"] = str(len(answer.body))
+def _head(answer: Answer, *, close: bool, old: bool = False) -> bytes:
+    """Return the status line and the headers; ``old``: for a client of HTTP/1.0."""
+    head = _first_lines(answer.status, answer.kind, *answer.headers.items())
+    if isinstance(answer.body, (bytes, bytearray)):
+        head += b"Content-Length: %d\r\n" % len(answer.body)
+    elif not old:
+        head += b"Transfer-Encoding: chunked\r\n"
     if close:
-        headers["Connection"] = "close"
-    lines = [f"HTTP/1.1 {answer.status} {HTTPStatus(answer.status).phrase}"]
+        return head + b"Connection: close\r\n\r\n"
+    return head + (b"Connection: keep-alive\r\n\r\n" if old else b"\r\n")
+
+
+@lru_cache
+def _first_lines(status: int, kind: str, *more: tuple[str, str]) -> bytes:
+    headers = {"Content-Type": kind, **_COMMON, **dict(more)}
+    lines = [f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
-    return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
+    return ("\r\n".join(lines) + "\r\n").encode("latin-1")

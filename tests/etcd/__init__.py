@@ -1,0 +1,1 @@
+"""The API of etcd on the client port, and the server below it."""
