@@ -9,11 +9,10 @@ before the first write (``_check``).
 """
 
 import hashlib
-import math
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -27,14 +26,22 @@ from raftd.state_machine.interface import (
     LeaseHolder,
     Reader,
 )
+from raftd.state_machine.kv.ranges import (
+    KEY_BYTES_MAX,
+    PAGE_PAIRS_MAX,
+    SORT_KEYS,
+    check_key,
+    is_sorted,
+    read_range,
+    span,
+    watched,
+)
 from raftd.state_machine.kv.records import (
     ABSENT,
-    ATTACHED,
     DENIED,
     DENIED_END,
     FULL,
     KEY,
-    KEY_END,
     LEASE,
     LEASE_END,
     META_BYTES,
@@ -43,47 +50,27 @@ from raftd.state_machine.kv.records import (
     fill,
     keys_of,
     pack_change,
-    pack_meta,
     pair_of,
     store,
     unpack_changes,
     unpack_meta,
 )
+from raftd.state_machine.kv.txn import DELETE_KEYS_MAX, Change, Step, Touched
 from raftd.storage.kvstore import CorruptionError
 from raftwire.proto import kv_pb2 as pb
-
-KEY_BYTES_MAX: Final = 16 * 1024
-DELETE_KEYS_MAX: Final = 10_000
-"""Keys that one command may delete, compare or count: everything else waits while it is applied."""
-
-TXN_COMMANDS_MAX: Final = 1000
-"""Commands and comparisons in a transaction, with those of the transactions inside."""
-
-PAGE_PAIRS_MAX: Final = 500
-PAGE_BYTES_MAX: Final = 1024 * 1024
-"""Bounds of the pairs in one answer; at least one pair is returned."""
 
 COUNT_MAX: Final = 1_000
 """Keys counted for one answer to a counting query; the client continues after ``next``."""
 
 SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
-TXN_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Stored pairs that are read for one answer without values, and for one transaction."""
-
-PREVIOUS_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The history has the pairs that a command replaces or deletes only if they are no larger, all
-together: deleting must free space, also on a full disk."""
+"""Stored pairs that are read for one answer without values."""
 
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
 """Longest time of a lease, seconds."""
 
-_TO_THE_END: Final = b"\x00"
-"""The end of a range that has none, as in etcd."""
-
 _PUT: Final = pb.KvWatchEvent.PUT
-_DELETE: Final = pb.KvWatchEvent.DELETE
 
 _parse = pb.KvCommand.FromString
 
@@ -95,14 +82,6 @@ _RELATIONS: Final = {
 }
 _TARGETS: Final = ("create_revision", "mod_revision", "version", "lease")
 """The numbers that can be compared, in the order of `unpack_meta`."""
-
-_SORT_KEYS: Final[Mapping[int, Callable[[tuple[bytes, bytes]], Any]]] = {
-    pb.KvRange.KEY: operator.itemgetter(0),
-    pb.KvRange.VERSION: lambda pair: unpack_meta(pair[1])[2],
-    pb.KvRange.CREATE: lambda pair: unpack_meta(pair[1])[0],
-    pb.KvRange.MOD: lambda pair: unpack_meta(pair[1])[1],
-    pb.KvRange.VALUE: lambda pair: pair[1][META_BYTES:],
-}
 
 
 class KvMachine(BufferedStateMachine, LeaseHolder):
@@ -162,63 +141,63 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         elif kind is None or kind == "range":
             raise CommandRefused("this is not a command that this version of 'kv' knows")
         else:
-            step = self._check(context, parsed, _Touched())
-            change = _Change(self, context)
+            step = self._check(context, parsed, Touched())
+            change = Change(self, context)
             result = change.carry_out(step)
             change.finish()
         result.revision = self.revision
         return result.SerializeToString()
 
-    def _check(self, reader: Reader, command: pb.KvCommand, touched: "_Touched") -> "_Step":
+    def _check(self, reader: Reader, command: pb.KvCommand, touched: "Touched") -> "Step":
         """Refuse what cannot be done, before anything is written; choose a transaction's branch."""
         kind = command.WhichOneof("command")
         touched.count()
         if kind == "put":
             put = command.put
             self._check_put(put.key, put.lease)
-            before = [record for _, record in touched.scan(reader, *_span(put.key), "changed")]
+            before = [record for _, record in touched.scan(reader, *span(put.key), "changed")]
             if (put.ignore_value or put.ignore_lease) and not before:
                 raise CommandRefused("there is no such key, whose value or lease could be kept")
             touched.put(put.key)
             if before and (put.prev_kv or put.ignore_value):
                 touched.copy(before[0])
-            return _Step(put)
+            return Step(put)
         if kind == "delete_range":
             delete = command.delete_range
-            start, end = _span(delete.key, delete.range_end, prefix=delete.prefix)
+            start, end = span(delete.key, delete.range_end, prefix=delete.prefix)
             touched.delete(start, end)
             keys = []
             for key, record in touched.scan(reader, start, end, "deleted"):
                 keys.append(key[1:])
                 if delete.prev_kv:
                     touched.copy(record)
-            return _Step(delete, keys)
+            return Step(delete, keys)
         if kind == "range":
             wanted = command.range
-            start, end = _span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-            if wanted.sort_target not in _SORT_KEYS:
+            start, end = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
+            if wanted.sort_target not in SORT_KEYS:
                 raise CommandRefused("this version of 'kv' cannot sort a range like that")
-            if _is_sorted(wanted):
+            if is_sorted(wanted):
                 list(touched.scan(reader, start, end, "changed"))
             else:
                 touched.look(reader, start, end)
-            return _Step(wanted)
+            return Step(wanted)
         if kind == "txn":
             txn = command.txn
             holds = all(self._holds(reader, compare, touched) for compare in txn.compare)
             chosen = txn.success if holds else txn.failure
             steps = [self._check(reader, each, touched) for each in chosen]
-            return _Step(txn, steps, holds)
+            return Step(txn, steps, holds)
         raise CommandRefused("a transaction holds puts, deletes, ranges and transactions only")
 
     def _check_put(self, key: bytes, lease: int) -> None:
-        _check_key(key)
+        check_key(key)
         if lease and lease not in self.leases:
             raise CommandRefused(f"there is no lease {lease}: it has ended, or never was")
 
-    def _holds(self, reader: Reader, compare: pb.KvCompare, touched: "_Touched") -> bool:
+    def _holds(self, reader: Reader, compare: pb.KvCompare, touched: "Touched") -> bool:
         touched.count()
-        start, end = _span(compare.key, compare.range_end, prefix=compare.prefix)
+        start, end = span(compare.key, compare.range_end, prefix=compare.prefix)
         target = compare.WhichOneof("target")
         if target is None or compare.relation not in _RELATIONS:
             raise CommandRefused("a comparison must say what it compares, and how")
@@ -250,7 +229,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             raise CommandRefused(f"lease {revoke.id} was given new time by a later leader")
         keys = list(islice(keys_of(context, revoke.id), DELETE_KEYS_MAX + 1))
         more = len(keys) > DELETE_KEYS_MAX
-        change = _Change(self, context)
+        change = Change(self, context)
         for key in keys[:DELETE_KEYS_MAX]:
             if not change.delete(key):
                 raise CorruptionError(f"lease {revoke.id} of 'kv' has a key that does not exist")
@@ -331,12 +310,12 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         kind = parsed.WhichOneof("query")
         if kind == "get":
             key = parsed.get.key
-            _check_key(key)
+            check_key(key)
             record = reader.get(KEY + key)
             result = pb.KvQueryResult()
             if record is not None:
                 fill(result.kvs.add(), key, record)
-        elif kind == "range" and not _is_sorted(parsed.range):
+        elif kind == "range" and not is_sorted(parsed.range):
             result = read_range(reader, parsed.range, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
         elif kind == "leases":
             result = self._leases(reader, parsed.leases)
@@ -360,7 +339,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def pairs(self, reader: Reader, key: bytes, range_end: bytes) -> Iterator[pb.KeyValue]:
         """Yield the pairs of a range, all as they are at the first step."""
-        start, end = _span(key, range_end)
+        start, end = span(key, range_end)
         if range_end:
             yield from (pair_of(stored[1:], record) for stored, record in reader.scan(start, end))
         elif (record := reader.get(start)) is not None:
@@ -414,241 +393,3 @@ def _recorded(command: pb.KvCommand) -> str:
         return next(filter(None, map(_recorded, (*command.txn.success, *command.txn.failure))), "")
     many = kind == "delete_range" and ((keys := command.delete_range).prefix or keys.range_end)
     return f"kv_{kind}" if many or kind in ("compact", "deny") else ""
-
-
-class _Step(NamedTuple):
-    """A command that was checked: a delete with what it deletes, a transaction with its branch."""
-
-    command: pb.KvPut | pb.KvDeleteRange | pb.KvRange | pb.KvTxn
-    parts: Sequence[Any] = ()
-    holds: bool = True
-
-
-class _Touched:
-    """What the commands of a transaction change, and how many keys they look at."""
-
-    def __init__(self) -> None:
-        self._puts: set[bytes] = set()
-        self._deletes: list[tuple[bytes, bytes]] = []
-        self._commands = 0
-        self._keys = 0
-        self._looks_left = DELETE_KEYS_MAX
-        self._read_bytes = 0
-        self._copied_bytes = 0
-
-    def count(self) -> None:
-        self._commands += 1
-        if self._commands > TXN_COMMANDS_MAX:
-            raise CommandRefused(
-                f"a transaction has at most {TXN_COMMANDS_MAX} commands and comparisons"
-            )
-
-    def put(self, key: bytes) -> None:
-        key = KEY + key
-        if key in self._puts or any(start <= key < end for start, end in self._deletes):
-            raise _changed_twice(key)
-        self._puts.add(key)
-
-    def delete(self, start: bytes, end: bytes) -> None:
-        for key in self._puts:
-            if start <= key < end:
-                raise _changed_twice(key)
-        self._deletes.append((start, end))
-
-    def scan(
-        self, reader: Reader, start: bytes, end: bytes, what: str
-    ) -> Iterator[tuple[bytes, bytes]]:
-        if end == start + b"\x00":
-            if (record := reader.get(start)) is not None:
-                yield start, self._read(record)
-            return
-        for key, record in reader.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
-            self._keys += 1
-            if self._keys > DELETE_KEYS_MAX:
-                raise CommandRefused(
-                    f"the range holds more than {DELETE_KEYS_MAX} keys, so that nothing was {what};"
-                    " use smaller ranges"
-                )
-            yield key, self._read(record)
-
-    def look(self, reader: Reader, start: bytes, end: bytes) -> None:
-        """Note a range that is returned or counted only as far as the limits allow."""
-        for _, record in reader.scan(start, end, limit=max(self._looks_left, 1)):
-            self._looks_left -= 1
-            self._read(record)
-
-    def _read(self, record: bytes) -> bytes:
-        self._read_bytes += len(record)
-        # A delete by itself reads each pair once only, and must work on a full disk.
-        if self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
-            raise CommandRefused(
-                f"a transaction reads at most {TXN_BYTES_MAX >> 20} MiB, so that nothing was"
-                " changed; use fewer keys"
-            )
-        return record
-
-    def copy(self, record: bytes) -> None:
-        if self._copied_bytes and self._copied_bytes + len(record) > PAGE_BYTES_MAX:
-            raise CommandRefused(
-                "the previous pairs are too many to be returned or kept, so that nothing was"
-                " changed; do not ask for them, or use fewer keys"
-            )
-        self._copied_bytes += len(record)
-
-
-def _changed_twice(key: bytes) -> CommandRefused:
-    return CommandRefused(
-        f"a transaction can change a key only once, and changes {key[1:]!r} twice"
-    )
-
-
-class _Change:
-    """What one command changes, as one revision."""
-
-    def __init__(self, machine: KvMachine, context: ApplyContext) -> None:
-        self._machine = machine
-        self._context = context
-        self._revision = machine.revision + 1
-        self._events: list[tuple[int, bytes, bytes]] = []
-        self._previous: dict[bytes, bytes] = {}
-        self._previous_bytes = 0
-        # For all ranges of a transaction together.
-        self._pairs_left = PAGE_PAIRS_MAX
-        self._bytes_left = PAGE_BYTES_MAX
-        self._counts_left = DELETE_KEYS_MAX
-
-    def carry_out(self, step: _Step) -> pb.KvResult:
-        """Do what was checked."""
-        command = step.command
-        if isinstance(command, pb.KvPut):
-            key, value, lease = command.key, command.value, command.lease
-            before = self._context.get(KEY + key)
-            if before and command.ignore_value:
-                value = before[META_BYTES:]
-            if before and command.ignore_lease:
-                lease = unpack_meta(before)[3]
-            self._note(_PUT, key, *store(self._context, key, value, lease, self._revision))
-            previous = [pair_of(key, before)] if command.prev_kv and before else ()
-            return pb.KvResult(succeeded=True, prev=previous)
-        if isinstance(command, pb.KvDeleteRange):
-            result = pb.KvResult(succeeded=True)
-            for key in step.parts:
-                if before := self.delete(key):  # Unless an earlier step has deleted it.
-                    result.deleted += 1
-                    if command.prev_kv:
-                        fill(result.prev.add(), key, before)
-            return result
-        if isinstance(command, pb.KvRange):
-            pairs_max = self._pairs_left if self._bytes_left > 0 else 0
-            page = read_range(self._context, command, pairs_max, self._counts_left)
-            if page.more and not page.count:
-                command.count_only = True
-                page.count = read_range(self._context, command, 0, self._counts_left).count
-            self._counts_left -= page.count
-            self._pairs_left -= len(page.kvs)
-            self._bytes_left -= sum(len(pair.key) + len(pair.value) for pair in page.kvs)
-            return pb.KvResult(succeeded=True, range=page)
-        parts = [self.carry_out(part) for part in step.parts]
-        return pb.KvResult(succeeded=step.holds, parts=parts, deleted=sum(p.deleted for p in parts))
-
-    def delete(self, key: bytes) -> bytes | None:
-        """Delete a key; return its record, None if there was none."""
-        before = self._context.get(KEY + key)
-        if before is None:
-            return None
-        if lease := unpack_meta(before)[-1]:
-            self._context.delete(ATTACHED + U64.pack(lease) + key)
-        self._context.delete(KEY + key)
-        self._note(_DELETE, key, pack_meta(0, self._revision, 0, 0), before)
-        return before
-
-    def _note(self, kind: int, key: bytes, record: bytes, before: bytes) -> None:
-        self._events.append((kind, key, record))
-        self._previous[key] = before
-        self._previous_bytes += len(before)
-        if self._previous_bytes > PREVIOUS_BYTES_MAX:
-            self._previous.clear()
-
-    def finish(self) -> None:
-        """Add the revision to the history, if anything has changed."""
-        if self._events:
-            full = self._context.get(FULL) == U64.pack(self._machine.revision)
-            if full and all(kind == _DELETE for kind, _, _ in self._events):
-                self._context.put(FULL, U64.pack(self._revision))
-                self._previous.clear()  # Many small deletes would fill the disk like a large one.
-            self._machine.revision = self._revision
-            payload = b"".join(
-                pack_change(kind, key, record, self._previous.get(key, b""))
-                for kind, key, record in self._events
-            )
-            self._machine.history.append(self._context, self._revision, payload)
-
-
-def _is_sorted(wanted: pb.KvRange) -> bool:
-    return bool(wanted.sort_target or wanted.descending)
-
-
-def read_range(
-    reader: Reader, wanted: pb.KvRange, pairs_max: int, count_max: int, scan_bytes: float = math.inf
-) -> pb.KvQueryResult:
-    """Return a page of pairs, or the number of keys."""
-    start, end = _span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-    if wanted.after:
-        start = max(start, KEY + wanted.after + b"\x00")
-    result = pb.KvQueryResult()
-    if wanted.count_only:
-        for stored, record in reader.scan(start, end, limit=count_max + 1):
-            scan_bytes -= len(record)
-            if result.count == count_max or (result.count and scan_bytes < 0):
-                result.more = True
-                return result
-            result.count += 1
-            result.next = stored[1:]
-        result.next = b""
-        return result
-    limit = min(wanted.limit or pairs_max, pairs_max)
-    left = PAGE_BYTES_MAX
-    last = wanted.after
-    if _is_sorted(wanted):  # In a transaction: `_check` has counted them.
-        key = _SORT_KEYS[wanted.sort_target]
-        found = iter(sorted(reader.scan(start, end), key=key, reverse=wanted.descending))
-    else:
-        found = reader.scan(start, end, limit=limit + 1)
-    for stored, record in found:
-        left -= len(stored) + (0 if wanted.keys_only else len(record) - META_BYTES)
-        scan_bytes -= len(record)
-        if len(result.kvs) == limit or (result.kvs and (left < 0 or scan_bytes < 0)):
-            result.more = True
-            result.next = last
-            break
-        last = stored[1:]
-        result.kvs.append(pair_of(last, record[:META_BYTES] if wanted.keys_only else record))
-    return result
-
-
-def _check_key(key: bytes) -> None:
-    if not 0 < len(key) <= KEY_BYTES_MAX:
-        raise CommandRefused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(key)}")
-
-
-def _span(key: bytes, range_end: bytes = b"", *, prefix: bool = False) -> tuple[bytes, bytes]:
-    """Return the stored keys ``[start, end)`` that a request names; one key if it names no end."""
-    if prefix:
-        if range_end:
-            raise CommandRefused("a request names a prefix or the end of a range, not both")
-        bare = key.rstrip(b"\xff")
-        end = KEY + bare[:-1] + bytes((bare[-1] + 1,)) if bare else KEY_END
-        return KEY + key, end
-    if not range_end:
-        _check_key(key)
-        return KEY + key, KEY + key + b"\x00"
-    return KEY + key, KEY_END if range_end == _TO_THE_END else KEY + range_end
-
-
-def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
-    """Return the ``KvWatch`` in a request, and the stored keys ``[start, end)`` that it names."""
-    try:
-        watch = pb.KvWatch.FromString(request)
-    except DecodeError:
-        raise CommandRefused("this is not a watch of the state machine 'kv'") from None
-    return watch, *_span(watch.key, watch.range_end, prefix=watch.prefix)

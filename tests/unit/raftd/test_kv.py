@@ -12,11 +12,11 @@ from typing import Any, NoReturn, cast
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies as st
 
-from raftd.service.log import _Bell
+from raftd.service.watch import WatchNotifier
 from raftd.state_machine import history as history_module
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import machine as kv_module
+from raftd.state_machine.kv import machine as kv_module, ranges as ranges_module, txn as txn_module
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import LogStore
@@ -92,6 +92,13 @@ class Bench:
     def watch(self, watch: KvWatch, start: int = -1) -> tuple[list[KvWatchEvent], int, bool]:
         page = self.machine.changes(self.by.reader, watch.SerializeToString(), start)
         return list(KvWatchEvents.FromString(page.data).events), page.next, page.more
+
+
+def set_limit(monkeypatch, name, value):
+    users = [module for module in (kv_module, ranges_module, txn_module) if hasattr(module, name)]
+    assert users
+    for module in users:
+        monkeypatch.setattr(module, name, value)
 
 
 def put(key: bytes, value: bytes, *, prev: bool = False, lease: int = 0) -> bytes:
@@ -251,9 +258,9 @@ def test_comparisons_as_in_etcd() -> None:
 
 
 def test_a_refused_transaction_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "DELETE_KEYS_MAX", 3)
-    monkeypatch.setattr(kv_module, "TXN_COMMANDS_MAX", 5)
-    monkeypatch.setattr(kv_module, "PAGE_BYTES_MAX", 200)
+    set_limit(monkeypatch, "DELETE_KEYS_MAX", 3)
+    set_limit(monkeypatch, "TXN_COMMANDS_MAX", 5)
+    set_limit(monkeypatch, "PAGE_BYTES_MAX", 200)
     bench = Bench()
     bench.run(*[put(b"%d" % number, b"v" * 99) for number in range(4)])
     for reason, commands in (
@@ -279,14 +286,14 @@ def test_the_ranges_of_a_transaction_share_one_limit(monkeypatch: pytest.MonkeyP
     bench = Bench()
     bench.run(*[put(b"%d" % number, b"v" * 99) for number in range(5)])
     everything = txn(success=[look(b"", prefix=True)] * 3)
-    monkeypatch.setattr(kv_module, "PAGE_PAIRS_MAX", 7)
+    set_limit(monkeypatch, "PAGE_PAIRS_MAX", 7)
     assert [len(each.range.kvs) for each in bench.result(everything).parts] == [5, 2, 0]
-    monkeypatch.setattr(kv_module, "PAGE_BYTES_MAX", 250)
+    set_limit(monkeypatch, "PAGE_BYTES_MAX", 250)
     parts = bench.result(everything).parts
     assert [(len(each.range.kvs), each.range.more) for each in parts] == [
         (2, True), (2, True), (0, True),
     ]  # fmt: skip
-    monkeypatch.setattr(kv_module, "DELETE_KEYS_MAX", 7)
+    set_limit(monkeypatch, "DELETE_KEYS_MAX", 7)
     parts = bench.result(txn(success=[look(b"", prefix=True, count_only=True)] * 3)).parts
     assert [(each.range.count, each.range.more) for each in parts] == [
         (5, False), (2, True), (0, True),
@@ -320,7 +327,7 @@ def test_the_keys_of_a_lease_are_deleted_with_it() -> None:
 
 
 def test_a_lease_with_many_keys_is_revoked_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "DELETE_KEYS_MAX", 3)
+    set_limit(monkeypatch, "DELETE_KEYS_MAX", 3)
     bench = Bench()
     bench.run(grant(1), *[put(b"%d" % number, b"", lease=1) for number in range(7)])
     found = [bench.result(revoke(1)) for _ in range(3)]
@@ -329,7 +336,7 @@ def test_a_lease_with_many_keys_is_revoked_in_steps(monkeypatch: pytest.MonkeyPa
 
 
 def test_invalid_leases_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "LEASES_MAX", 2)
+    set_limit(monkeypatch, "LEASES_MAX", 2)
     bench = Bench()
     bench.run(grant(1))
     assert "exists already" in bench.refusal(grant(1))
@@ -412,7 +419,7 @@ def test_a_delete_of_a_range_is_recorded_also_behind_a_put() -> None:
 
 
 def test_a_range_too_large_to_delete_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "DELETE_KEYS_MAX", 3)
+    set_limit(monkeypatch, "DELETE_KEYS_MAX", 3)
     bench = Bench()
     bench.run(*[put(b"%d" % number, b"") for number in range(4)])
     assert "more than 3 keys" in bench.refusal(delete_range(b"", prefix=True))
@@ -446,8 +453,8 @@ def test_invalid_queries_are_refused(query: bytes) -> None:
 
 
 def test_pages_are_bounded_and_complete(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "PAGE_PAIRS_MAX", 7)
-    monkeypatch.setattr(kv_module, "COUNT_MAX", 11)
+    set_limit(monkeypatch, "PAGE_PAIRS_MAX", 7)
+    set_limit(monkeypatch, "COUNT_MAX", 11)
     bench = Bench()
     keys = [b"k%02d" % number for number in range(20)] + [
         b"k%02d\x00" % number for number in (3, 9)
@@ -482,7 +489,7 @@ def test_pages_are_bounded_and_complete(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kv_module, "PAGE_BYTES_MAX", 1000)
+    set_limit(monkeypatch, "PAGE_BYTES_MAX", 1000)
     bench = Bench()
     bench.run(*[put(b"%d" % number, b"x" * 600) for number in range(3)], put(b"9", b"x" * 5000))
     assert [len(bench.range(key=b"", prefix=True, after=after).kvs) for after in (b"", b"2")] == [
@@ -529,7 +536,9 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
     async def watch() -> None:
         loop, changes = asyncio.get_running_loop(), asyncio.Queue[None]()
         node = SimpleNamespace(changed=changes.get)
-        bell = _Bell(cast("Any", SimpleNamespace(loop=loop, node=node, applier=bench.by)))
+        bell = WatchNotifier(
+            cast("Any", SimpleNamespace(loop=loop, consensus=node, applier=bench.by))
+        )
         watches = [KvWatch(key=b"%d" % number) for number in range(100)]
         watches += [KvWatch(key=b"7", range_end=b"8"), KvWatch(key=b"x", prefix=True)]
         waiting = {
@@ -553,7 +562,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         # Changes that came before it waited did not concern it: its client is told all the same.
         assert await bell.wait(bench.machine, seven, 16, told=False) == 16
 
-    monkeypatch.setattr("raftd.service.log._BELL_SECONDS", 0.01)
+    monkeypatch.setattr("raftd.service.watch._PROGRESS_SECONDS", 0.01)
     asyncio.run(watch())
 
 
