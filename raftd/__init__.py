@@ -35,7 +35,7 @@ from raftd.version import __version__ as __version__
 if TYPE_CHECKING:
     from raftd.config.daemon_config import ConfigError
     from raftd.embed import BlockingNode, Node, Term
-    from raftd.objects.replicated import (
+    from raftd.replicated_object import (
         MethodFailed,
         Replicated,
         ReplicatedCounter,
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "raftd.embed": ("BlockingNode", "Node", "Term"),
-    "raftd.objects.replicated": (
+    "raftd.replicated_object": (
         "MethodFailed", "Replicated", "ReplicatedCounter", "ReplicatedDict", "ReplicatedQueue",
         "replicated",
     ),
