@@ -26,7 +26,7 @@ from tests.harness.processes import environment, running_cluster, wait_for
 from tests.repo.tree import ROOT
 
 README = (ROOT / "README.md").read_text()
-OPERATIONS = (ROOT / "man/src/raftd-operations.7.md").read_text()
+OPERATIONS = (ROOT / "man/raftd-operations.7.md").read_text()
 UNIT = (ROOT / "raftd/deploy/systemd/raftd@.service").read_text()
 
 STAND_INS = {
@@ -56,7 +56,7 @@ def blocks(text: str) -> list[tuple[str, str]]:
 
 def section(title: str) -> list[str]:
     """Return the commands of a section of the manual, indented as in a terminal."""
-    text = OPERATIONS.split(f"\n# {title}\n")[1].split("\n# ")[0]
+    text = OPERATIONS.split(f"\n## {title}\n")[1].split("\n## ")[0]
     return [textwrap.indent(code, " " * 11) for _, code in blocks(text)]
 
 
@@ -146,7 +146,7 @@ def machines(short_dir: Path) -> Iterator[Machines]:
 
 
 def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines) -> None:
-    certificates, start, look = section("STARTING A CLUSTER")
+    certificates, start, look = section("Starting a cluster")
     machines.run(certificates, 1)
     for number in (1, 2, 3):
         machines.run(start, number)
@@ -160,18 +160,18 @@ def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines
     assert machines.page(3, "/livez").strip() == "alive"
     assert machines.page(3, "/readyz").strip() == "ready"
     for number in (1, 2, 3):
-        machines.run(section("RESTARTING AND UPGRADING")[0], number)
+        machines.run(section("Restarting and upgrading")[0], number)
 
     machines.kill(3)
-    issue, join, replace = section("REPLACING A DEAD NODE")
+    issue, join, replace = section("Replacing a dead node")
     machines.run(issue, 1)
     machines.run(join, 4)
     seen = machines.run(replace, 1)
     assert "REPLACED 3 by 4" in seen
     assert re.search(r"config stable@\d+ · voters 1,2,4\n", seen)
 
-    assert re.search(r"sha256 +\w+ ok", machines.run(section("BACKING UP")[0], 4))
-    restore, again, look = section("RESTORING A BACKUP")
+    assert re.search(r"sha256 +\w+ ok", machines.run(section("Backing up")[0], 4))
+    restore, again, look = section("Restoring a backup")
     restored = [machines.run(restore, number) for number in (1, 2, 4)]
     assert len(set(re.findall(r"cluster (\w+) \(was", "".join(restored)))) == 1
     for number in (1, 2, 4):
@@ -182,7 +182,7 @@ def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines
 
     machines.kill(2)
     machines.kill(4)
-    recover, add = section("AFTER THE LOSS OF A MAJORITY")
+    recover, add = section("After the loss of a majority")
     assert "MAY BE LOST" in machines.run(recover, 1)
     machines.run(issue.replace("4", "5"), 1)
     lone = join.replace("N=4", "N=5").replace("10.0.0.4", "10.0.0.5")
@@ -194,7 +194,7 @@ def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines
 def test_the_manual_names_installed_files() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     shared = project["tool"]["hatch"]["build"]["targets"]["wheel"]["shared-data"].values()
-    (install,) = section("INSTALLING")
+    (install,) = section("Installing")
     taken = re.findall(r"/opt/raftd/((?:lib|share)/\S+)", install + OPERATIONS)
     assert len(taken) > 5
     for path in taken:

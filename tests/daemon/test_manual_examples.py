@@ -17,7 +17,7 @@ from raftwire.proto.admin_pb2 import Outcome, Request, Response
 from tests.harness.processes import Cluster, environment, running_cluster
 from tests.repo.tree import ROOT
 
-SOURCES = ROOT / "man" / "src"
+SOURCES = ROOT / "man" / "examples"
 
 
 @pytest.fixture(scope="module")
@@ -48,8 +48,8 @@ def sockets(cluster: Cluster) -> list[Path]:
 
 def frames_in_the_manual() -> list[bytes]:
     """Return the frames of the section Bytes, which has hexadecimal on the left."""
-    page = (SOURCES / "raftd-admin.7.md").read_text()
-    section = page.partition("## Bytes\n")[2].partition("\n## ")[0]
+    page = (ROOT / "man" / "raftd-admin.7.md").read_text()
+    section = page.partition("## Bytes\n")[2].partition("\n#")[0]
     blocks = re.findall(r"```\n(.*?)```", section, re.DOTALL)
     return [bytes.fromhex("".join(map(_hex, block.splitlines()))) for block in blocks]
 
@@ -74,9 +74,9 @@ def test_the_bytes_are_those_of_the_encoder() -> None:
 
 
 def test_a_client_with_sockets_and_generated_code_alone(logs: Cluster, tmp_path: Path) -> None:
-    protoc = Path(sys.executable).with_name("protoc")
+    protoc = (sys.executable, "-m", "grpc_tools.protoc")
     subprocess.run(
-        [protoc, "-I", ".", f"--python_out={tmp_path}", "raftwire/proto/admin.proto"],
+        [*protoc, "-I", ".", f"--python_out={tmp_path}", "raftwire/proto/admin.proto"],
         cwd=ROOT / "common",
         check=True,
     )
@@ -85,7 +85,9 @@ def test_a_client_with_sockets_and_generated_code_alone(logs: Cluster, tmp_path:
     node = logs[logs.follower()]
     answers = []
     for _ in range(2):
-        ran = run("admin_client.py", node.socket, "hello", "world", python=("-S",), PYTHONPATH=path)
+        ran = run(
+            "admin_protocol.py", node.socket, "hello", "world", python=("-S",), PYTHONPATH=path
+        )
         assert ran.returncode == 0, ran.stderr
         first, *entries = ran.stdout.splitlines()
         assert first.startswith(f"node {node.id}, raftd ")

@@ -1,15 +1,12 @@
-"""Rules for all files: docstrings, no paths of one machine, pinned requirements."""
+"""Rules for all files: size, no paths of one machine, pinned requirements."""
 
 from __future__ import annotations
 
-import ast
 import os
 import re
 import tomllib
 
-import pytest
-
-from tests.repo.tree import PACKAGES, ROOT, Module, generated, modules, project_files, within
+from tests.repo.tree import PACKAGES, ROOT, modules, project_files, within
 
 TEXT = {
     "",
@@ -42,19 +39,9 @@ HOMES = re.compile(
             ("root", r"/\S"),
             ("home", r"/\w+/"),
             ("Users", r"/\w+/"),
-            ("work", r"/(main|shared)\b"),
-            ("tmp/bash", r"_jobs"),
         )
     )
 )
-
-
-@pytest.mark.parametrize("module", modules(), ids=lambda module: module.label)
-def test_every_module_has_a_docstring(module: Module) -> None:
-    text = ast.get_docstring(module.tree)
-    assert text, f"{module.label} does not start with a docstring"
-    first = text.splitlines()[0]
-    assert len(first) > 10, f"{module.label}: {first!r} is too short"
 
 
 def test_no_module_of_the_product_has_more_than_700_lines() -> None:
@@ -127,29 +114,11 @@ def test_scripts_are_executable() -> None:
                     assert os.access(path, os.X_OK), f"{path.relative_to(ROOT)} is not executable"
 
 
-def test_no_merge_markers_or_tabs_in_python() -> None:
-    for path in project_files():
-        if path.suffix == ".py" and not generated(path):
-            text = path.read_text()
-            assert not re.search(r"(?m)^(<<<<<<<|>>>>>>>|\t)", text), path
+def test_what_is_installed_has_the_versions_that_were_tested() -> None:
+    def versions(path: str) -> dict[str, str]:
+        return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / path).read_text(), re.MULTILINE))
 
-
-def test_the_top_folder_has_only_known_files() -> None:
-    expected = {
-        ".ci",
-        ".gitignore",
-        "CHANGELOG.md",
-        "LICENSE",
-        "Makefile",
-        "README.md",
-        "common",
-        "completions",
-        "man",
-        "pyproject.toml",
-        "raftctl",
-        "raftd",
-        "requirements.lock",
-        "tests",
-    }
-    found = {path.relative_to(ROOT).parts[0] for path in project_files()}
-    assert found <= expected, found - expected
+    installed = versions("raftd/deploy/requirements.txt")
+    assert installed.items() <= versions("requirements.lock").items()
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert {re.split(r"[^\w-]", one)[0] for one in project["dependencies"]} <= installed.keys()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-PAGE = Path(__file__).parents[3] / "man" / "src" / "raft.7.in"
+PAGE = Path(__file__).parents[3] / "man" / "raft.7.md"
 
 PRINTED = {
     "single": "[b'hello']\n",
@@ -20,10 +20,8 @@ PRINTED = {
 
 
 def _examples() -> dict[str, str]:
-    found = re.findall(
-        r'^\.\\" example: (\w+)\n\.Bd -literal\n(.*?)^\.Ed$', PAGE.read_text(), re.M | re.S
-    )
-    return {name: text.replace("\\e", "\\") for name, text in found}
+    section = PAGE.read_text().partition("\n## Examples\n")[2]
+    return dict(zip(PRINTED, re.findall(r"```python\n(.*?)```", section, re.S), strict=True))
 
 
 def test_every_example_has_an_expected_text() -> None:
