@@ -17,20 +17,35 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from raftwire._socket import InProcess
     from raftwire.aio import AsyncClient
     from raftwire.client import Client
-    from raftwire.errors import AdminError, Code, FrameError, LocalError, RemoteError, WireError
+    from raftwire.errors import (
+        AdminError,
+        Code,
+        FrameError,
+        LocalError,
+        Outcome,
+        RemoteError,
+        WireError,
+    )
     from raftwire.kv_methods import AsyncKv, Kv
+    from raftwire.lock import AsyncLock, Lock, LockLost
 
 __all__ = [
     "AdminError",
     "AsyncClient",
     "AsyncKv",
+    "AsyncLock",
     "Client",
     "Code",
     "FrameError",
+    "InProcess",
     "Kv",
     "LocalError",
+    "Lock",
+    "LockLost",
+    "Outcome",
     "RemoteError",
     "WireError",
 ]
@@ -38,8 +53,12 @@ __all__ = [
 _HOMES = {
     "AsyncClient": "raftwire.aio",
     "AsyncKv": "raftwire.kv_methods",
+    "AsyncLock": "raftwire.lock",
     "Client": "raftwire.client",
+    "InProcess": "raftwire._socket",
     "Kv": "raftwire.kv_methods",
+    "Lock": "raftwire.lock",
+    "LockLost": "raftwire.lock",
 }
 
 

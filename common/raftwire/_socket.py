@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
 from functools import partial
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from raftwire import admin
 from raftwire._attempts import Attempts, Reading
@@ -22,6 +22,24 @@ from raftwire.limits import REQUEST_TIMEOUT_MS, SOCKET_PATH_BYTES_MAX
 SocketPath = str | os.PathLike[str]
 
 RECEIVE_BYTES: Final = 256 * 1024
+
+
+class InProcess(str):
+    """An endpoint in this process, taken wherever a socket's path is.
+
+    Args:
+        name: Stands for it in error messages.
+        connect: Returns a socket whose other end a node serves, or raises OSError or AdminError.
+            It is called from any thread and must not wait.
+    """
+
+    connect: Callable[[], socket.socket]
+
+    def __new__(cls, name: str, connect: Callable[[], socket.socket]) -> Self:
+        """Make an endpoint that equals its name."""
+        endpoint = super().__new__(cls, name)
+        endpoint.connect = connect
+        return endpoint
 
 
 class Sockets:
@@ -85,8 +103,12 @@ class Sockets:
 
 def connect(path: str) -> socket.socket:
     """Return a connected socket that does not block, or raise an AdminError. It never waits."""
-    check_path(path)
     try:
+        if isinstance(path, InProcess):
+            sock = path.connect()
+            sock.setblocking(False)
+            return sock
+        check_path(path)
         with ExitStack() as unless_returned:
             sock = unless_returned.enter_context(socket.socket(socket.AF_UNIX))
             sock.setblocking(False)

@@ -19,18 +19,31 @@ from raftwire.proto import admin_pb2 as pb
 
 #: Versions of the admin protocol this code speaks, both ends included.
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 1
+PROTOCOL_MAX: Final = 2
 
 Request = pb.Request
 Response = pb.Response
+Configuration = pb.Configuration
+LogEntry = pb.LogEntry
+SnapshotInfo = pb.SnapshotInfo
 
 Consistency = Literal["linearizable", "lease", "stale"]
 Wait = Literal["applied", "committed", "none"]
 WaitFor = Literal["leader", "healthy", "ready", "stable-config", "applied", "member"]
 MemberKind = Literal[
-    "begin", "finalize", "abort", "change", "add", "add_learner", "add_voter", "promote", "demote",
-    "remove", "replace", "set_addr",
-]  # fmt: skip
+    "begin",
+    "finalize",
+    "abort",
+    "change",
+    "add",
+    "add_learner",
+    "add_voter",
+    "promote",
+    "demote",
+    "remove",
+    "replace",
+    "set_addr",
+]
 
 _ID_TAG: Final = 0x08
 """How protobuf begins a ``Request``: its field 1, a number."""
@@ -70,10 +83,7 @@ class Call(NamedTuple, Generic[T]):
         return cast(T, body) if self.convert is None else self.convert(body)
 
     def for_machine(self, kind: str) -> Self:
-        """Have a cluster refuse this unless it runs that state machine.
-
-        Another one would take a command for data of its own, and keep it.
-        """
+        """Address the request to a state machine; a cluster without it refuses the request."""
         self.request.state_machine = kind
         return self
 
@@ -189,6 +199,7 @@ def propose(
     expect_index: int = 0,
     *,
     noop: bool = False,
+    state_machine: str = "",
     timeout: float | None = None,
 ) -> Call[pb.ProposeReply]:
     """Propose a command; return its index and term and the state machine's result.
@@ -200,6 +211,7 @@ def propose(
         wait: Return when it is "applied" or "committed", or with "none" when a node has taken it.
         expect_index: Refuse unless the entry would get this index; 0: no check.
         noop: Replicate the data and drop it, to measure.
+        state_machine: The one that gets the command; empty: the cluster's default.
 
     Raises:
         AdminError: ``outcome`` tells whether it is certain that it was not applied.
@@ -214,6 +226,8 @@ def propose(
     if key or expect_index or noop or wait != "applied":
         body.key, body.expect_index, body.noop = key or "", expect_index, noop
         body.wait = f"WAIT_{wait.upper()}"
+    if state_machine:
+        request.state_machine = state_machine
     return Call(request, "propose", True, bool(key), timeout)
 
 
@@ -222,20 +236,25 @@ def query(
     consistency: Consistency = "linearizable",
     max_stale_ms: int = 0,
     *,
+    state_machine: str = "",
     timeout: float | None = None,
 ) -> Call[pb.QueryReply]:
     """Ask the state machine.
 
     Args:
-        data: The question, as the state machine reads it.
-        consistency: "linearizable", "lease" (no round trip, relies on clocks) or "stale".
+        data: The query, as the state machine reads it.
+        consistency: "linearizable" or "stale". "lease" is the same as "linearizable": whether the
+            leader uses a read lease is the setting ``--read-mode``.
         max_stale_ms: With "stale": refuse a state older than this; 0: any.
+        state_machine: The one to ask; empty: the cluster's default.
     """
     request = Request()
     body: Any = request.query
     body.data = data
     if consistency != "linearizable":
         body.consistency, body.max_stale_ms = consistency.upper(), max_stale_ms
+    if state_machine:
+        request.state_machine = state_machine
     return Call(request, "query", False, True, timeout)
 
 
@@ -304,9 +323,17 @@ def log_stat(*, timeout: float | None = None) -> Call[pb.LogStatReply]:
     return _read(pb.LogStatReply, timeout, log_stat=pb.LogStatRequest())
 
 
-def watch(data: bytes, *, timeout: float | None = None) -> Call[pb.WatchReply]:
-    """Yield the state machine's changes; ``data`` is what it takes for a watch."""
-    return _read(pb.WatchReply, timeout, watch=pb.WatchRequest(data=data))
+def watch(
+    data: bytes, *, state_machine: str = "", timeout: float | None = None
+) -> Call[pb.WatchReply]:
+    """Yield a state machine's changes.
+
+    Args:
+        data: What to watch, as the state machine reads it.
+        state_machine: The one to watch; empty: the cluster's default.
+    """
+    call = _read(pb.WatchReply, timeout, watch=pb.WatchRequest(data=data))
+    return call.for_machine(state_machine)
 
 
 def leases(

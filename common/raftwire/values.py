@@ -10,35 +10,77 @@ from typing import Final
 
 from raftwire.limits import NUMBER_MAX
 
-_DURATION_UNITS: Final = {"us": 1e-6, "ms": 1e-3, "": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0}
-_SIZE_UNITS: Final = {
-    "": 1, "B": 1,
-    "KB": 10**3, "MB": 10**6, "GB": 10**9,
-    "KIB": 2**10, "MIB": 2**20, "GIB": 2**30,
-}  # fmt: skip
+_NUMBER: Final = r"(?:[0-9]{1,30}(?:_[0-9]{3}){0,9}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})"
+
+_DURATION_UNITS: Final = {
+    name: seconds
+    for seconds, names in (
+        (1e-6, "us \N{MICRO SIGN}s \N{GREEK SMALL LETTER MU}s usec"),
+        (1e-3, "ms msec"),
+        (1.0, "s sec secs second seconds"),
+        (60.0, "m min mins minute minutes"),
+        (3600.0, "h hr hour hours"),
+        (86400.0, "d day days"),
+    )
+    for name in names.split()
+}
+_SIZE_UNITS: Final = {"": 1, "B": 1} | {
+    letter + suffix: base**power
+    for power, letter in enumerate("KMGT", 1)
+    for suffix, base in (("", 1000), ("B", 1000), ("I", 1024), ("IB", 1024))
+}
 _SECONDS_MAX: Final = 1e9
 
 
 def parse_duration(text: str) -> float:
-    """Return the seconds in a text such as ``100ms``, ``1.5s``, ``2m``; without a unit: seconds."""
-    found = re.fullmatch(r"\s*([0-9]+(?:\.[0-9]+)?)\s*(us|ms|s|m|h|)\s*", text)
-    if found is None:
-        raise ValueError(f"{text!r} is not a duration: write a number and us, ms, s, m or h")
-    seconds = float(found[1]) * _DURATION_UNITS[found[2]]
-    if seconds > _SECONDS_MAX:
-        raise ValueError(f"{text!r} is too long: the maximum is {_SECONDS_MAX:.0f} seconds")
+    """Return the seconds in a text such as ``100ms``, ``1.5s``, ``1h30m``; no unit: seconds."""
+    _refuse_comma(text)
+    bare = text.strip()
+    # 1e3 is a number to Python, and programs print large and small times like that.
+    if found := re.fullmatch(rf"\+?({_NUMBER}(?:[eE][+-]?[0-9]{{1,2}})?)\s*([^\W\d_]*)", bare):
+        parts = [(found[1], found[2] or "s")]
+    elif re.fullmatch(rf"(?:{_NUMBER}\s*[^\W\d_]+\s*){{2,6}}", bare):
+        parts = re.findall(rf"({_NUMBER})\s*([^\W\d_]+)", bare)
+    else:
+        parts = []
+    if any(unit == "M" for _, unit in parts):
+        raise ValueError(f"{text!r} is ambiguous: write m for minutes; there is no unit for months")
+    units = [_DURATION_UNITS.get(unit.lower(), 0.0) for _, unit in parts]
+    if not parts or not all(units):
+        raise ValueError(f"{text!r} is not a duration: write a number and us, ms, s, m, h or d")
+    if units != sorted(set(units), reverse=True):
+        raise ValueError(f"{text!r}: write each unit once, the largest first, as in 1h30m")
+    seconds = sum(float(number) * unit for (number, _), unit in zip(parts, units, strict=True))
+    if seconds >= _SECONDS_MAX:
+        raise ValueError(f"{text!r} is too long: it must be below {_SECONDS_MAX:.0f} seconds")
     return seconds
 
 
 def parse_size(text: str) -> int:
-    """Return the bytes in a text such as ``64MiB``, ``512 KiB`` or ``4096``."""
-    found = re.fullmatch(r"\s*([0-9]+)\s*([A-Za-z]*)\s*", text)
+    """Return the bytes in a text such as ``64MiB``, ``1.5 GiB``, ``10Gi`` or ``4096``.
+
+    As in Kubernetes, units with ``i`` are powers of 1024 and the others powers of 1000.
+    """
+    _refuse_comma(text)
+    found = re.fullmatch(rf"\s*({_NUMBER})\s*([A-Za-z]*)\s*", text)
     unit = _SIZE_UNITS.get(found[2].upper()) if found else None
     if found is None or unit is None:
-        raise ValueError(f"{text!r} is not a size: write a number and B, KiB, MiB or GiB")
-    if (size := int(found[1]) * unit) > NUMBER_MAX:
+        raise ValueError(f"{text!r} is not a size: write a number and B, KiB, MiB, GiB or TiB")
+    whole, _, fraction = found[1].partition(".")
+    if unit == 1 and fraction.strip("0"):
+        raise ValueError(f"{text!r} is not a whole number of bytes: add a unit such as MiB")
+    # In integers, because a float does not hold every size exactly.
+    size: int = int(whole + fraction) * unit // 10 ** len(fraction)
+    if size > NUMBER_MAX:
         raise ValueError(f"{text!r} is too large: the maximum is 2^53-1 bytes")
     return size
+
+
+def _refuse_comma(text: str) -> None:
+    if re.search("[0-9],[0-9]", text):
+        raise ValueError(
+            f"{text!r} has a comma: write fractions with a point, and thousands without a separator"
+        )
 
 
 def parse_id(text: str) -> int:
@@ -51,7 +93,14 @@ def parse_id(text: str) -> int:
 
 def parse_address(text: str) -> str:
     """Return ``host:port`` in one spelling; an IPv6 host is in brackets, ``[fd00::5]:7001``."""
-    host, _, port = text.strip().rpartition(":")
+    scheme, is_url, rest = text.strip().partition("://")
+    if is_url:
+        raise ValueError(
+            f"{text!r} is a URL: write HOST:PORT without {scheme}://, as in {rest.rstrip('/')}"
+        )
+    host, colon, port = text.strip().rpartition(":")
+    if colon and not host:
+        raise ValueError(f"{text!r} has no host: write HOST:PORT, as in 127.0.0.1:{port}")
     if not host:
         raise ValueError(f"{text!r} is not an address: write HOST:PORT")
     if ":" in host and not (host.startswith("[") and host.endswith("]")):
