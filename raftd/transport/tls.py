@@ -6,8 +6,8 @@ that is derived when the cluster is made, after the certificates are. Both ends 
 accept only certificates with the cluster's name in their own, and with the node id that the hello
 says and that was dialed. The cluster id in the hello is compared as well, as it is without TLS.
 
-Clients on other hosts have certificates of a CA of their own, which name them and their role:
-``raftd-client://CLUSTER/ROLE/NAME``. They cannot speak as a member, nor members' ones as a client.
+Clients on other hosts have certificates of a CA of their own; see `raftd.config.certificates`. A
+client's certificate is not accepted for a member, nor a member's for a client.
 
 Each open connection has the generation of the files that it was accepted by, and is closed when
 another CA or revocation list takes their place, or when its certificate expires.
@@ -15,73 +15,42 @@ another CA or revocation list takes their place, or when its certificate expires
 
 import asyncio
 import contextlib
-import re
+import math
+import socket
 import ssl
-import stat
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from hashlib import sha256
-from pathlib import Path
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
+from raftd.config.certificates import (
+    ClientName as ClientName,
+    PeerName as PeerName,
+    SecurityError as SecurityError,
+    client_in as client_in,
+    name_in as name_in,
+    time_left as time_left,
+    validity_of,
+    verified_chain,
+)
 from raftd.config.daemon_config import DaemonConfig
+from raftd.config.tls_files import (
+    RENEWAL as RENEWAL,
+    Material as Material,
+    in_words,
+    load as load,
+    on_handshake_error,
+    stamps_of,
+)
 from raftd.telemetry.logger import Log, new_log
 from raftd.telemetry.timing import now_ms
-from raftwire.limits import HELLO_TIMEOUT_MS, NUMBER_MAX
+from raftwire.limits import HELLO_TIMEOUT_MS
 
-EXPIRY_WARNING_DAYS: Final = 30
-_DAY_SECONDS: Final = 24 * 3600.0
-_DAY_MS: Final = 24 * 3600 * 1000
-_NAME: Final = re.compile(r"raftd://([A-Za-z0-9._-]{1,64})/([1-9][0-9]{0,15})")
-_CLIENT: Final = re.compile(r"raftd-client://([A-Za-z0-9._-]{1,64})/(ro|rw)/([A-Za-z0-9._-]{1,64})")
-_TRUST: Final = slice(2, 5)
-"""Where CA certificates and revocation list stand among the stamps."""
-_CHECK_SECONDS: Final = 60.0
-"""How often open connections are checked again."""
-_CRL: Final = re.compile(b"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 HANDSHAKE_SECONDS: Final = HELLO_TIMEOUT_MS / 1000
-
-RENEWAL: Final = {
-    "certificate": "raftctl tls issue {node} --renew",
-    "CA certificate": "raftctl tls init --dir NEW, and issue certificates with it",
-    "revocation list": "raftctl tls revoke",
-    "client CA certificate": "make a new one as in raftctl-tls(1)",
-}
-"""What expires, and how it is renewed."""
-
-
-class SecurityError(Exception):
-    """A connection, or a file, that is refused; the text says why, and what would be accepted."""
-
-    def __init__(self, text: str, reason: str = "tls") -> None:
-        super().__init__(text)
-        self.reason = reason  # One word for counting.
-
-
-class PeerName(NamedTuple):
-    """Whom a certificate names."""
-
-    cluster: str
-    node_id: int
-
-    def __str__(self) -> str:
-        return f"raftd://{self.cluster}/{self.node_id}"
-
-
-class ClientName(NamedTuple):
-    """A client on another host, as its certificate names it."""
-
-    name: str
-    writes: bool
-    serial: str
-    not_after_ms: int
-
-
-class _Context(ssl.SSLContext):
-    """Knows which generation of the files it was made from."""
-
-    generation = 0
+_DAY_SECONDS: Final = 24 * 3600.0
+_DENIED_GRACE_SECONDS: Final = 3.0
+_REFUSAL_LOG_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -90,24 +59,8 @@ class Admission:
 
     name: PeerName | None  # The node that its certificate names; None: it is a client's.
     generation: int  # Of the files that the certificate was checked against.
-    not_after_ms: int  # When the certificate expires.
-
-
-class Material(NamedTuple):
-    """What one reading of the files gave."""
-
-    name: PeerName
-    server: ssl.SSLContext
-    client: ssl.SSLContext
-    clients: ssl.SSLContext | None
-    ends: Mapping[str, int]  # When each of `RENEWAL` expires; 0: it is not used.
-    loaded_ms: int
-    generation: int  # Number of times that CA certificates or revocation list were replaced.
-    stamps: tuple[object, ...]
-
-    def days_left(self, now_ms: int) -> dict[str, int]:
-        """Return for how many days each of `RENEWAL` that is in use is valid."""
-        return {what: (end - now_ms) // _DAY_MS for what, end in self.ends.items() if end}
+    not_after_ms: int  # When the certificate, or the first of its CAs, expires.
+    client: ClientName | None = None  # The client that its certificate names, if any.
 
 
 class Security:
@@ -123,7 +76,7 @@ class Security:
         self._config = config if config is not None and config.tls else None
         self._log = log
         self._now_ms = now_ms
-        self._looked_at = self._checked_at = 0.0
+        self._looked_at = 0.0
         self._warned_at = -_DAY_SECONDS
         # What closes each open connection. The connection has the admission: if that had this too,
         # 50 KB of each would wait for the garbage collector.
@@ -135,6 +88,12 @@ class Security:
         self.clients: ssl.SSLContext | None = None
         self.material: Material | None = None  # What the files hold; None: there are none.
         self.error = ""  # Why newer files are not used; empty: they are.
+        self.is_denied: Callable[[ClientName], bool] = lambda _: False
+        """Says whether the cluster denies a client."""
+        self._denied_since: dict[Admission, float] = {}
+        self.refused_clients = 0
+        """Connections to the client port that failed in the handshake."""
+        self._refusal_logged_at: dict[str, float] = {}
         if self._config is not None:
             self._use(load(self._config, now_ms()))
 
@@ -180,13 +139,45 @@ class Security:
         member: PeerName | None = None,
     ) -> Admission:
         """Return what allows a new TLS connection of a client, or of a ``member``; as `admit`."""
-        generation = transport.get_extra_info("ssl_object").context.generation
-        until_ms = _ms(_certificate(transport)["notAfter"])
-        admission = Admission(member, generation, until_ms)
+        connection = transport.get_extra_info("ssl_object")
+        chain = verified_chain(connection)
+        client = None
+        if member is None and self.material is not None:
+            with contextlib.suppress(SecurityError):  # Each of its requests is refused with that.
+                client = client_in(chain[0], self.material.name.cluster)
+        until_ms = min(validity_of(each).not_after_ms for each in chain)
+        admission = Admission(member, connection.context.generation, until_ms, client)
         if why := self._why_not(admission):
             raise SecurityError(why)
         self._open[admission] = close
         return admission
+
+    async def accept_client(
+        self, sock: socket.socket, protocol: Callable[[], asyncio.Protocol], seconds: float
+    ) -> None:
+        """Serve an accepted connection of the client port, after its TLS handshake if there is one.
+
+        Raises:
+            OSError: The handshake failed, or took more than ``seconds``.
+        """
+        context = self.clients
+        token = on_handshake_error.set(partial(self._refused_client, sock.getpeername()[0]))
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                protocol, sock, ssl=context, ssl_handshake_timeout=context and seconds
+            )
+        finally:
+            on_handshake_error.reset(token)
+
+    def _refused_client(self, host: str, error: ssl.SSLError) -> None:
+        """Count a failed handshake, and log each reason once a minute."""
+        self.refused_clients += 1
+        reason, now = in_words(error), time.monotonic()
+        if now - self._refusal_logged_at.get(reason, -math.inf) >= _REFUSAL_LOG_SECONDS:
+            self._refusal_logged_at[reason] = now
+            self._log.warning(
+                "client connection refused", host=host, reason=reason, total=self.refused_clients
+            )
 
     def forget(self, admission: Admission) -> None:
         """The connection is closed."""
@@ -203,6 +194,17 @@ class Security:
             if why := self._why_not(admission):
                 del self._open[admission]
                 close(why)
+
+    def _close_denied(self, now: float) -> None:
+        """Close the connections of denied clients, after their protocol had time to tell them."""
+        self._denied_since = {
+            admission: self._denied_since.get(admission, now)
+            for admission in self._open
+            if admission.client is not None and self.is_denied(admission.client)
+        }
+        for admission, since in self._denied_since.items():
+            if now - since >= _DENIED_GRACE_SECONDS and (close := self._open.pop(admission, None)):
+                close("this client was denied")
 
     def reload(self) -> None:
         """Read the files again; ValueError if that fails, and the former stay in use."""
@@ -230,22 +232,25 @@ class Security:
             return
         if config.tls_reload and now - self._looked_at >= config.tls_reload:
             self._looked_at = now
-            if self.error or _stamps(config) != self.material.stamps:
+            if self.error or stamps_of(config) != self.material.stamps:
                 # Tried again until it works: files that belong together arrive one by one.
                 with contextlib.suppress(ValueError):
                     self.reload()
         material = self.material
-        if now - self._checked_at >= _CHECK_SECONDS:
-            self._checked_at = now
-            self._check_open()
-        days = material.days_left(self._now_ms())
-        which = min(days, key=days.__getitem__)
-        if days[which] < EXPIRY_WARNING_DAYS and now - self._warned_at >= _DAY_SECONDS:
+        self._check_open()
+        self._close_denied(now)
+        due = material.due(self._now_ms())
+        if not due:
+            return
+        which = min(due, key=due.__getitem__)
+        # A short-lived certificate would expire between two daily warnings.
+        if now - self._warned_at >= min(_DAY_SECONDS, max(3600, due[which])):
             self._warned_at = now
             renewal = RENEWAL[which].format(node=material.name.node_id)
             self._log.warning(
                 "certificate expires soon",
-                days=days[which],
+                days=due[which] // int(_DAY_SECONDS),
+                left=time_left(due[which]),
                 which=which,
                 advice=f"{renewal}; put it in place, no restart needed",
             )
@@ -254,207 +259,9 @@ class Security:
 PLAINTEXT: Final = Security(None, new_log())
 
 
-# --- reading the files ------------------------------------------------------------------------
-
-
-def load(config: DaemonConfig, now_ms: int, former: Material | None = None) -> Material:
-    """Read the TLS files; SecurityError if they do not fit together, or are another node's."""
-    assert config.tls_cert is not None
-    assert config.tls_key is not None
-    assert config.tls_ca is not None
-    stamps = _stamps(config)
-    _check_key_mode(config.tls_key)
-    generation = 0 if former is None else former.generation
-    if former is not None and stamps[_TRUST] != former.stamps[_TRUST]:
-        generation += 1
-    server = _context(config, ssl.PROTOCOL_TLS_SERVER, generation)
-    client = _context(config, ssl.PROTOCOL_TLS_CLIENT, generation)
-    clients = None
-    if config.client_ca is not None:
-        clients = _context(config, ssl.PROTOCOL_TLS_SERVER, generation, config.client_ca)
-    certificate = _own_certificate(server, client, config.tls_cert)
-    try:
-        name = name_in(certificate)
-    except SecurityError as error:
-        raise SecurityError(f"{config.tls_cert}: {error}") from None
-    if name.node_id != config.node_id:
-        raise SecurityError(
-            f"{config.tls_cert} is the certificate of node {name.node_id}, this is node "
-            f"{config.node_id}: every node needs its own (raftctl tls issue {config.node_id})"
-        )
-    if config.cluster_token and config.cluster_token != name.cluster:
-        raise SecurityError(
-            f"{config.tls_cert} is for cluster {name.cluster!r}, --cluster-token says "
-            f"{config.cluster_token!r}: leave the token out, or make them the same"
-        )
-    return Material(
-        name=name,
-        server=server,
-        client=client,
-        clients=clients,
-        ends={
-            "certificate": _ms(certificate["notAfter"]),
-            "CA certificate": _end_of_authorities(server),
-            "revocation list": _end_of_list(config.tls_crl) if config.tls_crl is not None else 0,
-            "client CA certificate": _end_of_authorities(clients) if clients is not None else 0,
-        },
-        loaded_ms=now_ms,
-        generation=generation,
-        stamps=stamps,
-    )
-
-
-def name_in(certificate: Mapping[str, Any] | None) -> PeerName:
-    """Return the node that a certificate names; SecurityError if there is not exactly one."""
-    found = [
-        value
-        for kind, value in (certificate or {}).get("subjectAltName", ())
-        if kind == "URI" and str(value).startswith("raftd:")
-    ]
-    if len(found) != 1:
-        raise SecurityError(
-            f"a certificate names one node in a SAN URI raftd://CLUSTER/ID; this names {len(found)}"
-        )
-    parts = _NAME.fullmatch(str(found[0]))
-    if parts is None or int(parts[2]) > NUMBER_MAX:
-        raise SecurityError(f"{found[0]!r} is not of the form raftd://CLUSTER/ID")
-    return PeerName(parts[1], int(parts[2]))
-
-
-def client_in(certificate: Mapping[str, Any], cluster: str) -> ClientName:
-    """Return the client that a certificate names; SecurityError if it is not one of ``cluster``."""
-    names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
-    parts = _CLIENT.fullmatch(str(names[0])) if len(names) == 1 else None
-    if parts is None or parts[1] != cluster:
-        raise SecurityError(
-            f"the certificate names no client of cluster {cluster!r} (raftctl tls issue-client)"
-        )
-    serial = str(certificate["serialNumber"]).lower().lstrip("0")
-    return ClientName(parts[3], parts[2] == "rw", serial, _ms(certificate["notAfter"]))
-
-
-def _context(
-    config: DaemonConfig, protocol: int, generation: int, client_ca: Path | None = None
-) -> _Context:
-    context = _Context(protocol)
-    context.generation = generation
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Nodes are known by their ids, not by host names: `Security.admit` compares them.
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0
-    try:
-        context.load_verify_locations(cafile=str(client_ca or config.tls_ca))
-        if config.tls_crl is not None and client_ca is None:
-            context.load_verify_locations(cafile=str(config.tls_crl))
-            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
-    except (ssl.SSLError, OSError) as error:
-        raise SecurityError(
-            f"cannot use the authorities in {client_ca or config.tls_ca}: {_why(error)}"
-        ) from None
-    if not context.get_ca_certs():
-        raise SecurityError(f"{client_ca or config.tls_ca} holds no certificate of an authority")
-    try:
-        # OpenSSL would ask for a passphrase on a terminal.
-        context.load_cert_chain(str(config.tls_cert), str(config.tls_key), password=_no_passphrase)
-    except (ssl.SSLError, OSError, ValueError) as error:
-        raise SecurityError(
-            f"cannot use certificate {config.tls_cert} with key {config.tls_key}: {_why(error)}"
-        ) from None
-    return context
-
-
-def _no_passphrase() -> str:
-    raise ValueError("the key has a passphrase; a daemon needs one without")
-
-
-def _own_certificate(
-    server: ssl.SSLContext, client: ssl.SSLContext, file: Path
-) -> Mapping[str, Any]:
-    """Shake hands with ourselves, in memory: return the certificate as a peer would see it.
-
-    Whatever a peer would refuse about it is found out here, before there is one.
-    """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = (
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
-    try:
-        for end in ends * 5:  # More turns than it takes.
-            with contextlib.suppress(ssl.SSLWantReadError):
-                end.do_handshake()
-    except ssl.SSLError as error:
-        raise SecurityError(
-            f"peers would not accept {file}: {_why(error)}; is it signed by one of --tls-ca, "
-            "meant for both server and client use, and valid today, which is "
-            f"{time.strftime('%Y-%m-%d')} by this host's clock? Where the CA's key is, "
-            "`raftctl tls issue ID --renew` makes another"
-        ) from None
-    certificate = ends[0].getpeercert()
-    if not certificate:
-        raise SecurityError(f"{file} cannot be read as a certificate")
-    return certificate
-
-
-def _check_key_mode(file: Path) -> None:
-    try:
-        found = file.stat()
-    except OSError as error:
-        raise SecurityError(f"cannot read the key {file}: {error.strerror}") from None
-    if stat.S_IMODE(found.st_mode) & 0o007:
-        raise SecurityError(f"everybody may read the key {file}: chmod 600 it")
-
-
-def _stamps(config: DaemonConfig) -> tuple[object, ...]:
-    """Return what changes when the content of one of the files does."""
-    found: list[object] = []
-    for file in (config.tls_cert, config.tls_key, config.tls_ca, config.tls_crl, config.client_ca):
-        try:
-            found.append(file and sha256(file.read_bytes()).digest())
-        except OSError:
-            found.append(None)
-    return tuple(found)
-
-
-def _end_of_authorities(context: ssl.SSLContext) -> int:
-    """Return when the first CA certificate expires, in milliseconds since 1970."""
-    return min(_ms(str(ca["notAfter"])) for ca in context.get_ca_certs())
-
-
-def _end_of_list(file: Path) -> int:
-    """Return when the first of a file's revocation lists expires, in milliseconds since 1970.
-
-    The `ssl` module checks them, and does not tell.
-    """
-    from cryptography import x509  # Takes memory that only nodes with such a list need.
-
-    try:
-        lists = [x509.load_pem_x509_crl(block) for block in _CRL.findall(file.read_bytes())]
-        ends = [found.next_update_utc for found in lists]
-    except (OSError, ValueError) as error:
-        raise SecurityError(f"{file} cannot be read as a revocation list: {error}") from None
-    return min((int(end.timestamp() * 1000) for end in ends if end is not None), default=0)
-
-
 def _certificate(transport: asyncio.BaseTransport) -> dict[str, Any]:
     found: dict[str, Any] = transport.get_extra_info("ssl_object").getpeercert()
     return found
-
-
-def _ms(words: str) -> int:
-    return ssl.cert_time_to_seconds(words) * 1000
-
-
-def _why(error: Exception) -> str:
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return str(error.verify_message)
-    if isinstance(error, ssl.SSLError):
-        return (error.reason or str(error)).replace("_", " ").lower()
-    if isinstance(error, OSError):
-        return error.strerror or str(error)
-    return str(error)
 
 
 def why_not(error: BaseException) -> str:
@@ -462,5 +269,5 @@ def why_not(error: BaseException) -> str:
     if isinstance(error, (TimeoutError, ConnectionAbortedError)):
         return "the TLS handshake was not finished in time"
     if isinstance(error, ssl.SSLError):
-        return f"TLS: {_why(error)}"
+        return f"TLS: {in_words(error)}"
     return str(error) or "the connection was closed during the TLS handshake"

@@ -419,8 +419,8 @@ def test_a_connection_ends_with_its_certificate(
 @pytest.mark.parametrize(
     ("days", "clients_days", "which", "advice"),
     [
-        (9, 20, "certificate", "raftctl tls issue 1"),
-        (20, 9, "client CA certificate", "raftctl-tls(1)"),
+        (3, 20, "certificate", "raftctl tls issue 1"),
+        (20, 3, "client CA certificate", "raftctl-tls(1)"),
     ],
 )
 def test_an_end_in_sight_is_told_once_a_day(
@@ -433,7 +433,7 @@ def test_an_end_in_sight_is_told_once_a_day(
     for now in (1.0, 2.0, 3600.0, 90_000.0):
         one.look(now)
     warnings = [values for event, values in told.lines if event == "certificate expires soon"]
-    assert [values["days"] for values in warnings] == [8, 8]
+    assert [values["days"] for values in warnings] == [2, 2]
     assert warnings[0]["which"] == which
     assert advice in warnings[0]["advice"]
 

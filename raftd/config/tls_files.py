@@ -1,0 +1,310 @@
+"""Loads a node's TLS files, and checks that they fit together."""
+
+import contextlib
+import re
+import ssl
+import stat
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from raftd.config.certificates import (
+    DAY_MS,
+    Certificate,
+    PeerName,
+    SecurityError,
+    Validity,
+    name_in,
+    validity_of,
+    verified_chain,
+)
+from raftd.config.options import DaemonConfig
+
+RENEWAL: Final = {
+    "certificate": "raftctl tls issue {node} --renew",
+    "CA certificate": "raftctl tls init --dir NEW, and issue certificates with it",
+    "revocation list": "raftctl tls revoke",
+    "client CA certificate": "make a new one as in raftctl-tls(1)",
+}
+"""The files that expire, and how each is renewed."""
+
+on_handshake_error: Final = ContextVar[Callable[[ssl.SSLError], None] | None](
+    "on_handshake_error", default=None
+)
+"""Called with the error if the handshake of a client that the current task accepts fails."""
+
+_TRUST: Final = slice(2, 5)
+"""Position of the CA certificates and the revocation list among the stamps."""
+_CRL: Final = re.compile(b"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
+
+
+class _AlertingHandshake(ssl.SSLObject):
+    """Lets the TLS alert reach a refused client, so that it can name the cause.
+
+    Event loops drop the connection at a handshake error without sending what OpenSSL has queued.
+    This reports "more input needed" instead, which makes them send it. The connection then ends
+    when the client closes it or sends anything more, or at the handshake's timeout.
+    """
+
+    report: Callable[[ssl.SSLError], None] | None = None
+    _error: ssl.SSLError | None = None
+
+    def do_handshake(self) -> None:
+        if self._error is not None:
+            raise ConnectionResetError("the TLS handshake has failed")
+        try:
+            super().do_handshake()
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            raise
+        except ssl.SSLError as error:
+            self._error = error.with_traceback(None)
+            if self.report is not None:
+                self.report(error)
+            raise ssl.SSLWantReadError from None
+
+
+class Context(ssl.SSLContext):
+    """Knows which generation of the files it was made from."""
+
+    generation = 0
+
+    def wrap_bio(self, *args: Any, **named: Any) -> ssl.SSLObject:
+        made = super().wrap_bio(*args, **named)
+        if isinstance(made, _AlertingHandshake):
+            made.report = on_handshake_error.get()
+        return made
+
+
+class Material(NamedTuple):
+    """The result of one reading of the files."""
+
+    name: PeerName
+    hosts: tuple[str, ...]  # The host names and addresses in the node's certificate.
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+    clients: ssl.SSLContext | None
+    validity: Mapping[str, Validity]  # Of each of `RENEWAL` that is in use.
+    loaded_ms: int
+    generation: int  # Number of times that CA certificates or revocation list were replaced.
+    stamps: tuple[object, ...]
+
+    @property
+    def ends(self) -> dict[str, int]:
+        """When each of `RENEWAL` expires, in milliseconds since 1970; 0: it is not used."""
+        return dict.fromkeys(RENEWAL, 0) | {
+            what: each.not_after_ms for what, each in self.validity.items()
+        }
+
+    def days_left(self, now_ms: int) -> dict[str, int]:
+        """Return for how many days each of `RENEWAL` that is in use is valid."""
+        return {what: (end - now_ms) // DAY_MS for what, end in self.ends.items() if end}
+
+    def due(self, now_ms: int) -> dict[str, int]:
+        """Return the seconds left of the files that should be renewed; negative: expired."""
+        return self._seconds_left(now_ms, Validity.is_due)
+
+    def expiring(self, now_ms: int) -> dict[str, int]:
+        """Return the seconds left of the files whose renewal is overdue; negative: expired."""
+        return self._seconds_left(now_ms, Validity.is_expiring)
+
+    def _seconds_left(self, now_ms: int, wanted: Callable[[Validity, int], bool]) -> dict[str, int]:
+        return {
+            what: (each.not_after_ms - now_ms) // 1000
+            for what, each in self.validity.items()
+            if wanted(each, now_ms)
+        }
+
+
+def load(config: DaemonConfig, now_ms: int, former: Material | None = None) -> Material:
+    """Read the TLS files; SecurityError if they do not fit together, or are another node's."""
+    assert config.tls_cert is not None
+    assert config.tls_key is not None
+    assert config.tls_ca is not None
+    stamps = stamps_of(config)
+    _check_key_mode(config.tls_key)
+    generation = 0 if former is None else former.generation
+    if former is not None and stamps[_TRUST] != former.stamps[_TRUST]:
+        generation += 1
+    server = _context(config, ssl.PROTOCOL_TLS_SERVER, generation)
+    client = _context(config, ssl.PROTOCOL_TLS_CLIENT, generation)
+    clients = None
+    if config.client_ca is not None:
+        clients = _context(config, ssl.PROTOCOL_TLS_SERVER, generation, config.client_ca)
+    certificate, *issuers = _own_chain(server, client, config.tls_cert)
+    try:
+        name = name_in(certificate)
+    except SecurityError as error:
+        raise SecurityError(f"{config.tls_cert}: {error}") from None
+    if name.node_id != config.node_id:
+        raise SecurityError(
+            f"{config.tls_cert} is the certificate of node {name.node_id}, this is node "
+            f"{config.node_id}: every node needs its own (raftctl tls issue {config.node_id})"
+        )
+    if config.cluster_token and config.cluster_token != name.cluster:
+        raise SecurityError(
+            f"{config.tls_cert} is for cluster {name.cluster!r}, --cluster-token says "
+            f"{config.cluster_token!r}: leave the token out, or make them the same"
+        )
+    own = validity_of(certificate)
+    validity = {"certificate": own, "CA certificate": _first_to_end(issuers or [certificate], own)}
+    if config.tls_crl is not None and (listed := _validity_of_lists(config.tls_crl)) is not None:
+        validity["revocation list"] = listed
+    if clients is not None:
+        validity["client CA certificate"] = _validity_of_bundle(clients, own)
+    return Material(
+        name=name,
+        hosts=tuple(
+            value for kind, value in certificate["subjectAltName"] if kind in ("DNS", "IP Address")
+        ),
+        server=server,
+        client=client,
+        clients=clients,
+        validity=validity,
+        loaded_ms=now_ms,
+        generation=generation,
+        stamps=stamps,
+    )
+
+
+def _context(
+    config: DaemonConfig, protocol: int, generation: int, client_ca: Path | None = None
+) -> Context:
+    context = Context(protocol)
+    context.generation = generation
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Nodes are known by their ids, not by host names: `Security.admit` compares them.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    # An intermediate CA that the operator names is trusted without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0
+    if client_ca is not None:
+        context.sslobject_class = _AlertingHandshake
+    try:
+        context.load_verify_locations(cafile=str(client_ca or config.tls_ca))
+        if config.tls_crl is not None and client_ca is None:
+            context.load_verify_locations(cafile=str(config.tls_crl))
+            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+    except (ssl.SSLError, OSError) as error:
+        raise SecurityError(
+            f"cannot use the authorities in {client_ca or config.tls_ca}: {in_words(error)}"
+        ) from None
+    if not context.get_ca_certs():
+        raise SecurityError(f"{client_ca or config.tls_ca} holds no certificate of an authority")
+    try:
+        # OpenSSL would ask for a passphrase on a terminal.
+        context.load_cert_chain(str(config.tls_cert), str(config.tls_key), password=_no_passphrase)
+    except (ssl.SSLError, OSError, ValueError) as error:
+        raise SecurityError(
+            f"cannot use certificate {config.tls_cert} with key {config.tls_key}: {in_words(error)}"
+        ) from None
+    return context
+
+
+def _no_passphrase() -> str:
+    raise ValueError("the key has a passphrase; a daemon needs one without")
+
+
+def _own_chain(server: ssl.SSLContext, client: ssl.SSLContext, file: Path) -> list[Certificate]:
+    """Shake hands with ourselves, in memory; return the chain as a peer would verify it.
+
+    Whatever a peer would refuse about it is found out here, before there is one.
+    """
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = (
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    )
+    try:
+        for end in ends * 5:  # More turns than it takes.
+            with contextlib.suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+    except ssl.SSLError as error:
+        raise SecurityError(
+            f"peers would not accept {file}: {in_words(error)}; is it signed by one of --tls-ca "
+            "(or followed in its file by the intermediate CAs that lead to one), "
+            "meant for both server and client use, and valid today, which is "
+            f"{time.strftime('%Y-%m-%d')} by this host's clock? Where the CA's key is, "
+            "`raftctl tls issue ID --renew` makes another"
+        ) from None
+    chain = verified_chain(ends[0])
+    if not chain:
+        raise SecurityError(f"{file} cannot be read as a certificate")
+    return chain
+
+
+def _check_key_mode(file: Path) -> None:
+    try:
+        found = file.stat()
+    except OSError as error:
+        raise SecurityError(f"cannot read the key {file}: {error.strerror}") from None
+    if stat.S_IMODE(found.st_mode) & 0o007:
+        raise SecurityError(f"everybody may read the key {file}: chmod 600 it")
+
+
+def stamps_of(config: DaemonConfig) -> tuple[object, ...]:
+    """Return what changes when the content of one of the files does."""
+    found: list[object] = []
+    for file in (config.tls_cert, config.tls_key, config.tls_ca, config.tls_crl, config.client_ca):
+        try:
+            found.append(file and sha256(file.read_bytes()).digest())
+        except OSError:
+            found.append(None)
+    return tuple(found)
+
+
+def _first_to_end(authorities: Sequence[Certificate], own: Validity) -> Validity:
+    """Return the validity of a chain of CAs.
+
+    A CA that is issued for less time than the node's own certificate is not renewed with it, so
+    its end is announced at least as far ahead.
+    """
+    first = min(map(validity_of, authorities))
+    return first._replace(lifetime_ms=max(first.lifetime_ms, own.lifetime_ms))
+
+
+def _validity_of_bundle(context: ssl.SSLContext, own: Validity) -> Validity:
+    """Return until when a bundle of CAs admits clients: the end of its last issuing CA.
+
+    A CA that has signed another one of the bundle is taken for a root that issues no clients.
+    """
+    bundle: list[Certificate] = list(context.get_ca_certs())
+    roots = {each["issuer"] for each in bundle if each["issuer"] != each["subject"]}
+    issuing = [each for each in bundle if each["subject"] not in roots] or bundle
+    return max(_first_to_end([each], own) for each in issuing)
+
+
+def _validity_of_lists(file: Path) -> Validity | None:
+    """Return the validity of the first of a file's revocation lists to expire.
+
+    The `ssl` module checks it, and does not tell.
+    """
+    from cryptography import x509  # Takes memory that only nodes with such a list need.
+
+    try:
+        lists = [x509.load_pem_x509_crl(block) for block in _CRL.findall(file.read_bytes())]
+        spans = [(found.last_update_utc, found.next_update_utc) for found in lists]
+    except (OSError, ValueError) as error:
+        raise SecurityError(f"{file} cannot be read as a revocation list: {error}") from None
+    return min(
+        (
+            Validity(int(end.timestamp() * 1000), int((end - begin).total_seconds() * 1000))
+            for begin, end in spans
+            if end is not None
+        ),
+        default=None,
+    )
+
+
+def in_words(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return str(error.verify_message)
+    if isinstance(error, ssl.SSLError):
+        return (error.reason or str(error)).replace("_", " ").lower()
+    if isinstance(error, OSError):
+        return error.strerror or str(error)
+    return str(error)
