@@ -1,4 +1,4 @@
-"""Reads the comments of the .proto files, the descriptions in schemas.json; needs protoc."""
+"""Reads the comments of the .proto files, the descriptions in schemas.json; needs grpcio-tools."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def comments() -> dict[str, str]:
     found: dict[str, str] = {}
     with tempfile.TemporaryDirectory() as folder:
         target = Path(folder) / "set"
-        protoc = Path(sys.executable).with_name("protoc")
+        protoc = [sys.executable, "-m", "grpc_tools.protoc", "-I", "."]
         subprocess.run(  # noqa: S603
-            [protoc, "-I", ".", "--include_source_info", f"--descriptor_set_out={target}", *WIRE],
+            [*protoc, "--include_source_info", f"--descriptor_set_out={target}", *WIRE],
             cwd=Path(raftwire.__file__).parents[1],
             check=True,
         )

@@ -19,7 +19,7 @@ from raft import InvariantViolation
 from raftd.bootstrap import StartRefused, open_member, will_join
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
-from raftd.etcd.api import LIMITS, ClientPort
+from raftd.etcd.port import etcd_server
 from raftd.member import Member
 from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
@@ -290,8 +290,7 @@ class Daemon:
             ports.append(("--metrics-listen", config.metrics_listen, server))
         machine = member.applier.machine
         if config.client_listen is not None and isinstance(machine, KvMachine):
-            answer = ClientPort(admin.service, machine).answer
-            server = HttpServer(answer, LIMITS, self.log, member.security)
+            server = etcd_server(admin.service, self.log)
             ports.append(("--client-listen", config.client_listen, server))
         return ports
 

@@ -1,8 +1,9 @@
-"""Decides what a request may do, for every way in which a request reaches this node.
+"""Users, their roles, the right that each kind of request needs, and the audit log.
 
 `RULES` names every kind of request and the right that it needs; what is not in it is refused. A
 client of the admin socket gets its rights from its user and groups, which the kernel tells. A
-request that another member passes on has the rights of the client that asked there.
+client of the client port gets them from its certificate; see `raftd.service.authorize`. A request
+that another member relays has the rights of the client that asked there.
 """
 
 import enum
@@ -10,14 +11,16 @@ import grp
 import math
 import os
 from collections.abc import Callable, Mapping
-from functools import lru_cache
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import Any, Final, NamedTuple
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request
 from raftwire.credentials import Credentials
 from raftwire.errors import AdminError, Code
+from raftwire.peer import Relay
 
 _REFUSALS_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 10
@@ -77,13 +80,49 @@ ALLOWED: Final[Mapping[tuple[str, bool], frozenset[str]]] = {
 whatever they ask for. For some others it depends; see `refusal`."""
 
 
-class User(NamedTuple):
-    """Who asks, and its role here: a local process, as the kernel tells, or a client's name."""
+_LIMITED: Final = "+prefix"
+"""A prefix is relayed as part of the role. Release 0.1 would ignore a field of its own, but refuses
+a role that it does not know."""
+
+
+@dataclass(frozen=True, slots=True)
+class User:
+    """Who asks, and its role: a local process, as the kernel tells, or a client by its name."""
 
     uid: int
     pid: int
     role: str
-    name: str = ""
+    name: str = ""  # Only a client of the client port has one.
+    prefix: bytes = b""  # It is limited to keys that start with this; empty: it is not.
+    serial: str = ""  # Of its certificate, if it is connected to this node.
+    not_after_ms: int = 0  # When that certificate expires; 0: there is none.
+
+    def _asdict(self) -> dict[str, Any]:
+        return {"uid": self.uid, "pid": self.pid, "role": self.role, "name": self.name}
+
+
+def relay_of(user: User, request: Request) -> Relay:
+    """Return a request as it is relayed to another member, with the rights of its user."""
+    role = f"{user.role}{_LIMITED}={user.prefix.hex()}" if user.prefix else user.role
+    data = request.SerializeToString()
+    return Relay(request=data, uid=user.uid, pid=user.pid, role=role, name=user.name)
+
+
+def user_of(relay: Relay) -> User:
+    """Return the user of a relayed request; one without rights if its role is malformed."""
+    role, limited, digits = relay.role.partition(f"{_LIMITED}=")
+    try:
+        prefix = bytes.fromhex(digits)
+    except ValueError:
+        prefix = b""
+    if limited and not (prefix and relay.name):
+        role = ""
+    return User(relay.uid, relay.pid, role, relay.name, prefix)
+
+
+def always_allowed(user: User, *, relayed: bool) -> frozenset[str]:
+    """Return the kinds of request that need no further check for a user."""
+    return frozenset() if user.name else ALLOWED.get((user.role, relayed), frozenset())
 
 
 def rule_of(request: Request) -> Rule | None:
@@ -167,14 +206,22 @@ class AccessLog:
 
     def client_wrote(self, user: User, **facts: object) -> None:
         """Log what a client on another host changed: some in each second, then their number."""
+        if (write := self.sampled(user)) is not None:
+            write(**facts)
+
+    def sampled(self, user: User) -> Callable[..., None] | None:
+        """Count a request of a client; return a function that logs its facts, if it is logged."""
         left_out = self._written.left_out(user, self._now())
-        if left_out is not None:
-            more = {"left_out": left_out} if left_out else {}
-            self._log.info("client request", client=user.name, **facts, **more)
+        if left_out is None:
+            return None
+        more = {"left_out": left_out} if left_out else {}
+        return partial(self._log.info, "client request", client=user.name, **more)
 
 
 def _who(user: User, via: int) -> dict[str, object]:
-    who = {"client": user.name} if user.name else {"uid": user.uid, "pid": user.pid}
+    who: dict[str, object] = {"uid": user.uid, "pid": user.pid}
+    if user.name:
+        who = {"client": user.name, "role": user.role, "serial": user.serial}
     return {**who, **({"via": via} if via else {})}
 
 

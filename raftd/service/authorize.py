@@ -1,0 +1,173 @@
+"""Decides every request, on every way in: `Access.check`. What it does not allow is refused.
+
+Local users are judged by their role alone. Clients of the client port are also judged by their
+certificate: whether it is still accepted, and whether it limits them to a prefix.
+"""
+
+from functools import lru_cache
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftd.config.certificates import Certificate, SecurityError, client_in
+from raftd.member import Member
+from raftd.service.access import (
+    ALLOWED,
+    ROLES,
+    USERS_MAX,
+    AccessLog,
+    Right,
+    User,
+    refusal,
+    rule_of,
+)
+from raftd.service.budget import Account
+from raftd.service.prefix import confine
+from raftd.state_machine.kv.machine import KvMachine
+from raftd.telemetry.timing import now_ms
+from raftwire.admin import Request
+from raftwire.errors import AdminError, Code
+from raftwire.proto.kv_pb2 import KvCommand
+
+_ROLES: Final = {"ro": "ro", "rw": "write", "admin": "rw"}
+"""The role of a user, by the role in its certificate."""
+
+_ADMINISTRATIVE: Final = frozenset(
+    {"config", "events", "loglevel", "member_change", "snapshot_list", "verify"}
+)
+"""Local readers may ask for these in the forms that change nothing. They show settings and the
+audit log, or make the node dial an address, so a client needs the right to administer."""
+
+_OPTION_FOR: Final = {Right.WRITE: "--read-write", Right.ADMINISTER: "--admin"}
+
+
+class Access:
+    """The rights of the users of one node."""
+
+    def __init__(self, member: Member, record: AccessLog) -> None:
+        self._member = member
+        self._record = record
+        self._accounts = lru_cache(USERS_MAX)(lambda name, role: Account(limited=role == "ro"))
+        member.security.is_denied = lambda client: self._is_denied(client.name, client.serial)
+
+    def client(self, certificate: Certificate | None) -> User:
+        """Return the user of a connection to the client port; AdminError if it is not accepted."""
+        material = self._member.security.material
+        if self._member.config.insecure_clients:
+            return User(0, 0, "write", "insecure")
+        if not certificate or material is None:
+            raise _unauthenticated("a certificate is needed")
+        try:
+            named = client_in(certificate, material.name.cluster)
+        except SecurityError as error:
+            self._record.refused(User(0, 0, "", "(no client name)"), "connect")
+            raise _unauthenticated(str(error)) from None
+        user = User(
+            0, 0, _ROLES[named.role], named.name, named.prefix, named.serial, named.not_after_ms
+        )
+        if (refused := self.revoked(user)) is not None:
+            self._record.refused(user, "connect")
+            raise refused
+        return user
+
+    def account(self, user: User) -> Account:
+        """Return the budget of a client, which all its connections and protocols share."""
+        return self._accounts(user.name, user.role)
+
+    def revoked(self, user: User) -> AdminError | None:
+        """Return why a client is no longer accepted; None: it is."""
+        if user.not_after_ms and user.not_after_ms <= now_ms():
+            return _unauthenticated("the certificate has expired")
+        if user.serial and self._is_denied(user.name, user.serial):
+            return _unauthenticated("this client was denied (raftctl tls deny)")
+        return None
+
+    def check(self, user: User, request: Request, *, relayed: bool = False) -> AdminError | None:
+        """Return why a request is refused; None: it may be served, as it is after this call."""
+        if not user.name:
+            return refusal(request, user.role, relayed=relayed)
+        if (refused := self.revoked(user)) is not None:
+            return refused
+        body = request.WhichOneof("body") or ""
+        machine = request.state_machine or self._member.identity.state_machine
+        rights = ROLES.get(user.role, frozenset())
+        if Right.ADMINISTER not in rights:
+            if body in _ADMINISTRATIVE:
+                return _lacks(user, body, Right.ADMINISTER)
+            if body == "propose" and _denies_clients(request, machine):
+                return _lacks(user, "tls deny", Right.ADMINISTER)
+        if body not in ALLOWED.get((user.role, relayed), ()):
+            rule = rule_of(request)
+            if rule is not None and rule.right not in rights:
+                return _lacks(user, body, rule.right)
+            if (refused := refusal(request, user.role, relayed=relayed)) is not None:
+                return refused
+        if user.prefix:
+            try:
+                self._require_scopes(body)
+                confine(request, user.prefix, machine)
+            except AdminError as error:
+                return error
+        return None
+
+    def own_leases(self, user: User, ids: list[int]) -> list[int]:
+        """Return those of some leases that a user may see and renew."""
+        if not user.prefix:
+            return ids
+        machine = self._kv
+        owners = machine.lease_owners if machine is not None else {}
+        return [lease for lease in ids if owners.get(lease) == user.prefix]
+
+    def _require_scopes(self, body: str) -> None:
+        """Refuse to use data while a member would apply a command without its scope."""
+        if body in ("propose", "query", "watch", "leases", "outcome"):
+            raise AdminError(Code.UNSUPPORTED, "a prefix needs cluster version 2")
+
+    @property
+    def _kv(self) -> KvMachine | None:
+        machine = self._member.applier.machine
+        return machine if isinstance(machine, KvMachine) else None
+
+    def _is_denied(self, name: str, serial: str) -> bool:
+        machine = self._kv
+        if machine is None or not machine.denied:
+            return False
+        return name in machine.denied or not machine.denied.isdisjoint(_spellings(serial))
+
+
+@lru_cache(USERS_MAX)
+def _spellings(serial: str) -> frozenset[str]:
+    """Return a serial number as raftctl, openssl and Vault print it."""
+    padded = serial.zfill(len(serial) + len(serial) % 2)
+    pairs = [padded[at : at + 2] for at in range(0, len(padded), 2)]
+    forms = {serial, padded, ":".join(pairs), "-".join(pairs)}
+    return frozenset(forms | {each.upper() for each in forms})
+
+
+def _denies_clients(request: Request, machine: str) -> bool:
+    if machine != "kv":
+        return False
+    try:
+        return KvCommand.FromString(request.propose.data).HasField("deny")
+    except DecodeError:
+        return False
+
+
+def _lacks(user: User, what: str, right: Right) -> AdminError:
+    hint = "use the admin socket"
+    if right in _OPTION_FOR:
+        hint = f"use a certificate from raftctl tls issue-client {_OPTION_FOR[right]}, or {hint}"
+    return AdminError(
+        Code.PERMISSION,
+        f"{what} needs the right to {right.value}, which client {user.name!r} does not have",
+        hint=hint,
+    )
+
+
+def _unauthenticated(why: str) -> AdminError:
+    return AdminError(
+        Code.PERMISSION,
+        why,
+        hint="get a new certificate: raftctl tls issue-client",
+        details={"reason": "unauthenticated"},
+    )

@@ -1,0 +1,181 @@
+"""The admin protocol on the client port: what a connection from another host needs in addition.
+
+Its user comes from a certificate, which can expire or be denied while it is open. It can stall or
+stay silent for ever. And its writes and bulk reads go to the audit log.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from raftd.config.certificates import Certificate
+from raftd.service.access import User
+from raftd.service.budget import Account
+from raftd.service.connection import AdminConnection, Connections
+from raftwire import limits
+from raftwire.admin import Request, Response
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
+
+M = TypeVar("M", bound=Message)
+
+IDLE_SECONDS: Final = 300.0
+"""A connection on which no request has run for so long is closed."""
+BULK_BYTES: Final = 8 * limits.KIB
+"""A range of keys whose answer is larger goes to the audit log."""
+
+_CHECK_SECONDS: Final = 1.0
+_FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
+"""So many bytes of an unfinished frame earn its sender another second."""
+
+
+class PortConnection(Protocol):
+    """A connection as the client port keeps it."""
+
+    busy: bool
+    on_shutdown: Callable[[], None] | None
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The client's certificate; None without TLS."""
+
+    def hold(self, size: int) -> None:
+        """Note that requests of this client take ``size`` bytes more, or less."""
+
+
+class RemoteConnection(AdminConnection):
+    """A client of the client port that speaks the admin protocol."""
+
+    def __init__(self, server: Connections, port: PortConnection) -> None:
+        super().__init__(server)
+        self._port = port
+        # At a stop the node first answers what is in flight, then closes its connections itself.
+        port.on_shutdown = lambda: None
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._held = 0
+        self._served = 0
+        self._served_before = 0
+        self._busy_at = self._frame_began_at = self._loop.time()
+        self._queries: dict[int, Request] = {}
+        self._audited: dict[int, Callable[[Response], None]] = {}
+
+    def _identify(self, transport: asyncio.Transport) -> tuple[User, Account]:
+        access = self._service.access
+        user = access.client(self._port.certificate)
+        self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)
+        return user, access.account(user)
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        if (pending := self._decoder.pending_bytes) != self._held:
+            self._port.hold(pending - self._held)
+            self._held = pending
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        audited, self._audited = self._audited, {}
+        for write in audited.values():
+            write(Response(error={"code": Code.CONNECTION_LOST_UNKNOWN}))
+        super().connection_lost(exc)
+
+    def _check(self) -> None:
+        """End the connection if its certificate is no longer accepted, or it is stalled or idle."""
+        if self.gone:
+            return
+        now, pending = self._loop.time(), self._decoder.pending_bytes
+        progressed, self._served_before = self._served != self._served_before, self._served
+        self._port.busy = bool(progressed or pending or self._unanswered or self._frames)
+        if self._port.busy:
+            self._busy_at = now
+        if progressed or self._paused or not pending:
+            self._frame_began_at = now
+        patience = limits.FRAME_TIMEOUT_MS / 1000 + pending / _FRAME_BYTES_PER_SECOND
+        error = self._service.access.revoked(self.user)
+        if error is not None:
+            self._service.record.refused(self.user, "connect")
+        elif now - self._frame_began_at > patience:
+            error = AdminError(Code.CONNECT, "the rest of a request did not arrive", hint="")
+        elif now - self._busy_at > IDLE_SECONDS:
+            error = AdminError(Code.CONNECT, "the connection was idle; connect again", hint="")
+        if error is None:
+            self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)
+            return
+        # Requests that the node has taken may still be carried out; streams write nothing.
+        error.outcome = Outcome.UNKNOWN if self._unanswered else Outcome.NOT_APPLIED
+        self._refuse(error)
+
+    # --- the audit log ------------------------------------------------------------------------
+
+    def _take(self, request: Request) -> None:
+        self._served += 1
+        body = request.WhichOneof("body")
+        if body == "query":
+            self._queries[request.id] = request
+        elif body in ("propose", "log_read") and (write := self._service.record.sampled(self.user)):
+            self._audited[request.id] = partial(self._audit, write, request)
+        super()._take(request)
+
+    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
+        if (query := self._queries.pop(request_id, None)) is not None:
+            if len(encoded) > BULK_BYTES:
+                self._audit_read(query)
+        elif (write := self._audited.pop(request_id, None)) is not None:
+            write(Response.FromString(encoded))
+        super().send_encoded(request_id, encoded, more=more)
+
+    def _machine_of(self, request: Request) -> str:
+        return request.state_machine or self._service.member.identity.state_machine
+
+    def _audit_read(self, request: Request) -> None:
+        facts: dict[str, object] = {"verb": "query", "state_machine": self._machine_of(request)}
+        if facts["state_machine"] == "kv":
+            query = _parsed(KvQuery(), request.query.data)
+            if not query.HasField("range"):
+                return
+            facts = {"verb": "range", **_keys(query.range)}
+        user = self.user
+        self._service.record.client_wrote(
+            user, role=user.role, serial=user.serial, result="ok", **facts
+        )
+
+    def _audit(self, write: Callable[..., None], request: Request, response: Response) -> None:
+        """Log who did what to which keys, and the result; never values."""
+        if response.error.code == Code.PERMISSION:
+            return  # Logged as a refusal.
+        facts: dict[str, object] = {"verb": request.WhichOneof("body")}
+        machine = self._machine_of(request)
+        if request.HasField("propose") and machine == "kv" and not request.propose.noop:
+            command = _parsed(KvCommand(), request.propose.data)
+            if kind := command.WhichOneof("command"):
+                revision = _parsed(KvResult(), response.propose.result).revision
+                facts = {"verb": kind, "revision": revision, **_keys(getattr(command, kind))}
+        elif request.HasField("propose"):
+            facts |= {"state_machine": machine, "entry": response.propose.index}
+        write(
+            role=self.user.role,
+            serial=self.user.serial,
+            result=response.error.code or "ok",
+            **facts,
+        )
+
+
+def _parsed(message: M, data: bytes) -> M:
+    try:
+        message.ParseFromString(data)
+    except DecodeError:
+        message.Clear()
+    return message
+
+
+def _keys(operation: Message) -> dict[str, object]:
+    found: dict[str, object] = {
+        name: key.decode("utf-8", "backslashreplace")[:200]
+        for name in ("key", "range_end")
+        if (key := getattr(operation, name, b""))
+    }
+    return found | ({"prefix": True} if getattr(operation, "prefix", False) else {})
