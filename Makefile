@@ -28,7 +28,7 @@ make format    format the code
 make proto     regenerate the code of the .proto files
 make manual    write what is made from the code: manual pages, completions, schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
-make html      write the manual as web pages: dist/html/index.html (needs mandoc)
+make html      write the manual as web pages: dist/html/index.html
 make wheel     build dist/*.whl, with the versions of what it needs in dist/requirements.txt
 make release   build what is published, install it in clean environments, run the demo there
 make clean     remove what the above leave behind, .venv excepted
@@ -163,13 +163,18 @@ proto: setup
 
 .PHONY: manual
 manual: setup
-	$(BIN)/python -m tests.repo.shipped
-	$(BIN)/python -m tests.repo.schemas
+	$(BIN)/python -m raftctl._schemagen
+	$(BIN)/python -m man.tools $(PAGES)
 
 .PHONY: wheel
 wheel: setup
 	$(BIN)/python -m hatchling build -t wheel
 	cp raftd/deploy/requirements.txt dist/
+
+.PHONY: add-release
+add-release: setup
+	@$(BIN)/python -m tests.releases.add $(COMMIT)
+HELP += $(NEWLINE)make add-release COMMIT=...  record the data, examples and surface of a release for the tests
 
 .PHONY: release
 release: setup
@@ -177,14 +182,8 @@ release: setup
 
 HTML ?= dist/html
 .PHONY: html
-html:
-	@mkdir -p $(HTML) && cp man/src/manual.css $(HTML)
-	@for page in man/*.[1-8]; do \
-	  mandoc -W warning,stop -T html -O toc,style=manual.css,man=%N.%S.html $$page \
-	    >$(HTML)/$${page#man/}.html; \
-	done
-	@cp $(HTML)/raftd-intro.7.html $(HTML)/index.html
-	@echo $(HTML)/index.html
+html: setup
+	@$(BIN)/python -m man.tools --html $(HTML)
 
 .PHONY: clean
 clean:

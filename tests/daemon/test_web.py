@@ -21,6 +21,7 @@ from unittest.mock import Mock
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from man.tools.tables import metric_names
 from raftctl.ports import free_port
 from raftd.telemetry.logger import new_log
 from raftd.web.pages import load_page
@@ -28,7 +29,6 @@ from raftd.web.server import Answer, HttpServer, Limits, Request
 from tests.harness.ctl import run_ctl
 from tests.harness.needs import needs
 from tests.harness.processes import Cluster, wait_for
-from tests.repo.shipped import metric_names
 from tests.repo.tree import ROOT
 
 
