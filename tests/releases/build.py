@@ -1,0 +1,61 @@
+"""Builds a release from git into an environment of its own, with the versions that it locked."""
+
+import io
+import os
+import re
+import subprocess
+import sys
+import tarfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.releases import ROOT
+
+BUILDS = Path(os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"))
+
+
+def clean_environment():
+    """Return variables under which a release finds neither today's code nor any settings."""
+    dropped = ("RAFTD_", "RAFTCTL_", "PYTHON")
+    return {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
+
+
+@dataclass(frozen=True)
+class Release:
+    commit: str
+
+    @property
+    def home(self):
+        return BUILDS / self.commit
+
+    @property
+    def source(self):
+        return BUILDS / f"src-{self.commit}"
+
+    def program(self, name):
+        return str(self.home / "bin" / name)
+
+
+def build(commit):
+    """Return the release of a commit; it is built unless that was done before."""
+    release = Release(commit)
+    if Path(release.program("raftd")).exists():
+        return release
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        raise RuntimeError(
+            f"git does not have commit {commit}: {archive.stderr.decode().strip()}; "
+            "a clone with the whole history is needed (git fetch --unshallow)"
+        )
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(release.source, filter="data")
+    lock = (release.source / "requirements.lock").read_text()
+    constraints = release.source / "constraints.txt"
+    constraints.write_text("\n".join(re.findall(r"(?m)^(\w.*?==.*?) *\\$", lock)))
+    pip = [release.program("python"), "-m", "pip", "-qq", "--disable-pip-version-check"]
+    for command in (
+        [sys.executable, "-m", "venv", "--clear", release.home],
+        [*pip, "install", "--constraint", constraints, release.source],
+    ):
+        subprocess.run(command, env=clean_environment(), check=True)
+    return release
