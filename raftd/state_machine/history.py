@@ -3,13 +3,13 @@
 ``log`` keeps its applied entries in one, ``kv`` its changes for watchers. Records are forgotten in
 blocks. Where a block ends, and when it is forgotten, follows from the records and the cluster's
 settings alone, so every member keeps the same ones. Records that were applied together are stored
-as one chunk; how they are divided into chunks differs between members.
+in one piece, a chunk; how they are divided into chunks differs between members.
 """
 
 import hashlib
 from collections import deque
 from collections.abc import Iterator
-from itertools import chain, takewhile
+from itertools import takewhile
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -250,9 +250,8 @@ class History:
         else:
             begin = self._chunk_prefix + _NUMBER.pack(start)
             chunks = (chunk for _, chunk in reader.scan(begin, self._chunk_end))
-        # Records are pending only while commands are applied, and a command may read them.
-        for chunk in chain(chunks, [b"".join(self._pending)]):
-            yield from _records(chunk, start)
+        for chunk in chunks:
+            yield from (record for record in _records(chunk) if record.number >= start)
 
     def digest(self, reader: Reader) -> bytes:
         """Return a hash over all records kept, however they are divided into chunks."""
@@ -264,7 +263,7 @@ class History:
         return total.digest()
 
 
-def _records(chunk: bytes, first: int) -> Iterator[Record]:
+def _records(chunk: bytes) -> Iterator[Record]:
     at, size = 0, len(chunk)
     while at < size:
         start = at + _HEADER_BYTES
@@ -274,5 +273,4 @@ def _records(chunk: bytes, first: int) -> Iterator[Record]:
         at = start + length
         if at > size:
             raise CorruptionError("a record of the state machine's history is cut short")
-        if number >= first:
-            yield Record(number, entry_index, chunk[start:at])
+        yield Record(number, entry_index, chunk[start:at])
