@@ -2,10 +2,7 @@
 
 import asyncio
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
-
-if TYPE_CHECKING:
-    from raftd.embed.node import Node
+from typing import Any, Self
 
 
 class Term(int):
@@ -15,10 +12,10 @@ class Term(int):
     continues after it.
     """
 
-    _node: "Node"
+    _node: Any
     _watch: "asyncio.Task[None]"
 
-    def __new__(cls, number: int, node: "Node") -> Self:
+    def __new__(cls, number: int, node: Any) -> Self:
         """Return the term ``number`` of ``node``."""
         term = super().__new__(cls, number)
         term._node = node
