@@ -125,7 +125,9 @@ def _opened(arguments: Arguments) -> Iterator[LogStore]:
                 # Where there is nothing, nothing is to be left either.
                 raise NotInitialized(f"{path} holds no data of a node")
             opened.callback(DirectoryLock(path).release)
-        kv = opened.enter_context(closing(RocksStore.open_read_only(path)))
+        kv = opened.enter_context(
+            closing(RocksStore.open_read_only(path, stopped=not arguments.get("read_only")))
+        )
         yield LogStore.open(kv, read_only=True)
 
 

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from raftd.storage.identity import IdentityError, MissingMeta, decode_json, encode_json
-from raftd.storage.kvstore import CorruptionError, KeyValueStore
+from raftd.storage.kvstore import LAST_COPY, CorruptionError, KeyValueStore, Position
 
 SIDE_BOUNDS: Final = "bounds"
 
@@ -57,13 +57,41 @@ def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
     if bounds.vote and bounds.term == found.term and bounds.vote != found.vote:
         lost.append(f"vote {found.vote} in term {bounds.term}, was {bounds.vote}")
     if lost:
-        raise IdentityError(
-            f"the store holds less than bounds.json recorded ({'; '.join(lost)}): its"
-            " write-ahead log was lost or an older copy was put back; acknowledged entries and"
-            " votes may be gone, so this node must not start; remove it from its cluster and add"
-            " it again under a new id"
-        )
+        raise _lost("bounds.json recorded", lost)
     return bounds
+
+
+def recorded_position(data: bytes) -> Position:
+    """Return the WAL position in the contents of bounds.json; zeros if they are unreadable.
+
+    `load_bounds` reports an unreadable file.
+    """
+    try:
+        values = decode_json(data, "bounds.json")
+    except CorruptionError:
+        values = {}
+    return Position(values.get("sequence", 0), values.get("wal", 0))
+
+
+def check_wal_position(found: Position, recorded: Position, synced: int) -> None:
+    """Raise IdentityError if a WAL ends before its bounds, or before the last synced write."""
+    lost = [
+        f"{_NAMES[field]} {getattr(found, field)}, was {getattr(recorded, field)}"
+        for field in ("sequence", "wal")
+        if getattr(found, field) < getattr(recorded, field)
+    ]
+    if lost:
+        raise _lost("bounds.json recorded", lost)
+    if found.sequence < synced:
+        raise _lost("it had synced", [f"{_NAMES['sequence']} {found.sequence}, was {synced}"])
+
+
+def _lost(than: str, lost: list[str]) -> IdentityError:
+    return IdentityError(
+        f"the store holds less than {than} ({'; '.join(lost)}): its write-ahead log was lost or an"
+        " older copy was put back; acknowledged entries and votes may be gone, so this node must"
+        f" not start; remove it from its cluster and add it again under a new id; {LAST_COPY}"
+    )
 
 
 def save_bounds(kv: KeyValueStore, bounds: Bounds) -> None:

@@ -1,9 +1,11 @@
 """A node's data directory: who may use it, and the small files beside the database."""
 
+import contextlib
 import errno
 import fcntl
 import os
 import stat
+import weakref
 from pathlib import Path
 from typing import Final
 
@@ -34,15 +36,37 @@ class DirectoryLock:
                 raise
             pid = int(holder) if holder.isdigit() else None
             raise LockedError(str(data_dir), pid) from None
-        os.ftruncate(self._fd, 0)
-        os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
+        _HELD.add(self)
+        # The name is only for messages; on a full disk the lock must work without it.
+        with contextlib.suppress(OSError):
+            os.ftruncate(self._fd, 0)
+            os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
         """Let the directory go. The file stays: removing it would let two holders in."""
         if self._fd >= 0:
-            os.ftruncate(self._fd, 0)
-            os.close(self._fd)
-            self._fd = -1
+            with contextlib.suppress(OSError):
+                os.ftruncate(self._fd, 0)
+            # A child that was just forked may still have the descriptor.
+            fcntl.flock(self._fd, fcntl.LOCK_UN)
+            self._close()
+
+    def _close(self) -> None:
+        _HELD.discard(self)
+        fd, self._fd = self._fd, -1
+        os.close(fd)
+
+
+_HELD: Final[weakref.WeakSet[DirectoryLock]] = weakref.WeakSet()
+
+
+def _forget_locks() -> None:
+    """Close the locks in a forked child, which would otherwise hold them after its parent ends."""
+    for lock in list(_HELD):
+        lock._close()
+
+
+os.register_at_fork(after_in_child=_forget_locks)
 
 
 def check_data_dir(data_dir: Path) -> None:

@@ -1,8 +1,8 @@
-"""What the daemon's storage asks of a key-value store, and how such a store fails.
+"""The interface of the key-value store on disk, and its errors.
 
 ``rocksdb.RocksStore`` is the real one; tests and the simulator crash one in memory. All writes go
-through one ordered journal: after a crash a store holds a prefix of its batches, each whole or
-absent, and at least all that preceded the last ``sync``.
+through one write-ahead log (WAL): after a crash a store holds a prefix of its batches, each whole
+or absent, and at least all that preceded the last ``sync``.
 """
 
 import enum
@@ -11,14 +11,20 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 UNREADABLE: Final = (
-    ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError,
-)  # fmt: skip
-"""What reading damaged or hostile JSON into values can raise: numbers may be infinite, and
-brackets nested without end."""
+    ValueError,
+    KeyError,
+    TypeError,
+    AttributeError,
+    OverflowError,
+    RecursionError,
+)
+"""Exceptions raised by malformed JSON, including overflow and excessive nesting."""
+
+LAST_COPY: Final = "if it holds the last copy of the data, use `raftctl offline salvage`"
 
 ADD_AGAIN: Final = (
     "this node must not vote or serve from damaged data; remove it from the cluster and add it "
-    "again under a new id"
+    f"again under a new id; {LAST_COPY}"
 )
 
 
@@ -82,7 +88,7 @@ class ColumnFamily(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """How far a store's journal has come; both numbers only ever grow."""
+    """How far a store's WAL has come; both numbers only ever grow."""
 
     sequence: int  # Writes so far.
     wal: int  # Number of the newest write-ahead file; 0 where there is none.
@@ -108,7 +114,7 @@ class Batch(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """Bytes the batch will take in the journal, roughly."""
+        """Bytes the batch will take in the WAL, roughly."""
 
 
 class View(Protocol):
@@ -125,7 +131,7 @@ class View(Protocol):
 
 
 class KeyValueStore(Protocol):
-    """An ordered key-value store with atomic batches and one journal for all families."""
+    """An ordered key-value store with atomic batches and one WAL for all families."""
 
     def get(self, cf: ColumnFamily, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None; CorruptionError if its block is damaged."""
@@ -165,7 +171,7 @@ class KeyValueStore(Protocol):
         """Make durable all that was written before the call. Blocks; raises as ``write``."""
 
     def flush(self) -> None:
-        """Write what is in memory to table files: it then survives a lost journal. Blocks."""
+        """Write what is in memory to table files: it then survives a lost WAL. Blocks."""
 
     def view(self, *families: ColumnFamily) -> View:
         """Return the present contents of ``families`` as a view. Call it between two writes."""
@@ -178,7 +184,7 @@ class KeyValueStore(Protocol):
         """Whether ``reclaim`` would give back a large part of the space, as far as is known."""
 
     def reclaim(self) -> None:
-        """Give back the space of all deleted keys, and of the journal. Blocks, as ``compact``."""
+        """Give back the space of all deleted keys, and of the WAL. Blocks, as ``compact``."""
 
     def checkpoint(self, path: str) -> None:
         """Make a complete, consistent copy at ``path``, which must not exist. Blocks."""
@@ -194,10 +200,10 @@ class KeyValueStore(Protocol):
 
     @property
     def recovered(self) -> Position:
-        """How far the journal reached when the store was opened."""
+        """How far the WAL reached when the store was opened."""
 
     def position(self) -> Position:
-        """Return how far the journal has come; a restart finds at least that."""
+        """Return how far the WAL has come; a restart finds at least that."""
 
     @property
     def failure(self) -> StoreWriteError | None:

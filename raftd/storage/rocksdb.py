@@ -1,4 +1,4 @@
-"""The key-value store on RocksDB: the only place that knows rocksdict.
+"""The key-value store on RocksDB: with its options, the only place that knows rocksdict.
 
 Six properties of rocksdict 0.3.29, each measured, shape this module:
 
@@ -7,7 +7,7 @@ Six properties of rocksdict 0.3.29, each measured, shape this module:
 * ``keys()``, ``items()`` and ``values()`` end silently at a damaged block. Reads go through ``get``
   or through an iterator whose ``status()`` is asked at its end.
 * A write with ``sync=True`` keeps the GIL through the fsync; ``flush_wal(True)`` lets it go.
-  Batches are written unsynced and ``sync`` flushes the journal.
+  Batches are written unsynced and ``sync`` flushes the WAL.
 * A ``Snapshot``'s iterators show the present, not the moment of the snapshot. A view holds
   iterators made at its moment instead: each of them does stand still.
 * ``ReadOptions.set_iterate_lower_bound`` sets the *upper* bound. Scans seek to their start instead.
@@ -19,13 +19,16 @@ import contextlib
 import os
 import shutil
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, NoReturn
 
 import rocksdict
 
+from raftd.storage import wal
+from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_position
+from raftd.storage.damage import clear_damage, is_damage, is_io_error, record_damage, refuse_damaged
 from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
@@ -47,26 +50,12 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
-from raftwire.limits import KIB, MIB
+from raftd.storage.rocksdb_options import options_for
+from raftd.storage.sync_mark import SyncMark, read_sync_mark
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
 _DELETES_MIN: Final = 100
 """Fewer deletions than this are not worth writing tables again."""
-
-_LARGE_BUFFER_BYTES: Final = 4 * MIB
-_SMALL_BUFFER_BYTES: Final = 2 * MIB
-"""Size of one memtable, by family; the last is for META and SESSIONS. Small ones are flushed often,
-large ones use memory and make the journal longer that is read at start. With these values a whole
-node has some 70 MB resident."""
-_TOTAL_BUFFER_BYTES: Final = 12 * MIB
-_CACHE_BYTES: Final = 8 * MIB
-"""Uncompressed blocks kept for reads."""
-_DELETED_RUN: Final = (4096, 2048, 0.0)
-"""A table in which so many of so many keys that follow each other are deleted is written again."""
-_WAL_BYTES_MAX: Final = 64 * MIB
-_OPEN_FILES_MAX: Final = 256
-_BACKGROUND_JOBS: Final = 2
-"""Threads for flushes and compactions."""
 
 
 class _RocksBatch:
@@ -106,11 +95,16 @@ class _RocksBatch:
 
 
 class _RocksView:
-    def __init__(self, iterators: dict[ColumnFamily, rocksdict.RdictIter]) -> None:
+    def __init__(
+        self,
+        iterators: dict[ColumnFamily, rocksdict.RdictIter],
+        fail: Callable[[Exception], NoReturn],
+    ) -> None:
         self._iterators = iterators
+        self._fail = fail
 
     def scan(self, cf: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return _walk(self._iterators[cf], start, end)
+        return _walk(self._iterators[cf], self._fail, start, end)
 
     def close(self) -> None:
         self._iterators = {}
@@ -124,7 +118,14 @@ class RocksStore:
     keys, and iteration of a view. Any failed write latches: see ``failure``.
     """
 
-    def __init__(self, data_dir: Path, lock: DirectoryLock | None, *, create: bool = False) -> None:
+    def __init__(
+        self,
+        data_dir: Path,
+        lock: DirectoryLock | None,
+        *,
+        create: bool = False,
+        torn: wal.Tail | None = None,
+    ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
         self.data_dir = data_dir
         self._db_path = data_dir / DB_DIR
@@ -136,23 +137,20 @@ class RocksStore:
         # Since the last `reclaim`.
         self._deletes = 0
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
-        wal_found = self._newest_wal()
-        access = (
-            rocksdict.AccessType.read_only(False)
-            if read_only
-            else rocksdict.AccessType.read_write()
-        )
+        #: Size of the unacknowledged tail of the WAL that was left out at the opening.
+        self.torn_bytes = 0 if torn is None else torn.size
+        wal_found = _newest_wal(self._db_path)
+        options = options_for(None, create=create)
+        if torn is not None and read_only:
+            options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
+        elif torn is not None:
+            torn.drop()
+        self._db = _open_database(self._db_path, options, read_only=read_only, create=create)
         try:
-            self._db = rocksdict.Rdict(
-                str(self._db_path),
-                _options(None, create=create),
-                column_families={
-                    family.name.lower(): _options(family, create=create) for family in ColumnFamily
-                },
-                access_type=access,
-            )
-        except Exception as error:
-            _raise_open_error(error, str(self._db_path))
+            self._mark = None if read_only else SyncMark(data_dir)
+        except OSError:
+            self._db.close()
+            raise
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
@@ -175,9 +173,7 @@ class RocksStore:
                 f"data directory {path} cannot be created ({error.strerror}); the node has"
                 " nowhere to keep its log; check the path and its parent's permissions"
             ) from None
-        check_data_dir(path)
-        lock = DirectoryLock(path)
-        try:
+        with _locked(path) as lock:
             if is_initialized(path):
                 raise DataDirError(
                     f"data directory {path} holds a store already; making a new one over it would"
@@ -186,32 +182,37 @@ class RocksStore:
                 )
             write_file(path, INITIALIZING, b"{}\n")
             (path / "identity.json").unlink(missing_ok=True)
+            clear_damage(path)
             shutil.rmtree(path / DB_DIR, ignore_errors=True)
             (path / DB_DIR).mkdir(mode=0o700)
             return cls(path, lock, create=True)
-        except BaseException:
-            lock.release()
-            raise
 
     @classmethod
     def open(cls, data_dir: str | Path) -> "RocksStore":
-        """Open the store of ``data_dir``; never creates one."""
+        """Open the store of ``data_dir``, and drop a torn tail of its WAL; never creates a store.
+
+        Raises:
+            CorruptionError: The store is damaged, or was found damaged and not checked since.
+            IdentityError: Synced writes are missing.
+            StoreReadError: The system refused a call.
+        """
         path = Path(data_dir)
-        check_data_dir(path)
-        lock = DirectoryLock(path)
-        try:
+        with _locked(path) as lock:
             cls._require_database(path)
-            return cls(path, lock)
-        except BaseException:
-            lock.release()
-            raise
+            refuse_damaged(path)
+            return cls(path, lock, torn=_torn_tail(path))
 
     @classmethod
-    def open_read_only(cls, data_dir: str | Path) -> "RocksStore":
-        """Open the store for reading, also beside a running node: as it was written by then."""
+    def open_read_only(cls, data_dir: str | Path, *, stopped: bool = False) -> "RocksStore":
+        """Open the store for reading, also beside a running node: as it was written by then.
+
+        Args:
+            stopped: No node runs on it, so its WAL can be checked as ``open`` does.
+        """
         path = Path(data_dir)
-        cls._require_database(path)
-        return cls(path, None)
+        with _io_errors(path):
+            cls._require_database(path)
+            return cls(path, None, torn=_torn_tail(path) if stopped else None)
 
     @staticmethod
     def _require_database(path: Path) -> None:
@@ -241,7 +242,7 @@ class RocksStore:
             return value
         except Exception as error:
             self._check_open()
-            _raise_read_error(error)
+            self._read_failed(error)
 
     def scan(
         self,
@@ -255,12 +256,13 @@ class RocksStore:
         """Yield the pairs of ``[start, end)``; a scan that ends without an error is complete."""
         self._check_open()
         # Made here, not at the first step: the scan shows the moment of the call.
-        return _walk(self._tables[cf].iter(), start, end, limit, reverse=reverse)
+        return _walk(self._tables[cf].iter(), self._read_failed, start, end, limit, reverse=reverse)
 
     def view(self, *families: ColumnFamily) -> _RocksView:
         """Return ``families`` as they are now: all iterators are made between two writes."""
         self._check_open()
-        view = _RocksView({family: self._tables[family].iter() for family in families})
+        iterators = {family: self._tables[family].iter() for family in families}
+        view = _RocksView(iterators, self._read_failed)
         self._views.add(view)
         return view
 
@@ -271,7 +273,7 @@ class RocksStore:
         return _RocksBatch(self._handles)
 
     def write(self, batch: Batch) -> None:
-        """Apply ``batch`` and journal it without waiting for the disk."""
+        """Apply ``batch`` and write it to the WAL, without waiting for the disk."""
         self._check()
         if not isinstance(batch, _RocksBatch):
             raise TypeError(f"a batch of another store: {type(batch).__name__}")
@@ -285,9 +287,12 @@ class RocksStore:
         """Make durable all that was written before; the GIL is free while it waits."""
         self._check()
         try:
+            written = self._db.latest_sequence_number()
             self._db.flush_wal(True)
         except Exception as error:
             self._latch("sync", error)
+        if self._mark is not None:
+            self._mark.advance(written)
 
     def flush(self) -> None:
         """Write all memtables to table files."""
@@ -336,7 +341,7 @@ class RocksStore:
         except FileNotFoundError:
             return None
         except OSError as error:
-            _raise_read_error(error)
+            self._read_failed(error)
 
     def side_write(self, name: str, data: bytes) -> None:
         """Replace ``<data_dir>/<name>.json`` atomically and durably."""
@@ -354,9 +359,9 @@ class RocksStore:
     # -- the rest --------------------------------------------------------------------------------
 
     def position(self) -> Position:
-        """Return the newest sequence number in the journal, and the newest journal file."""
+        """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
-        return Position(self._db.latest_sequence_number(), self._newest_wal())
+        return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
 
     def disk_usage(self) -> int:
         """Return the bytes allocated to all files under the data directory.
@@ -419,19 +424,32 @@ class RocksStore:
                 if self.failure is None:
                     self._latch("close", error)
             finally:
+                if self._mark is not None:
+                    self._mark.close()
                 if self._lock is not None:
                     self._lock.release()
 
-    def _newest_wal(self) -> int:
-        """Return the number of the newest journal file; 0 if there is none."""
-        numbers = [int(file.stem) for file in self._db_path.glob("*.log") if file.stem.isdigit()]
-        return max(numbers, default=0)
+    def _read_failed(self, error: Exception) -> NoReturn:
+        if is_damage(str(error)):
+            self._damaged(f"the store returned damaged data ({error})", error)
+        raise StoreReadError(
+            f"a read from the store failed ({error}); the node cannot continue; check the disk and"
+            " the limit of open files, then start it again"
+        ) from error
+
+    def _damaged(self, what: str, error: Exception) -> NoReturn:
+        if not self._read_only:
+            record_damage(self.data_dir, what)
+        raise CorruptionError(what) from error
 
     def _latch(self, what: str, error: Exception) -> NoReturn:
         self.failure = StoreWriteError(
             f"a {what} failed ({error}); whether it took effect is unknown, so the node must stop;"
             " repair the disk or free space on it (df -h, df -i), then start the node again"
         )
+        if str(error).startswith("Corruption") and is_damage(str(error)):
+            # A compaction in the background has read a damaged table; writes fail from then on.
+            self._damaged(f"a compaction found damaged data ({error})", error)
         raise self.failure from error
 
     @contextlib.contextmanager
@@ -456,6 +474,7 @@ class RocksStore:
 
 def _walk(
     iterator: rocksdict.RdictIter,
+    fail: Callable[[Exception], NoReturn],
     start: bytes,
     end: bytes | None,
     limit: int = 0,
@@ -487,77 +506,97 @@ def _walk(
     except StoreError:
         raise
     except Exception as error:
-        _raise_read_error(error)
+        fail(error)
 
 
-def _options(family: ColumnFamily | None, *, create: bool) -> rocksdict.Options:
-    options = rocksdict.Options(raw_mode=True)
-    options.create_if_missing(create)
-    options.create_missing_column_families(create)
-    # The default mode ends silently at a damaged record in the middle of the journal and forgets
-    # what was acknowledged behind it. This one accepts a torn last record, which a crash leaves,
-    # nothing else.
-    options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.tolerate_corrupted_tail_records())
-    options.set_paranoid_checks(True)
-    options.set_max_open_files(_OPEN_FILES_MAX)
-    options.set_max_background_jobs(_BACKGROUND_JOBS)
-    options.set_max_total_wal_size(_WAL_BYTES_MAX)
-    options.set_db_write_buffer_size(_TOTAL_BUFFER_BYTES)
-    options.set_bytes_per_sync(MIB)
-    options.set_keep_log_file_num(4)
-    options.set_max_log_file_size(MIB)
-    options.set_max_manifest_file_size(4 * MIB)
-    options.set_skip_stats_update_on_db_open(True)
-    options.set_stats_dump_period_sec(0)
-    options.set_stats_persist_period_sec(0)
-    options.set_is_fd_close_on_exec(True)
-    options.set_compression_type(rocksdict.DBCompressionType.lz4())
-    options.set_level_compaction_dynamic_level_bytes(True)
-    # A stalled write would stop the node's loop, with the GIL held: let level 0 grow first.
-    # Most of the log is dropped before it would be worth writing it again.
-    options.set_level_zero_file_num_compaction_trigger(16 if family is ColumnFamily.LOG else 4)
-    options.set_level_zero_slowdown_writes_trigger(40)
-    options.set_level_zero_stop_writes_trigger(80)
-    options.set_max_write_buffer_number(3)
-    is_large = family in (ColumnFamily.LOG, ColumnFamily.STATE)
-    options.set_write_buffer_size(_LARGE_BUFFER_BYTES if is_large else _SMALL_BUFFER_BYTES)
-    options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
-    if is_large:
-        options.set_target_file_size_base((8 if family is ColumnFamily.LOG else 16) * MIB)
-    table = rocksdict.BlockBasedOptions()
-    table.set_block_cache(rocksdict.Cache(_CACHE_BYTES // (len(ColumnFamily) + 1)))
-    table.set_cache_index_and_filter_blocks(True)
-    table.set_pin_l0_filter_and_index_blocks_in_cache(True)
-    table.set_block_size(8 * KIB)
-    if family in (ColumnFamily.STATE, ColumnFamily.SESSIONS):
-        # Most lookups by a client's key, and those of new keys, find nothing: spare them the disk.
-        table.set_bloom_filter(10, False)
-        # A scan steps over deleted keys, however few pairs it is to return.
-        options.add_compact_on_deletion_collector_factory(*_DELETED_RUN)
-    options.set_block_based_table_factory(table)
-    return options
+@contextlib.contextmanager
+def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
+    """Lock a data directory for an opening; the lock stays unless that fails."""
+    with _io_errors(data_dir):
+        check_data_dir(data_dir)
+        lock = DirectoryLock(data_dir)
+        try:
+            yield lock
+        except BaseException:
+            lock.release()
+            raise
 
 
-def _raise_read_error(error: Exception) -> NoReturn:
-    text = str(error)
-    if "orruption" in text or "checksum" in text:
-        raise CorruptionError(f"the store returned damaged data ({text})") from error
-    raise StoreReadError(
-        f"a read from the store failed ({text}); the node cannot continue; check the disk and the"
-        " limit of open files, then start it again"
-    ) from error
+@contextlib.contextmanager
+def _io_errors(data_dir: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _cannot_open(data_dir, error) from error
 
 
-def _raise_open_error(error: Exception, path: str) -> NoReturn:
-    text = str(error)
-    lowered = text.lower()
-    if "lock" in lowered and ("unavailable" in lowered or "no locks available" in lowered):
-        raise LockedError(path, None) from error
-    if "no space" in lowered or "too many open files" in lowered or "permission" in lowered:
-        raise StoreReadError(
-            f"the database in {path} cannot be opened ({text}); nothing was changed; free space,"
-            " raise the limit of open files or correct the permissions, then start the node again"
+def _cannot_open(path: Path, error: Exception) -> StoreReadError:
+    return StoreReadError(
+        f"the data in {path} cannot be opened ({error}); the system refused a call, and the data"
+        " may well be intact; check the disk, its free space and quota, the mount, the permissions"
+        " and the limit of open files, then start the node again"
+    )
+
+
+def _open_database(
+    db_path: Path, options: rocksdict.Options, *, read_only: bool, create: bool = False
+) -> rocksdict.Rdict:
+    families = {family.name.lower(): options_for(family, create=create) for family in ColumnFamily}
+    access = rocksdict.AccessType
+    try:
+        return rocksdict.Rdict(
+            str(db_path),
+            options,
+            column_families=families,
+            access_type=access.read_only(False) if read_only else access.read_write(),
+        )
+    except Exception as error:
+        text = str(error).replace(str(db_path), "")
+        if "/LOCK: Resource temporarily unavailable" in text or "lock hold by" in text:
+            raise LockedError(str(db_path), None) from error
+        if isinstance(error, OSError) or is_io_error(text):
+            raise _cannot_open(db_path, error) from error
+        raise CorruptionError(
+            f"the database in {db_path} cannot be opened ({error}): files are missing or damaged"
         ) from error
-    raise CorruptionError(
-        f"the database in {path} cannot be opened ({text}): files are missing or damaged"
-    ) from error
+
+
+def _newest_wal(db_path: Path) -> int:
+    """Return the number of the newest WAL file; 0 if there is none."""
+    return max((int(file.stem) for file in wal.wal_files(db_path)), default=0)
+
+
+def read_manifest(data_dir: Path) -> wal.Manifest:
+    """Return the facts about the WAL in a database's list of files, without reading the WAL."""
+    options = options_for(None)
+    options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
+    database = _open_database(data_dir / DB_DIR, options, read_only=True)
+    try:
+        flushed = (Path(table["name"]) for table in database.live_files() if table["level"] == 0)
+        return wal.Manifest(
+            first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
+            sequence=database.latest_sequence_number(),
+            newest_flush=max((int(table.stem) for table in flushed), default=0),
+        )
+    finally:
+        database.close()
+
+
+def _torn_tail(data_dir: Path) -> wal.Tail | None:
+    """Return the unacknowledged tail of the WAL, if there is one; raise if writes are lost.
+
+    This comes before RocksDB opens the database for writing. That deletes the WAL, and with it the
+    evidence, and the records that could still be salvaged.
+    """
+    db_path = data_dir / DB_DIR
+    bounds_file = data_dir / f"{SIDE_BOUNDS}.json"
+    recorded = recorded_position(bounds_file.read_bytes() if bounds_file.exists() else b"")
+    synced = max(read_sync_mark(data_dir), recorded.sequence)
+    sequence, tail = wal.inspect(db_path, read_manifest(data_dir), synced)
+    if tail is not None and tail.damage:
+        raise CorruptionError(
+            f"the write-ahead log {tail.file} is damaged: the record at byte {tail.offset} cannot"
+            f" be read, and {tail.damage}"
+        )
+    check_wal_position(Position(sequence, _newest_wal(db_path)), recorded, synced)
+    return tail

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftwire import AdminError
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
 
@@ -158,6 +159,7 @@ def read_all(node: Node) -> None:
 def test_12_a_torn_end_of_the_journal_is_dropped(node: Node) -> None:
     journal = largest(node.data_dir, "*.log")
     os.truncate(journal, journal.stat().st_size - 7)
+    (node.data_dir / SYNC_MARK_FILE).unlink()  # As if the last sync had not returned.
     node.start()
     assert answers(node), node.last_lines()
     with node.client(30.0) as client:

@@ -34,6 +34,7 @@ from raftd.storage.log_check import check_log
 from raftd.storage.log_store import LogStore
 from raftd.storage.records import AppliedState
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.sync_mark import SYNC_MARK_FILE
 from tests.harness.memory_store import MemoryStore
 from tests.unit.raftd.builders import bootstrap, entries, identity
 
@@ -270,7 +271,8 @@ def test_synced_entries_survive_a_kill(data_dir: Path) -> None:
 @pytest.mark.parametrize("cut", [7, 333])
 def test_a_torn_tail_is_dropped(data_dir: Path, cut: int) -> None:
     crashed(data_dir)
-    # As if the last sync had not returned: bounds.json may be older than the data.
+    # As if the last sync had not returned.
+    (data_dir / SYNC_MARK_FILE).unlink()
     wal = newest_wal(data_dir)
     wal.write_bytes(wal.read_bytes()[:-cut])
     store = reopen(data_dir)

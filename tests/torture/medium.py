@@ -3,9 +3,10 @@
 Only what was flushed is durable: bytes by an fsync of their file, names by an fsync of their
 directory. That is the least that POSIX promises; ext4 and XFS keep more, mostly, so a program that
 loses nothing here loses nothing there. A rename is one step: no power cut shows half of it.
-What a power cut leaves of the rest is drawn: nothing, or the steps up to some point, of each file
-and of the directories, with the last write torn. The names are those of FUSE's operations, so
-mfusepy serves an object of this class as it is.
+What a power cut leaves of the rest is drawn. Directories keep their changes up to some point. A
+file keeps its writes up to some point, with the last one torn; or each of its pages, and its size,
+is from another moment since the last flush. The names are those of FUSE's operations, so mfusepy
+serves an object of this class as it is.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import os
 import random
 import stat
 import time
+from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -65,7 +67,9 @@ class File:
     def forget(self, rng: random.Random | None) -> int:
         """Go back to what is durable, with a drawn part of the rest; return the steps forgotten."""
         lost = len(self.steps)
-        if rng is not None and self.steps:
+        if rng is not None and self.steps and rng.random() < 0.5:
+            lost = self._keep_pages(rng)
+        elif rng is not None and self.steps:
             count = rng.randint(0, lost)
             self._keep(count)
             lost -= count
@@ -73,6 +77,36 @@ class File:
                 _put(self.kept, self.steps[count][0], data[: rng.randrange(len(data))])
         self.steps.clear()
         self.data = bytearray(self.kept)
+        return lost
+
+    def _keep_pages(self, rng: random.Random) -> int:
+        """Keep each page as it was at a drawn moment; return how many steps are not kept whole."""
+        steps = len(self.steps)
+        moments: defaultdict[int, int] = defaultdict(
+            lambda: rng.choice((0, steps, steps, rng.randint(0, steps)))
+        )
+        sized_at = rng.choice((steps, rng.randint(0, steps)))
+        size = kept_size = len(self.kept)
+        lost = 0
+        for number, (offset, data) in enumerate(self.steps):
+            whole = number < sized_at
+            if data is None:
+                size = offset
+                if whole:
+                    _resize(self.kept, size)
+            else:
+                end = offset + len(data)
+                size = max(size, end)
+                for page in range(offset // _BLOCK, -(-end // _BLOCK)):
+                    low, high = max(offset, page * _BLOCK), min(end, (page + 1) * _BLOCK)
+                    if number < moments[page]:
+                        _put(self.kept, low, data[low - offset : high - offset])
+                    else:
+                        whole = False
+            if number < sized_at:
+                kept_size = size
+            lost += not whole
+        _resize(self.kept, kept_size)
         return lost
 
 

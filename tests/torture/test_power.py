@@ -122,21 +122,28 @@ def test_a_removal_lasts_by_fsync_of_the_directory(medium: Medium, flushed: bool
     assert ("/a" in tree(medium)) is not flushed
 
 
-def test_what_is_left_is_some_beginning_of_what_was_done(medium: Medium) -> None:
-    whole = bytes(range(100))
-    lengths = set()
+def test_unflushed_writes_are_torn_and_their_pages_lost_in_any_order(medium: Medium) -> None:
+    page, flushed = 4096, 1000
+    whole = bytes(number % 255 + 1 for number in range(4 * page))
+    shapes = set()
     for seed in range(200):
-        handle = make(medium, "/a", whole[:10], flush=True)
+        handle = make(medium, "/a", whole[:flushed], flush=True)
         flush_names(medium, "/")
-        for at in range(10, 100, 10):
-            medium.write("/a", whole[at : at + 10], at, handle)
-        medium.forget(random.Random(seed))
+        for at in range(flushed, len(whole), 3000):
+            medium.write("/a", whole[at : at + 3000], at, handle)
+        gone = medium.forget(random.Random(seed))
         left = tree(medium)["/a"]
-        assert left == whole[: len(left)]
-        lengths.add(len(left))
+        assert left[:flushed] == whole[:flushed]
+        assert (gone == 0) == (left == whole)
+        assert {left[at] for at in range(len(left)) if left[at] != whole[at]} <= {0}
+        if left.endswith(b"\0"):
+            shapes.add("zeros at the end")
+        if bytes(page) in left.rstrip(b"\0"):
+            shapes.add("a page missing before one that is there")
+        if 0 not in left and (len(left) - flushed) % 3000 and left != whole:
+            shapes.add("cut short inside a write")
         medium.unlink("/a")
-    assert min(lengths) == 10
-    assert any(length % 10 for length in lengths), "no write was ever torn"
+    assert len(shapes) == 3, shapes
 
 
 # --- mounted -------------------------------------------------------------------------------------

@@ -1,0 +1,70 @@
+"""The sequence number of the last write that was synced, in a file beside the database.
+
+It tells acknowledged records of the WAL from a torn tail. It is written after each sync and is not
+synced itself, so it is never too high: exact after a crash of the process, and as old as the
+kernel's last writeback after a power loss.
+"""
+
+import ctypes
+import os
+import zlib
+from pathlib import Path
+from typing import Final
+
+from raftd.storage import keys
+from raftd.storage.data_dir import DB_DIR
+from raftd.storage.kvstore import CorruptionError
+
+SYNC_MARK_FILE: Final = "synced"
+
+# os.pwrite releases the GIL. The flush thread would then wait for it a second time before it can
+# report its flush, for up to 5 ms.
+_pwrite = ctypes.PyDLL(None).pwrite
+_pwrite.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_long)
+_pwrite.restype = ctypes.c_ssize_t
+
+
+def read_sync_mark(data_dir: Path) -> int:
+    """Return the mark; 0 if it is missing, unreadable, or belongs to another database."""
+    try:
+        sealed = (data_dir / SYNC_MARK_FILE).read_bytes()
+        return int.from_bytes(keys.unseal(sealed, "the sync mark", _database_id(data_dir)))
+    except (FileNotFoundError, CorruptionError):
+        return 0
+
+
+class SyncMark:
+    """Writes the mark of an open database."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._seed = _database_id(data_dir)
+        self._sequence = 0
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+        self._fd = os.open(data_dir / SYNC_MARK_FILE, flags, 0o600)
+
+    def advance(self, sequence: int) -> None:
+        """Record that all writes up to ``sequence`` are durable.
+
+        A failed write is ignored: it leaves an older mark, which is still true.
+        """
+        if sequence > self._sequence:
+            self._sequence = sequence
+            sealed = keys.seal(keys.pack_u64(sequence), self._seed)
+            _pwrite(self._fd, sealed, len(sealed), 0)
+
+    def close(self) -> None:
+        """Close the file."""
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            os.close(fd)
+
+
+def _database_id(data_dir: Path) -> int:
+    """Return a number that changes when the database is created again.
+
+    Earlier releases do that without removing the mark.
+    """
+    try:
+        return zlib.crc32((data_dir / DB_DIR / "IDENTITY").read_bytes())
+    except FileNotFoundError:
+        return 0

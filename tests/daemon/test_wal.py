@@ -1,0 +1,218 @@
+"""The write-ahead log after a power loss, damage, and I/O errors."""
+
+import errno
+import os
+import random
+import shutil
+from itertools import pairwise
+
+import pytest
+import rocksdict
+
+from raftd.storage import wal
+from raftd.storage.damage import clear_damage
+from raftd.storage.identity import IdentityError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
+from raftd.storage.rocksdb import RocksStore, read_manifest
+from raftd.storage.sync_mark import SYNC_MARK_FILE
+
+STATE = ColumnFamily.STATE
+PAGE = 4096
+SYNCED = 40
+
+
+def put(store, number, size):
+    batch = store.new_batch()
+    batch.put(STATE, b"%04d" % number, random.Random(number).randbytes(size))
+    store.write(batch)
+
+
+def newest_wal(data_dir):
+    return wal.wal_files(data_dir / "db")[-1]
+
+
+def keys_in(data_dir, opening=RocksStore.open):
+    store = opening(data_dir)
+    try:
+        return [int(key) for key, _ in store.scan(STATE)]
+    finally:
+        store.close()
+
+
+@pytest.fixture
+def store(tmp_path):
+    """An open store with 40 synced keys; a copy of its directory is what a crash leaves."""
+    made = RocksStore.create(tmp_path / "running")
+    made.side_delete("initializing")
+    for number in range(SYNCED):
+        put(made, number, 200)
+        made.sync()
+    yield made
+    made.close()
+
+
+def crash(store):
+    copy = store.data_dir.with_name("crashed")
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(store.data_dir, copy)
+    return copy
+
+
+def change(file, offset, data):
+    with open(file, "r+b") as stream:
+        stream.seek(offset)
+        stream.write(data)
+
+
+def flip(file, offset, mask):
+    change(file, offset, bytes([file.read_bytes()[offset] ^ mask]))
+
+
+def test_any_loss_of_unsynced_pages_leaves_a_prefix_with_all_synced_writes(store, rng):
+    durable = newest_wal(store.data_dir).stat().st_size
+    for number, size in enumerate((9000, 100, 40_000, 10, 70_000, 300, 5000), SYNCED):
+        put(store, number, size)
+    lengths = set()
+    for attempt in range(12):
+        copy = crash(store)
+        file = newest_wal(copy)
+        size = file.stat().st_size
+        for start, end in pairwise([durable, *range(-(-durable // PAGE) * PAGE, size, PAGE), size]):
+            if rng.random() < 0.1 or attempt == 0:
+                change(file, start, bytes(end - start))
+        if rng.random() < 0.5:
+            os.truncate(file, rng.randint(durable, size))
+        if rng.random() < 0.5:
+            (copy / SYNC_MARK_FILE).write_bytes(b"")
+        before = file.read_bytes()
+        seen = keys_in(copy, lambda path: RocksStore.open_read_only(path, stopped=True))
+        assert seen[:SYNCED] == list(range(SYNCED))
+        assert file.read_bytes() == before
+        found = keys_in(copy)
+        assert found == list(range(max(len(found), SYNCED)))
+        lengths.add(len(found))
+    assert len(lengths) > 1
+
+
+def test_garbage_after_the_last_record_is_dropped(store, rng):
+    copy = crash(store)
+    with open(newest_wal(copy), "ab") as stream:
+        stream.write(rng.randbytes(3000))
+    reopened = RocksStore.open(copy)
+    assert reopened.torn_bytes == 3000
+    reopened.close()
+    assert keys_in(copy) == list(range(SYNCED))
+
+
+@pytest.mark.parametrize("cut", [0, 50])
+def test_a_newer_file_is_not_replayed_after_the_lost_end_of_an_older_one(store, cut):
+    older = newest_wal(store.data_dir)
+    durable = older.stat().st_size
+    put(store, SYNCED, 200)
+    copy = crash(store)
+    store.flush()
+    put(store, SYNCED + 1, 200)
+    shutil.copy(newest_wal(store.data_dir), copy / "db")
+    os.truncate(copy / "db" / older.name, durable + cut)
+    assert keys_in(copy) == list(range(SYNCED))
+
+
+def test_an_obsolete_file_that_a_power_loss_brings_back_is_ignored(store):
+    older = newest_wal(store.data_dir)
+    torn = older.read_bytes()[:-100]
+    store.flush()
+    put(store, SYNCED, 200)
+    store.sync()
+    copy = crash(store)
+    (copy / "db" / older.name).write_bytes(torn)
+    assert keys_in(copy) == list(range(SYNCED + 1))
+
+
+@pytest.mark.parametrize("mark", ["kept", "lost"])
+@pytest.mark.parametrize("record", [0, 18, SYNCED - 1])
+def test_a_flipped_bit_is_never_taken_for_a_torn_tail(store, mark, record):
+    size = newest_wal(store.data_dir).stat().st_size // SYNCED
+    # The checksum, both bytes of the length, the type, the sequence number, the value.
+    for place, mask in ((1, 4), (4, 1), (4, 32), (5, 64), (6, 1), (8, 2), (size - 1, 128)):
+        copy = crash(store)
+        if mark == "lost":
+            (copy / SYNC_MARK_FILE).unlink()
+        flip(newest_wal(copy), record * size + place, mask)
+        damaged = newest_wal(copy).read_bytes()
+        with pytest.raises(CorruptionError, match="salvage"):
+            RocksStore.open(copy)
+        assert newest_wal(copy).read_bytes() == damaged
+        tail = wal.inspect(copy / "db", read_manifest(copy), 0).tail
+        assert tail.flipped == (record * size + place, mask)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda file: change(file, 0, bytes(PAGE)),
+        lambda file: change(file, PAGE, bytes(PAGE)),
+        lambda file: change(file, 2 * PAGE, bytes(file.stat().st_size - 2 * PAGE)),
+        lambda file: os.truncate(file, file.stat().st_size - 7),
+        lambda file: os.truncate(file, file.stat().st_size // 2),
+        lambda file: os.truncate(file, 0),
+        lambda file: file.unlink(),
+    ],
+)
+def test_the_loss_of_synced_records_is_refused_at_every_start(store, damage):
+    copy = crash(store)
+    damage(newest_wal(copy))
+    for _ in range(2):
+        with pytest.raises((CorruptionError, IdentityError), match="salvage"):
+            RocksStore.open(copy)
+
+
+def test_the_mark_of_another_database_is_ignored(store, tmp_path):
+    other = RocksStore.create(tmp_path / "other")
+    other.side_delete("initializing")
+    other.close()
+    shutil.copy(store.data_dir / SYNC_MARK_FILE, other.data_dir)
+    assert keys_in(other.data_dir) == []
+
+
+@pytest.mark.parametrize("finder", ["scan", "compaction"])
+def test_the_verdict_on_a_damaged_table_stays_until_it_is_cleared(store, finder):
+    store.flush()
+    table = max((store.data_dir / "db").glob("*.sst"), key=lambda file: file.stat().st_size)
+    put(store, 20, 10)
+    store.flush()
+    flip(table, 5000, 1)
+
+    def find():
+        if finder == "compaction":
+            store.compact(STATE, None, None)
+            put(store, 0, 1)
+        list(store.scan(STATE))
+
+    with pytest.raises(CorruptionError, match=finder.replace("scan", "returned")):
+        find()
+    store.close()
+    flip(table, 5000, 1)
+    with pytest.raises(CorruptionError, match=r"was found damaged.*offline check"):
+        RocksStore.open(store.data_dir)
+    clear_damage(store.data_dir)
+    assert keys_in(store.data_dir) == list(range(SYNCED))
+
+
+@pytest.mark.parametrize("name", ["EDQUOT", "EIO", "EROFS", "ENOSPC", "ESTALE", "ENOMEM", "EMFILE"])
+@pytest.mark.parametrize(
+    "wording",
+    [
+        "IO error: While appending to file: /data/db/000012.sst: {}",
+        "Corruption: Can't access /000012.sst: IO error: while stat a file for size: /x: {}",
+    ],
+)
+def test_an_io_error_at_the_opening_is_not_damage(store, monkeypatch, name, wording):
+    def refuse(*_, **__):
+        raise RuntimeError(wording.format(os.strerror(getattr(errno, name))))
+
+    store.close()
+    with monkeypatch.context() as patched:
+        patched.setattr(rocksdict, "Rdict", refuse)
+        with pytest.raises(StoreReadError, match="may well be intact"):
+            RocksStore.open(store.data_dir)
+    assert keys_in(store.data_dir) == list(range(SYNCED))
