@@ -42,6 +42,8 @@ LARGE: Final = 100_000
 """Values above it are put to fewer keys, as in `tests.bench`."""
 _CHECKED_EVERY: Final = 61
 """Each so many-th answer is read; all of them would be a load of their own."""
+_IDLE_ROUNDS: Final = 5
+"""Rounds of the event loop within which a message leads to a turn of its receiver."""
 
 
 class _Wire:
@@ -96,16 +98,21 @@ class Bench:
     Args:
         folder: For their data.
         size: Bytes of a value.
+        keys: How many different keys are used; 0: as in `tests.bench`.
+        settings: Further settings of the nodes.
     """
 
-    def __init__(self, folder: Path, size: int = 256) -> None:
+    def __init__(
+        self, folder: Path, size: int = 256, keys: int = 0, settings: dict[str, str] | None = None
+    ) -> None:
+        self._settings = settings or {}
         self.loop = asyncio.get_running_loop()
         self._folder = folder
         self.members: list[tuple[Member, AdminServer]] = []
         self._left = self._waiting = 0
         self._sequence = 0
         self.value = b"v" * size
-        self.keys = KEYS if size <= LARGE else KEYS_LARGE
+        self.keys = keys or (KEYS if size <= LARGE else KEYS_LARGE)
         self._done: asyncio.Future[None] = self.loop.create_future()
         self.ask("put")
 
@@ -135,7 +142,7 @@ class Bench:
             "fsync": "unsafe-never",
             "insecure_peers": True,
         }
-        config = load(flags, {})
+        config = load(flags | self._settings, {})
         told = log.set_up("error", "json").bind(node=node_id)
         return await open_member(config, PLAINTEXT, told, self._failed)
 
@@ -200,7 +207,6 @@ class Bench:
         self._left, self._waiting = count, clients
         self._done = self.loop.create_future()
         turns = self._turns()
-        gc.collect()
         began = time.process_time()
         for number in range(1, clients + 1):
             connection = AdminConnection(self.members[number % 3][1])
@@ -209,6 +215,14 @@ class Bench:
             transport.start()
         await self._done
         return (time.process_time() - began) / count * 1e6, (self._turns() - turns) / count
+
+    async def idle(self) -> None:
+        """Wait until the nodes have nothing left to tell each other."""
+        turns = -1
+        while turns != self._turns():
+            turns = self._turns()
+            for _ in range(_IDLE_ROUNDS):
+                await asyncio.sleep(0)
 
     def _turns(self) -> int:
         return sum(member.consensus.counters.turns for member, _ in self.members)
@@ -237,7 +251,10 @@ async def _measure(folder: Path, arguments: argparse.Namespace) -> None:
     bench.ask(arguments.op)
     for clients in arguments.clients:
         count = arguments.count // 10 if clients == 1 else arguments.count
-        found = [await bench.run(clients, count) for _ in range(arguments.rounds)]
+        found = []
+        for _ in range(arguments.rounds):
+            gc.collect()
+            found.append(await bench.run(clients, count))
         us, turns = min(found)
         middle = sorted(found)[len(found) // 2][0]
         print(
