@@ -193,6 +193,7 @@ async def open_member(
     log: Log,
     on_failure: Callable[[BaseException], None],
     machine_named: Callable[[str], StateMachine] = create,
+    machines: Mapping[str, StateMachine] | None = None,
 ) -> tuple[Member, AdminServer]:
     """Return a member on its data, and what serves requests to it.
 
@@ -202,6 +203,7 @@ async def open_member(
     Args:
         machine_named: Returns the state machine of a name, or raises UnknownStateMachine; called
             before anything is created.
+        machines: Named state machines beside the default one and those built in.
 
     Raises:
         StartRefused: The directory is empty, and the settings do not say what to make of it.
@@ -219,6 +221,7 @@ async def open_member(
             security=security,
             log=log,
             on_failure=on_failure,
+            machines=machines,
         )
     except BaseException:
         store.close()

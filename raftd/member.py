@@ -25,6 +25,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.quota import Quota
 from raftd.consensus.ready import Driver
+from raftd.consensus.versions import Versions
 from raftd.failpoints import hit_changes
 from raftd.membership.change import Membership
 from raftd.membership.peers import Peers, RequestServer
@@ -33,7 +34,6 @@ from raftd.snapshot.install import clear_stage
 from raftd.snapshot.snapshots import Snapshots
 from raftd.state_machine import StateMachine
 from raftd.state_machine.applier import Applied, Applier
-from raftd.state_machine.interface import LeaseHolder
 from raftd.storage.log_store import LogStore
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations, now_ms
@@ -61,6 +61,8 @@ class Member:
 
     Args:
         store: Its data, open; closed by `close`.
+        machine: The default state machine.
+        machines: Named state machines beside it and those built in.
         on_failure: Called once with what makes the member stop; it must be closed then.
     """
 
@@ -74,6 +76,7 @@ class Member:
         security: Security,
         log: Log,
         on_failure: Callable[[BaseException], None],
+        machines: Mapping[str, StateMachine] | None = None,
     ) -> None:
         self.loop = loop = asyncio.get_running_loop()
         self.config = config
@@ -95,6 +98,7 @@ class Member:
             on_machine_failure=lambda index, error: log.error(
                 "the state machine failed at a command", index=index, exc_info=error
             ),
+            machines=machines,
         )
         self._writer = Replica(store, self.applier)
         self.peers = Peers(config, store, self.applier, incarnation, security, log)
@@ -122,8 +126,8 @@ class Member:
         self.duties = LeaderDuties(self.consensus, self.applier)
         self.quota = Quota(self.consensus, self._writer, self.compaction, self.duties)
         self.conditions = Conditions(self.consensus, self.quota, self.applier, now_ms)
-        holder = machine if isinstance(machine, LeaseHolder) else None
-        self.leases = LeaseKeeper(self.consensus, holder, loop) if holder is not None else None
+        self.versions = Versions(self.consensus, self.applier, now_ms)
+        self.leases = LeaseKeeper(self.consensus, self.applier)
 
     def _persist(self, ready: Ready) -> Sequence[Applied]:
         started = time.perf_counter()
@@ -136,7 +140,7 @@ class Member:
     def attach(self, requests: Requests) -> None:
         """Take what serves the requests of clients and of other members."""
         self.requests = requests
-        self.peers.attach(self.consensus, self.snapshots, self.conditions, requests)
+        self.peers.attach(self.consensus, self.snapshots, self.conditions, self.versions, requests)
 
     def start(self) -> None:
         """Serve clients; `peers.connect` takes part in the cluster."""
@@ -163,8 +167,7 @@ class Member:
         """Stop the node's loop: requests that wait are refused."""
         self._planned.close()
         self.conditions.stop()
-        if self.leases is not None:
-            self.leases.close()
+        self.leases.close()
         self.consensus.stop()
 
     async def close(self, clean: bool) -> None:
@@ -202,12 +205,16 @@ class Member:
         self.compaction.consider()
         self.snapshots.consider()
         self.duties.consider()
-        if self.leases is not None:
-            self.leases.entries_applied()
+        self.versions.consider()
+        self.leases.entries_applied()
 
-    def frees_space(self, command: bytes) -> bool:
+    def elected(self) -> None:
+        """This node has become the leader."""
+        self.versions.reconsider()
+
+    def frees_space(self, command: bytes, machine: str) -> bool:
         """Return whether a command only removes data: it is accepted while there is no room."""
-        return self.applier.machine.frees_space(command)
+        return self.applier.named(machine).machine.frees_space(command)
 
     def configuration_changed(self, state: ConfState) -> None:
         """Another configuration is in force."""
@@ -219,6 +226,7 @@ class Member:
             index=state.config_index,
         )
         self.peers.configuration_changed()
+        self.versions.reconsider()
 
     def turn_ended(self) -> None:
         """Send what was answered."""

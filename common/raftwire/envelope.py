@@ -3,6 +3,7 @@
 The context of a normal entry is empty for a leader's own first entry. Otherwise it starts with an
 origin, ``>BQQQ``: kind, node id, incarnation and sequence number of the node whose client proposed
 it. A proposal's origin is followed by the client's idempotency key in UTF-8, which may be empty.
+For a named state machine, the length of the name in one byte and the name stand before the key.
 In a configuration change the origin stands in ``ConfChange.context``, followed by a
 ``MemberInfo``.
 
@@ -23,8 +24,11 @@ PROPOSAL: Final = 0x01
 #: A command of the daemon itself (``raftwire.peer.ControlCommand``), and every configuration
 #: change.
 CONTROL: Final = 0x02
+#: A client's command for another state machine than the default one; cluster version 2.
+NAMED: Final = 0x03
 
 ORIGIN_BYTES: Final = 25
+MACHINE_NAME_BYTES_MAX: Final = 255
 
 _ORIGIN: Final = Struct(">BQQQ")
 _pack = _ORIGIN.pack
@@ -40,6 +44,8 @@ class Origin(NamedTuple):
     sequence: int
     #: The client's idempotency key; empty if it gave none, and in control entries.
     key: str = ""
+    #: The state machine of a NAMED entry.
+    machine: str = ""
 
 
 def pack_origin(kind: int, node: int, incarnation: int, sequence: int, key: str = "") -> bytes:
@@ -50,6 +56,20 @@ def pack_origin(kind: int, node: int, incarnation: int, sequence: int, key: str 
     if kind != PROPOSAL:
         raise LocalError("only a proposal carries a key")
     return _pack(kind, node, incarnation, sequence) + raw
+
+
+def pack_named(node: int, incarnation: int, sequence: int, key: str, machine: str) -> bytes:
+    """Return the context of a proposal for a named state machine."""
+    name = machine.encode()
+    return _pack(NAMED, node, incarnation, sequence) + bytes((len(name),)) + name + check_key(key)
+
+
+def split_named(context: bytes) -> tuple[bytes, bytes]:
+    """Return the state machine's name and the key in the context of a NAMED entry."""
+    end = ORIGIN_BYTES + 1 + int.from_bytes(context[ORIGIN_BYTES : ORIGIN_BYTES + 1])
+    if not ORIGIN_BYTES + 1 < end <= len(context):
+        raise MessageError("the name of the state machine is cut short")
+    return context[ORIGIN_BYTES + 1 : end], context[end:]
 
 
 def check_key(key: str) -> bytes:
@@ -70,19 +90,17 @@ def unpack_origin(context: bytes) -> Origin | None:
     if len(context) < ORIGIN_BYTES:
         raise MessageError(f"an origin takes {ORIGIN_BYTES} bytes, not {len(context)}")
     kind, node, incarnation, sequence = _unpack_from(context)
-    if kind not in (PROPOSAL, CONTROL):
+    if kind not in (PROPOSAL, CONTROL, NAMED):
         raise MessageError(f"unknown kind of entry: {kind:#04x}")
-    if len(context) == ORIGIN_BYTES:
-        return Origin(kind, node, incarnation, sequence)
-    if kind == CONTROL:
+    name, key = split_named(context) if kind == NAMED else (b"", context[ORIGIN_BYTES:])
+    if key and kind == CONTROL:
         raise MessageError("a control entry carries no key")
-    if len(context) > ORIGIN_BYTES + KEY_BYTES_MAX:
+    if len(key) > KEY_BYTES_MAX:
         raise MessageError(f"a key takes at most {KEY_BYTES_MAX} bytes")
     try:
-        key = context[ORIGIN_BYTES:].decode()
+        return Origin(kind, node, incarnation, sequence, key.decode(), name.decode())
     except UnicodeDecodeError:
         raise MessageError("the key is not UTF-8") from None
-    return Origin(kind, node, incarnation, sequence, key)
 
 
 def split_origin(context: bytes) -> tuple[Origin | None, bytes]:

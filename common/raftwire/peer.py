@@ -34,7 +34,7 @@ Relay = pb.Relay
 MAGIC: Final = b"RAFT"
 #: Versions of the peer protocol this code speaks, both ends included.
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 1
+PROTOCOL_MAX: Final = 2
 
 _REFUSED_BYTES_MAX: Final = 16 * ENTRIES_PER_FRAME_MAX
 _NO_FRAME: Final = "a frame does not parse"
@@ -156,9 +156,11 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
     if hello.kind not in (Hello.RAFT, Hello.SNAPSHOT, Hello.JOIN, Hello.PROBE):
         return Code.INVALID_REQUEST, f"unknown kind of connection: {hello.kind}"
     if hello.protocol_max < mine.protocol_min or hello.protocol_min > mine.protocol_max:
+        older = hello.node_id if hello.protocol_max < mine.protocol_min else mine.node_id
         return Code.UNSUPPORTED_VERSION, (
             f"node {hello.node_id} speaks protocol {hello.protocol_min} to {hello.protocol_max}, "
-            f"node {mine.node_id} speaks {mine.protocol_min} to {mine.protocol_max}"
+            f"node {mine.node_id} speaks {mine.protocol_min} to {mine.protocol_max}: the release "
+            f"of node {older} is too old for the cluster version; upgrade it"
         )
     joining = hello.kind == Hello.JOIN
     if len(hello.cluster_id) != CLUSTER_ID_BYTES and not (joining and not hello.cluster_id):

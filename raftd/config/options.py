@@ -345,6 +345,11 @@ class DaemonConfig:
         "history.age", _INTERVAL, 0.0,
         "How long the cluster keeps them; 0s: no limit. Cluster-wide.", reload=True,
     )
+    max_cluster_version: int = _option(
+        "upgrade.max_cluster_version", _COUNT, 0,
+        "Keep the cluster version at or below this, so that an upgrade can be rolled back; 0: no "
+        "limit. It never falls.", reload=True,
+    )
     shutdown_timeout: float = _option(
         "shutdown.timeout", _DURATION, 10.0, "Longest time for an orderly stop.", reload=True
     )

@@ -64,7 +64,10 @@ class Owner(Protocol):
     def entries_applied(self) -> None:
         """Entries were applied."""
 
-    def frees_space(self, command: bytes) -> bool:
+    def elected(self) -> None:
+        """This node has become the leader; it has not appended the held proposals yet."""
+
+    def frees_space(self, command: bytes, machine: str) -> bool:
         """Return whether a command only removes data: it is accepted while there is no room."""
 
     def configuration_changed(self, state: ConfState) -> None:

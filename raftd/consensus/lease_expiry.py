@@ -1,128 +1,344 @@
-"""Keeps the time of the state machine's leases, and ends those that nobody renews.
+"""Keeps the time of leases, and ends those that nobody renews.
 
-Only the leader does this, in memory, by its monotonic clock. Why a lease never ends before its time
-is in raftd/DESIGN.md.
+Only the leader does this, in memory, by its monotonic clock. A lease that is renewed in time costs
+no entry. For one that is not, the leader records a deadline in the log, so that its successor does
+not begin again. Why no lease ends early is in raftd/DESIGN.md.
 """
 
 import heapq
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import islice
 from typing import Final
 
-from raftd.consensus.context import EventLoop, Timer
+from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import Told
-from raftd.state_machine.interface import LeaseHolder
-from raftwire.errors import AdminError, Outcome
+from raftd.consensus.pending import Awaited, Told
+from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
+from raftd.state_machine.kv.records import keys_of
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.peer import ControlCommand
 
 LOOK_SECONDS: Final = 0.25
-"""A lease ends at most so much later than its time is up."""
+"""The end of a lease is proposed at most so much later than its time is up."""
 
 RETRY_SECONDS: Final = 1.0
-"""After this time an end that was refused, or not answered, is proposed again."""
+"""After this time an end that was refused is proposed again."""
 
-_ANSWER_SECONDS: Final = 5.0
+RECORD_AFTER_SECONDS: Final = 30.0
+"""A deadline is recorded for a lease that was not renewed for so long, or for half of its time."""
+
+CLOCK_SECONDS: Final = 1.0
+"""Time between two readings of the lease clock in the log, while there are deadlines."""
+
+ENDS_IN_FLIGHT_MAX: Final = 128
+KEYS_IN_FLIGHT_MAX: Final = 1000
+"""Ends of leases that are proposed and not applied, and their keys; one is always allowed."""
+
+DEADLINES_PER_ENTRY_MAX: Final = 1000
+
+_STEPS_MAX: Final = 2000
+"""Leases that are taken from a queue in one turn of the event loop."""
+
+_ANSWER_SECONDS: Final = 30.0
 
 _ENDED_MAX: Final = 1000
-"""Leases that were revoked long before their time, and are still in the queue of those that end."""
+"""Leases that were revoked long before their time, and are still in a queue."""
 
 
 class LeaseKeeper:
-    """Ends leases whose time is up, while this node leads."""
+    """Ends leases whose time is up, while this node leads.
 
-    def __init__(self, node: RaftLoop, holder: LeaseHolder, loop: EventLoop) -> None:
+    Args:
+        second: The length of a second of a lease, for simulations.
+    """
+
+    def __init__(self, node: RaftLoop, applier: Applier, second: float = 1.0) -> None:
         self._node = node
-        self._holder = holder
-        self._loop = loop
+        self._applier = applier
+        self._kv = applier.hosted["kv"]
+        self._holder = applier.lease_holder
+        self._loop = node.loop
+        self._second = second
         self._timer: Timer | None = None
-        self._term = 0
+        self._scheduled = False
+        self._term = self._applied_term = 0
+        self._began = 0.0  # When it took over the leases in this term.
+        # The time of the event loop at which the lease clock would have shown 0.
+        self._origin = 0.0
+        self._clock_at = 0.0  # When its reading was last proposed.
         # When each lease ends, by id, and the same as a heap, which may hold earlier times.
         self._ends: dict[int, float] = {}
         self._queue: list[tuple[float, int]] = []
+        # Leases without a deadline in the log, and a heap by when to record one; as above.
+        self._unrecorded: set[int] = set()
+        self._record_queue: list[tuple[float, int]] = []
+        # Leases whose deadline was proposed, and may still be applied.
+        self._recording: set[int] = set()
+        self._record_in_flight = False
         # How often the end of a lease was proposed in this term and may still be applied.
         self._ending: Counter[int] = Counter()
+        self._ends_in_flight = self._keys_in_flight = 0
 
     def entries_applied(self) -> None:
         """There may be new leases, and some may have ended."""
-        self._update()
-        if self._timer is None and self._holder.leases and self._node.leading_term:
-            self._timer = self._loop.call_at(self._loop.time() + LOOK_SECONDS, self._look)
+        applier = self._applier
+        if applier.lease_deadlines.changed or applier.term != self._applied_term:
+            self._applied_term = applier.term
+            self._update()
 
     def close(self) -> None:
         """Keep no time any more."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def renew(self, leases: Iterable[int]) -> dict[int, int]:
-        """Give leases their full time again; return the seconds, 0 for those that have ended.
+    async def renew(self, leases: Iterable[int], seconds: float) -> dict[int, float]:
+        """Give leases their full time again; return it, and 0 for those that have ended.
 
         This node must have been confirmed as the leader since the request arrived.
+
+        Raises:
+            AdminError: The renewal does not count; it may be repeated.
         """
         self._update()
-        now = self._loop.time()
-        known = self._holder.leases
-        found = {}
+        if not self._term:
+            raise self._not_leading()
+        now, known = self._loop.time(), self._holder.leases
+        deadlines = self._applier.lease_deadlines.deadlines
+        command = ControlCommand()
+        found: dict[int, float] = {}
         for lease in leases:
-            seconds = found[lease] = 0 if self._ending[lease] else known.get(lease, 0)
-            if seconds:
-                self._ends[lease] = now + seconds
+            ttl = found[lease] = 0 if self._ending[lease] else known.get(lease, 0) * self._second
+            if ttl:
+                self._ends[lease] = now + ttl
+                self._record_later(lease)
+                if lease in deadlines or lease in self._recording:
+                    command.lease_deadlines.renewed.append(lease)
+        if command.lease_deadlines.renewed:
+            # The next leader would end these at their recorded deadline.
+            command.lease_deadlines.term = self._term
+            client, data = Awaited(), command.SerializeToString()
+            refused = self._node.proposals.propose_control(client, 0, data, seconds, local=True)
+            applied: Applied = await client.result(refused)
+            if applied.outcome is not ApplyOutcome.APPLIED:
+                raise self._not_leading()
         return found
+
+    def _not_leading(self) -> AdminError:
+        return AdminError(Code.NOT_LEADER, f"node {self._node.id} has stopped leading")
 
     def left(self, leases: Iterable[int]) -> dict[int, float]:
         """Return the seconds until these leases end unless they are renewed; 0: they have ended."""
         self._update()
+        if not self._term:
+            raise self._not_leading()
         now = self._loop.time()
         return {lease: max(0.0, self._ends.get(lease, now) - now) for lease in leases}
 
     def _update(self) -> None:
         """Give new leases their time; after an election, all."""
-        term, known, ends = self._node.leading_term, self._holder.leases, self._ends
-        changed = self._holder.changed_leases
+        term, changed = self._node.leading_term, self._applier.lease_deadlines.changed
+        if term != self._applier.term:
+            term = 0  # Entries of earlier leaders, which may remove deadlines, are still to come.
         if term != self._term:
-            self._term = term
-            ends.clear()
-            self._queue.clear()
-            self._ending.clear()
-            changed.update(known)
-        if not changed:
-            return
-        now = self._loop.time()
-        for lease in changed if term else ():
-            ends.pop(lease, None)
-            del self._ending[lease]
-            if lease in known:
-                ends[lease] = now + known[lease]
-                heapq.heappush(self._queue, (ends[lease], lease))
+            self._begin(term)
+        elif term and changed:
+            now, known = self._loop.time(), self._holder.leases
+            for lease in changed:
+                self._ends.pop(lease, None)
+                del self._ending[lease]
+                self._unrecorded.discard(lease)
+                if lease in known:
+                    self._ends[lease] = now + known[lease] * self._second
+                    heapq.heappush(self._queue, (self._ends[lease], lease))
+                    self._record_later(lease)
+            self._shrink()
         changed.clear()
-        if len(self._queue) > 2 * len(ends) + _ENDED_MAX:
-            self._queue = [(end, lease) for lease, end in ends.items()]
+        if self._ends and self._timer is None:
+            self._look_later()
+
+    def _begin(self, term: int) -> None:
+        """Take over the leases from the log; term 0: this node does not lead."""
+        now, recorded = self._loop.time(), self._applier.lease_deadlines
+        self._term, self._began = term, now
+        self._origin = origin = now - recorded.clock_ms / 1000
+        deadlines, second = recorded.deadlines, self._second
+        self._ends = {
+            lease: origin + deadlines[lease] / 1000 if lease in deadlines else now + ttl * second
+            for lease, ttl in (self._holder.leases.items() if term else ())
+        }
+        self._queue = [(end, lease) for lease, end in self._ends.items()]
+        heapq.heapify(self._queue)
+        # At once: otherwise each of many short terms would give them their full time again.
+        self._unrecorded = self._ends.keys() - deadlines.keys()
+        self._record_queue = [(0.0, lease) for lease in sorted(self._unrecorded)]
+        self._recording.clear()
+        self._record_in_flight = False
+        self._ending.clear()
+        self._ends_in_flight = self._keys_in_flight = 0
+
+    def _shrink(self) -> None:
+        most = 2 * len(self._ends) + _ENDED_MAX
+        if len(self._queue) > most:
+            # Leases whose end is in flight return to the queue when they are answered.
+            earliest = {lease: at for at, lease in sorted(self._queue, reverse=True)}
+            self._queue = [(at, lease) for lease, at in earliest.items() if lease in self._ends]
             heapq.heapify(self._queue)
+        if len(self._record_queue) > most:
+            self._record_queue = [(self._record_at(lease), lease) for lease in self._unrecorded]
+            heapq.heapify(self._record_queue)
+
+    def _look_later(self) -> None:
+        at = self._loop.time() + LOOK_SECONDS * self._second
+        self._timer = self._loop.call_at(at, self._look)
 
     def _look(self) -> None:
-        """End what is due."""
         self._timer = None
+        self._work()
+
+    def _work(self) -> None:
+        """Propose what is due; a bounded amount, and the rest in later turns."""
         self._update()
-        now, queue = self._loop.time(), self._queue
-        while queue and queue[0][0] <= now:
-            _, lease = heapq.heappop(queue)
+        if not self._term or self._node.failed:
+            return
+        now = self._loop.time()
+        self._end_due(now)
+        if self._applier.settings.cluster_version >= 2 and not self._record_in_flight:
+            self._record_due(now)
+
+    def _work_soon(self) -> None:
+        def work() -> None:
+            self._scheduled = False
+            self._work()
+
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(work)
+
+    def _submit(
+        self, propose: Callable[[Told], AdminError | None], done: Callable[[object], None]
+    ) -> bool:
+        """Propose, and return whether it was taken; ``done`` gets the outcome in this term."""
+        term = self._term
+
+        def answered(result: object) -> None:
+            if term == self._term:
+                done(result)
+
+        refused = propose(Told(answered))
+        if refused is not None:
+            done(refused)
+        return refused is None
+
+    # --- ends ---------------------------------------------------------------------------------
+
+    def _end_due(self, now: float) -> None:
+        """Propose the end of leases that are due, as many as may be in flight."""
+        for _ in range(_STEPS_MAX):
+            queue = self._queue
+            if not queue or queue[0][0] > now or self._ends_in_flight >= ENDS_IN_FLIGHT_MAX:
+                return
+            lease = queue[0][1]
             end = self._ends.get(lease)
             if end is None:
-                continue
-            if end <= now:
-                self._end(lease)
-                end = now + RETRY_SECONDS
-            heapq.heappush(queue, (end, lease))
-        if self._ends:
-            self._timer = self._loop.call_at(now + LOOK_SECONDS, self._look)
+                heapq.heappop(queue)
+            elif end > now:
+                heapq.heapreplace(queue, (end, lease))
+            else:
+                keys = self._count_keys(lease)
+                if self._ends_in_flight and self._keys_in_flight + keys > KEYS_IN_FLIGHT_MAX:
+                    return
+                heapq.heappop(queue)
+                if not self._end(lease, keys):
+                    return
+        self._work_soon()
 
-    def _end(self, lease: int) -> None:
-        term = self._term
+    def _count_keys(self, lease: int) -> int:
+        return sum(1 for _ in islice(keys_of(self._kv.reader, lease), KEYS_IN_FLIGHT_MAX))
+
+    def _end(self, lease: int, keys: int) -> bool:
         self._ending[lease] += 1
+        self._ends_in_flight += 1
+        self._keys_in_flight += keys
+        command = self._holder.end_lease(lease, self._term)
+        return self._submit(
+            lambda client: self._node.propose(client, 0, command, "", _ANSWER_SECONDS, "kv"),
+            partial(self._end_answered, lease, keys),
+        )
 
-        def done(result: object) -> None:
-            refused = isinstance(result, AdminError) and result.outcome is not Outcome.UNKNOWN
-            if refused and term == self._term and self._ending[lease]:
+    def _end_answered(self, lease: int, keys: int, result: object) -> None:
+        self._ends_in_flight -= 1
+        self._keys_in_flight -= keys
+        now = self._loop.time()
+        if isinstance(result, AdminError):
+            if result.outcome is not Outcome.UNKNOWN and self._ending[lease]:
                 self._ending[lease] -= 1  # The end was not applied, and will not be.
+            heapq.heappush(self._queue, (now + RETRY_SECONDS * self._second, lease))
+            return
+        if lease in self._holder.leases:  # It has more keys than one command deletes.
+            heapq.heappush(self._queue, (now, lease))
+        if not self._ends_in_flight:
+            self._work_soon()
 
-        command = self._holder.end_lease(lease, term)
-        done(self._node.propose(Told(done), 0, command, "", _ANSWER_SECONDS))
+    # --- deadlines ----------------------------------------------------------------------------
+
+    def _record_at(self, lease: int) -> float:
+        ttl = self._holder.leases[lease] * self._second
+        return self._ends[lease] - ttl + min(ttl / 2, RECORD_AFTER_SECONDS)
+
+    def _record_later(self, lease: int) -> None:
+        if lease not in self._unrecorded:
+            self._unrecorded.add(lease)
+            heapq.heappush(self._record_queue, (self._record_at(lease), lease))
+
+    def _record_due(self, now: float) -> None:
+        """Propose the deadlines that are due, with a reading of the clock."""
+        command, queue = ControlCommand(), self._record_queue
+        record = command.lease_deadlines
+        leases: list[int] = []
+        for _ in range(_STEPS_MAX):
+            if not queue or queue[0][0] > now or len(leases) == DEADLINES_PER_ENTRY_MAX:
+                break
+            at, lease = heapq.heappop(queue)
+            if lease not in self._unrecorded:
+                continue
+            inherited = not at and self._ends[lease] <= self._inherited_end(lease)
+            if not inherited and self._record_at(lease) > now:
+                heapq.heappush(queue, (self._record_at(lease), lease))
+                continue
+            self._unrecorded.discard(lease)
+            if self._ends[lease] > now:
+                leases.append(lease)
+        else:
+            self._work_soon()
+        recorded = self._applier.lease_deadlines.deadlines
+        if not leases and not (recorded and now - self._clock_at >= CLOCK_SECONDS * self._second):
+            return
+        record.term, record.as_of_index = self._term, self._applier.index
+        # The clock is rounded down and deadlines up, so that no lease loses time.
+        record.clock_ms = int((now - self._origin) * 1000)
+        record.leases.extend(leases)
+        record.deadlines_ms.extend(int((self._ends[k] - self._origin) * 1000) + 1 for k in leases)
+        self._recording.update(leases)
+        self._clock_at, self._record_in_flight = now, True
+        data, propose = command.SerializeToString(), self._node.proposals.propose_control
+        self._submit(
+            lambda client: propose(client, 0, data, _ANSWER_SECONDS, local=True),
+            partial(self._recorded, leases),
+        )
+
+    def _inherited_end(self, lease: int) -> float:
+        """Return when a lease ends that was not renewed since this node began to lead."""
+        return self._began + self._holder.leases[lease] * self._second
+
+    def _recorded(self, leases: list[int], result: object) -> None:
+        self._record_in_flight = False
+        if isinstance(result, Applied):
+            self._recording.clear()  # Earlier proposals were applied before this one, or never are.
+            if len(leases) == DEADLINES_PER_ENTRY_MAX:
+                self._work_soon()
+            return
+        for lease in leases:
+            if lease in self._ends and lease in self._holder.leases:
+                self._record_later(lease)

@@ -108,7 +108,7 @@ class RaftLoop(NodeContext):
         self.reads.stop()
         self._flusher.close()
         self._turn_ended()
-        self._wake()
+        self.wake()
 
     def fail(self, error: BaseException) -> None:
         """Stop permanently: nothing that this node says after ``error`` can be trusted."""
@@ -161,13 +161,13 @@ class RaftLoop(NodeContext):
         """A member has refused this node because it was removed."""
         if self.cluster.removed_by_peer(config):
             self._update_membership()
-            self._wake()
+            self.wake()
 
     def left_out(self, config: ConfState) -> None:
         """A member's configuration does not contain this node."""
         if self.cluster.left_out_by_peer(config):
             self._update_membership()
-            self._wake()
+            self.wake()
 
     def _update_membership(self) -> None:
         """If this node is not a member any more, refuse the requests that wait."""
@@ -179,7 +179,7 @@ class RaftLoop(NodeContext):
         """A link came up or was lost: a majority may be connected now, or not any more."""
         self.cluster.update_links()
         self.schedule()
-        self._wake()
+        self.wake()
 
     # --- state --------------------------------------------------------------------------------
 
@@ -406,7 +406,7 @@ class RaftLoop(NodeContext):
         self.reads.answer()
         if effects.applied_index or effects.snapshot or effects.soft_state:
             self._note_conf_state()
-            self._wake()
+            self.wake()
         if effects.more:
             self.schedule()
 
@@ -427,6 +427,8 @@ class RaftLoop(NodeContext):
         if soft_state.leader_id:
             self.proposals.new_leader()
             self.reads.new_leader()
+            if self.is_leader:
+                self.owner.elected()
             self.schedule()
 
     def _note_conf_state(self) -> None:
@@ -441,6 +443,7 @@ class RaftLoop(NodeContext):
             self.owner.configuration_changed(prs.to_conf_state())
             self.cluster.update_links()
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """Have those that wait for a change look again."""
         self._change.set()
         self._change = asyncio.Event()

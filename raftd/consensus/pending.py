@@ -40,6 +40,17 @@ def over_limit(
     return AdminError(code, words, details=details, retry_after_ms=retry_after_ms)
 
 
+def no_such_machine(name: str) -> AdminError:
+    """Return the refusal of a request for a state machine that this node does not host."""
+    return AdminError(
+        Code.UNSUPPORTED,
+        f"this cluster has no state machine {name!r}",
+        hint="every cluster has 'log' and 'kv'; others come from --state-machine, or from the "
+        "program that embeds the nodes",
+        details={"reason": "state_machine"},
+    )
+
+
 class Client(Protocol):
     """What receives the result of a proposal or a read."""
 
@@ -106,6 +117,8 @@ class Proposal:
     deadline: float
     hold_until: float
     started: float
+    local: bool = False  # Only this node may append it, as the leader.
+    expect_index: int = 0  # The only index at which it may be appended; 0: any.
     term: int = 0  # Term of the leader that has received it; 0 while it is held.
 
 

@@ -5,7 +5,8 @@ leader's term; `pending.py` says why that makes outcomes definite. Refusals come
 The node that took a proposal answers its client when it applies the entry itself.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Container, Sequence
+from itertools import groupby
 from struct import Struct
 from typing import Final
 
@@ -20,13 +21,14 @@ from raftd.consensus.pending import (
     PendingProposals,
     Proposal,
     Told,
+    no_such_machine,
     over_limit,
 )
 from raftd.consensus.validate import Reason, valid_forward
 from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
-from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
+from raftwire.envelope import CONTROL, NAMED, PROPOSAL, pack_named, pack_origin, split_named
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
@@ -55,6 +57,10 @@ _HELD_CODES: Final = frozenset(
 """After these refusals of a leader a forwarded proposal is held for the next one."""
 
 
+Check = Callable[[str, bytes], AdminError | None]
+"""Returns the refusal of a command for a state machine; None: all members can apply it."""
+
+
 class Proposals(Requests):
     """The proposals of this node's clients, and those that followers forward to it."""
 
@@ -71,6 +77,9 @@ class Proposals(Requests):
         self._proposals = PendingProposals()
         self._forwards: list[tuple[int, Forward]] = []
         self._forward_after = 0.0
+        # Until then a held proposal may have an expected index, so each must be looked at.
+        self._conditions_until = 0.0
+        self.guard("", (), (), lambda machine, data: None)
 
     def __len__(self) -> int:
         """Return the number of proposals that wait for an answer."""
@@ -83,22 +92,54 @@ class Proposals(Requests):
 
     # --- from clients and followers -----------------------------------------------------------
 
+    def guard(
+        self, default: str, hosted: Container[str], checked: Container[str], check: Check
+    ) -> None:
+        """Set the state machines, and ``check`` for the commands of those in ``checked``."""
+        self._default, self._hosted, self._checked, self._check = default, hosted, checked, check
+
     def propose(
-        self, client: Client, request_id: int, data: bytes, key: str, seconds: float
+        self,
+        client: Client,
+        request_id: int,
+        data: bytes,
+        key: str,
+        seconds: float,
+        machine: str = "",
+        expect_index: int = 0,
     ) -> AdminError | None:
-        """Take a proposal, and tell ``client`` its outcome in time; or return the refusal."""
+        """Take a proposal, and tell ``client`` its outcome in time; or return the refusal.
+
+        Args:
+            machine: The name of its state machine; empty: the default one.
+            expect_index: It is appended by this node at this index, or not at all.
+        """
         config = self._config
         if len(data) > config.max_entry_bytes:
             size, words = len(data), f"the proposal has {len(data)} bytes"
             return over_limit(
                 "max_entry_bytes", size, config.max_entry_bytes, words, Code.TOO_LARGE
             )
-        if (refusal := self._refused_here()) is not None and not self._frees_space(data):
+        if machine == self._default:
+            machine = ""
+        if (machine or "" in self._checked) and (refusal := self._vet(machine, data)) is not None:
+            return refusal
+        if (refusal := self._refused_here()) is not None and not self._frees_space(data, machine):
             return refusal
         if self.apply_lag > config.max_apply_lag > 0:
             words = f"{self.apply_lag} committed entries wait to be applied"
             return over_limit("max_apply_lag", self.apply_lag, config.max_apply_lag, words)
-        return self._hold(PROPOSAL, client, request_id, data, key, seconds)
+        refusal = self._hold(PROPOSAL, client, request_id, data, key, seconds, machine)
+        if expect_index and refusal is None:
+            proposal = self._proposals.held[-1]
+            proposal.expect_index, proposal.local = expect_index, True
+            self._conditions_until = max(self._conditions_until, proposal.deadline)
+        return refusal
+
+    def _vet(self, machine: str, data: bytes) -> AdminError | None:
+        if machine and machine not in self._hosted:
+            return no_such_machine(machine)
+        return self._check(machine, data) if machine in self._checked else None
 
     def _refused_here(self) -> AdminError | None:
         """Return the refusal of proposals if this node leads and continues to lead."""
@@ -106,13 +147,38 @@ class Proposals(Requests):
         return self.refusal if leads else None
 
     def propose_control(
-        self, client: Client, request_id: int, data: bytes, seconds: float
+        self,
+        client: Client,
+        request_id: int,
+        data: bytes,
+        seconds: float,
+        *,
+        local: bool = False,
+        first: bool = False,
     ) -> AdminError | None:
-        """Take a command of the daemon itself; as `propose`."""
-        return self._hold(CONTROL, client, request_id, data, "", seconds)
+        """Take a command of the daemon itself; as `propose`.
+
+        Args:
+            local: It is refused, not forwarded, if another node leads.
+            first: It is appended before the proposals that are held now.
+        """
+        refusal = self._hold(CONTROL, client, request_id, data, "", seconds)
+        if refusal is None:
+            held = self._proposals.held
+            held[-1].local = local
+            if first:
+                held.rotate(1)
+        return refusal
 
     def _hold(
-        self, kind: int, client: Client, request_id: int, data: bytes, key: str, seconds: float
+        self,
+        kind: int,
+        client: Client,
+        request_id: int,
+        data: bytes,
+        key: str,
+        seconds: float,
+        machine: str = "",
     ) -> AdminError | None:
         proposals, config = self._proposals, self._config
         if (full := self._full(len(proposals))) is not None:
@@ -124,7 +190,10 @@ class Proposals(Requests):
         now = self._loop.time()
         hold_until = now + min(seconds, HOLD_ELECTIONS * config.election_timeout)
         self._sequence = sequence = self._sequence + 1
-        origin = pack_origin(kind, self._id, self._incarnation, sequence, key)
+        if machine:
+            origin = pack_named(self._id, self._incarnation, sequence, key, machine)
+        else:
+            origin = pack_origin(kind, self._id, self._incarnation, sequence, key)
         proposals.hold(
             Proposal(sequence, origin, data, client, request_id, now + seconds, hold_until, now)
         )
@@ -205,9 +274,29 @@ class Proposals(Requests):
         if leader_id == self._id:
             # Without a majority the outcome would only become unknown.
             if self._cluster.quorum_linked and not self._raft.lead_transferee:
-                self._append(self._proposals.take_held())
+                proposals = self._proposals.take_held()
+                if self._conditions_until:
+                    self._append_with_conditions(proposals)
+                else:
+                    self._append(proposals)
         elif self._network.reachable(leader_id) and self._loop.time() >= self._forward_after:
             self._forward(leader_id, self._proposals.take_held())
+
+    def _append_with_conditions(self, proposals: list[Proposal]) -> None:
+        """Append proposals; one that expects an index is checked just before it would get one."""
+        if self._loop.time() > self._conditions_until:
+            self._conditions_until = 0.0
+        for conditional, run in groupby(proposals, key=lambda each: each.expect_index != 0):
+            if not conditional:
+                self._append(list(run))
+                continue
+            for proposal in run:
+                index = self._raft.raft_log.last_index() + 1
+                if proposal.expect_index == index:
+                    self._append([proposal])
+                else:
+                    words = f"the entry would get index {index}, not {proposal.expect_index}"
+                    self._fail((proposal,), AdminError(Code.PRECONDITION, words))
 
     def _append(self, proposals: list[Proposal]) -> None:
         term = self._raft.term
@@ -230,6 +319,10 @@ class Proposals(Requests):
     def _forward(self, leader_id: int, proposals: list[Proposal]) -> None:
         """Forward proposals to the leader, as many in a frame as it can hold."""
         term = self._raft.term
+        if local := [proposal for proposal in proposals if proposal.local]:
+            words = f"node {self._id} has stopped leading; the leader is node {leader_id}"
+            self._fail(local, AdminError(Code.NOT_LEADER, words, details={"leader": leader_id}))
+            proposals = [proposal for proposal in proposals if not proposal.local]
         start = 0
         while start < len(proposals):
             frame = PeerFrame()
@@ -273,6 +366,12 @@ class Proposals(Requests):
                     )  # fmt: skip
                 elif not leading or meant != term:
                     late.append(context)
+                elif context[0] == NAMED and (refusal := self._vet(_machine_of(context), data)):
+                    # This leader may not have applied the entry that raised the version yet.
+                    code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]
+                    self._refuse_forward(
+                        peer_id, meant, [context], code, refusal.message, refusal.hint
+                    )
                 else:
                     good.append((context, data))
             if good and (refusal := self._refused_here()) is not None:
@@ -280,7 +379,7 @@ class Proposals(Requests):
                 full = {
                     context
                     for context, data in good
-                    if context[0] == PROPOSAL and not self._frees_space(data)
+                    if context[0] != CONTROL and not self._frees_space(data, _machine_of(context))
                 }
                 good = [item for item in good if item[0] not in full]
                 if full:
@@ -411,3 +510,8 @@ class Proposals(Requests):
             self._counters.proposals_refused += len(proposals)
         for proposal in proposals:
             proposal.client.request_failed(proposal.request_id, error)
+
+
+def _machine_of(context: bytes) -> str:
+    """Return the state machine that a valid context names; empty: the default one."""
+    return split_named(context)[0].decode() if context[0] == NAMED else ""

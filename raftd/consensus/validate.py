@@ -25,6 +25,9 @@ class Reason(StrEnum):
     PROTOCOL = "protocol"
 
 
+LEADERS_OWN: Final = frozenset({"set_version", "set_support", "lease_deadlines"})
+"""Control commands that state what a leader knows; they are never forwarded to another."""
+
 _RELAYED: Final = frozenset({MsgReadIndex, MsgReadIndexResp, MsgTransferLeader})
 """Followers pass these on in the name of another member."""
 
@@ -50,7 +53,8 @@ def valid_forward(context: bytes, data: bytes, peer_id: int) -> bool:
     try:
         origin = unpack_origin(context)
         if origin is not None and origin.kind == CONTROL:
-            return ControlCommand.FromString(data).WhichOneof("command") is not None
+            kind = ControlCommand.FromString(data).WhichOneof("command")
+            return kind is not None and kind not in LEADERS_OWN
     except (MessageError, DecodeError):
         return False
     return True

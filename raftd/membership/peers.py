@@ -12,6 +12,7 @@ from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.conditions import Conditions
 from raftd.consensus.health import MemberStatus
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.versions import MemberVersion, Versions
 from raftd.membership.addresses import AddressBook
 from raftd.membership.join import announce
 from raftd.membership.peer_requests import Relays
@@ -123,6 +124,8 @@ class Peers:
         self._members: tuple[int, ...] = ()
         self.connections: dict[int, Connection] = {}
         self._incarnations: dict[int, int] = {}
+        # Incarnations with protocol 1 that have shown that they are not of the first release.
+        self.vetted: dict[int, int] = {}
         # Incarnations that the present one has taken the place of, and that run beside it.
         self._replaced: dict[int, int] = {}
         self._doubles: dict[int, int] = {}
@@ -132,7 +135,12 @@ class Peers:
         self.requests: dict[int, Requests] = {}
 
     def attach(
-        self, node: RaftLoop, snapshots: Snapshots, conditions: Conditions, requests: RequestServer
+        self,
+        node: RaftLoop,
+        snapshots: Snapshots,
+        conditions: Conditions,
+        versions: Versions,
+        requests: RequestServer,
     ) -> None:
         """Take what frames are for; before `listen` and `connect`."""
         self.node = node
@@ -140,6 +148,8 @@ class Peers:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
         self.conditions = conditions
+        conditions.tell = self._tell  # type: ignore[attr-defined, unused-ignore]
+        self.versions = versions
         self._request_server = requests
 
     async def connect(self) -> None:
@@ -226,6 +236,8 @@ class Peers:
             data_made_ms=identity.created_ms,
             data_known=self._known_data.made,
             doubles=self._doubles,
+            # A node that lacks the cluster version could not apply what it would be sent.
+            protocol_min=self._applier.settings.cluster_version,
         )
 
     def configuration_changed(self) -> None:
@@ -286,14 +298,27 @@ class Peers:
             if not unmet:
                 self._log.info("all first members have answered")
                 self._note_data()
+        self._tell()
         self.node.links_changed()
+
+    def _tell(self) -> None:
+        """Tell every peer how this node is, and what it supports."""
+        support = self.versions.own()
+        for link in self.outbound.links():
+            condition = self.conditions.own(link.peer_id)
+            self.send_frame(link.peer_id, PeerFrame(condition=condition, support=support))
+
+    def is_vetted(self, peer_id: int, incarnation: int) -> bool:
+        """Return whether a process with protocol 1 is known to be compatible."""
+        return self.vetted.get(peer_id) == incarnation
 
     def _look(self) -> None:
         """Once a second, tell every peer how this node is, and see which of them are silent."""
         self._looks = self.loop.call_later(_LOOK_SECONDS, self._look)
         self.update_links()
+        self.versions.reconsider()  # The settings may have been reloaded.
+        self._tell()
         for link in self.outbound.links():
-            self.send_frame(link.peer_id, PeerFrame(condition=self.conditions.own(link.peer_id)))
             link.listen(self.heard.get(link.peer_id, 0.0))
         self._correct_addresses()
 
@@ -319,6 +344,7 @@ class Peers:
         """Requests to the peer will not be answered."""
         self.relays.lost(peer_id)
         self.node.links_changed()
+        self._tell()
 
     def left_out(self, config: ConfState) -> None:
         """A member's configuration does not contain this node."""
@@ -401,6 +427,8 @@ class Peers:
             return self._snapshots.session(hello.node_id, connection)
         self._replace(hello, connection)
         self.update_links()  # It may be a caller only; see `AddressBook.links`.
+        if hello.protocol_max < 2:
+            return Protocol1Session(self, hello, connection)
         return PeerSession(self, hello.node_id, connection)
 
     def _forget_others(self) -> None:
@@ -408,7 +436,7 @@ class Peers:
         kept = {*self.connections, *self.node.raft.prs.ids()}
         for said in (
             self.heard, self._data_made, self._incarnations, self._replaced, self.book.said,
-            self.book.seen,
+            self.book.seen, self.vetted,
         ):  # fmt: skip
             for peer_id in said.keys() - kept:
                 del said[peer_id]
@@ -427,6 +455,7 @@ class Peers:
             self._replaced[peer_id] = present
         self.connections[peer_id], self._incarnations[peer_id] = connection, hello.incarnation
         if former is None or not known:
+            self.versions.lost(peer_id)
             self._end_requests(peer_id)
             self.requests[peer_id] = self._request_server.for_member(peer_id)
         if former is None:
@@ -460,6 +489,7 @@ class Peers:
                 del kept[peer_id]
         if peer_id not in self.connections:
             self._doubles.pop(peer_id, None)
+            self.versions.lost(peer_id)
             self._end_requests(peer_id)
             self.update_links()  # It may have been linked to as a caller only.
 
@@ -525,6 +555,8 @@ class PeerSession(Session):
             fine &= peers.relays.answered(peer_id, reply.id, reply.response)
         if frame.HasField("condition"):
             peers.conditions.heard(peer_id, frame.condition)
+        if frame.HasField("support") and peer_id in peers.connections:
+            peers.versions.heard(peer_id, frame.support)
         if frame.HasField("announce") and member:
             fine &= peers.announced(frame.announce, direct=False)
         return fine
@@ -532,6 +564,25 @@ class PeerSession(Session):
     def lost(self) -> None:
         """The connection is gone."""
         self._peers.lost(self._peer_id, self._connection)
+
+
+class Protocol1Session(PeerSession):
+    """The frames of a member with protocol 1, which two incompatible releases both announce.
+
+    Only the later one sends its condition, once a second. Until a process has done that, its frames
+    are dropped and its link sends no Raft messages, so that neither side misreads an entry.
+    """
+
+    def __init__(self, peers: Peers, hello: Hello, connection: Connection) -> None:
+        super().__init__(peers, hello.node_id, connection)
+        self._incarnation = hello.incarnation
+        peers.versions.connected(hello.node_id, MemberVersion(hello.version[:100], 1, 1))
+
+    def frame(self, frame: PeerFrame) -> bool:
+        """Hand on a frame, once the sender is vetted."""
+        if frame.HasField("condition"):
+            self._peers.vetted[self._peer_id] = self._incarnation
+        return not self._peers.is_vetted(self._peer_id, self._incarnation) or super().frame(frame)
 
 
 class JoinSession(Session):

@@ -5,6 +5,7 @@ from typing import Final
 from raft import InvariantViolation
 from raftd.member import Member
 from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftd.state_machine.hosted import read_refusal
 from raftd.state_machine.interface import CommandRefused
 from raftd.storage.kvstore import StoreError
 from raftd.telemetry.logger import Log
@@ -13,6 +14,18 @@ from raftwire.admin import Response, error_to_message
 from raftwire.errors import AdminError, Code, Outcome
 
 _APPLIED: Final = Outcome.APPLIED.number
+
+
+class NamedQuery(bytes):
+    """A query for another state machine than the default one, while it waits for its turn."""
+
+    machine: str
+
+    @classmethod
+    def of(cls, machine: str, data: bytes) -> "NamedQuery":
+        query = cls(data)
+        query.machine = machine
+        return query
 
 
 class Answers:
@@ -76,10 +89,11 @@ class Answers:
             response.read_index.index = index
             return response.SerializeToString() + self._signature()
         reply = response.query
+        machine = data.machine if isinstance(data, NamedQuery) else ""
         try:
-            reply.result = self._applier.query(data)
+            reply.result = self._applier.named(machine).query(data)
         except CommandRefused as error:
-            return self.error(request_id, AdminError(Code.REFUSED, str(error)))
+            return self.error(request_id, refused_query(error))
         except (StoreError, InvariantViolation):
             raise  # The data is damaged: the node must stop.
         except Exception as error:
@@ -95,10 +109,16 @@ class Answers:
         return response.SerializeToString() + self._signature()
 
 
+def refused_query(error: CommandRefused) -> AdminError:
+    """Convert the refusal of a query to the client's error."""
+    details = {"reason": error.reason} if error.reason else {}
+    return AdminError(Code.REFUSED, str(error), details=details)
+
+
 def refused_by_machine(applied: Applied) -> AdminError:
-    return AdminError(
-        Code.REFUSED,
-        (applied.result or b"the state machine refused it").decode("utf-8", "replace"),
-        outcome=Outcome.NOT_APPLIED,
-        details={"index": applied.index, "term": applied.term},
-    )
+    """Convert a refused entry to the client's error."""
+    text, reason = read_refusal(applied.result)
+    details: dict[str, object] = {"index": applied.index, "term": applied.term}
+    if reason:
+        details["reason"] = reason
+    return AdminError(Code.REFUSED, text, outcome=Outcome.NOT_APPLIED, details=details)

@@ -8,7 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftd.service.access import ALLOWED, User
+from raftd.service.access import User, always_allowed
 from raftd.service.answers import Answers
 from raftd.service.budget import Account
 from raftd.state_machine.applier import Applied
@@ -31,7 +31,7 @@ class Caller(ABC):
         """It is known who the client is."""
         self.user = user
         self.account = account
-        self.allowed = ALLOWED.get((user.role, self.via != 0), frozenset())
+        self.allowed = always_allowed(user, relayed=self.via != 0)
         """Kinds of request that it may ask for, whatever is in them."""
 
     @abstractmethod

@@ -7,19 +7,28 @@ as a task that ends with its client; see `Service.handlers`.
 import asyncio
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
 from raft import Error
-from raftd.consensus.pending import HOLD_ELECTIONS, Awaited, Client, Told, over_limit
+from raftd.consensus.pending import (
+    HOLD_ELECTIONS,
+    Awaited,
+    Client,
+    Told,
+    no_such_machine,
+    over_limit,
+)
 from raftd.member import Member
 from raftd.membership.change import error_of
-from raftd.service.access import AccessLog, Right, User, refusal, rule_of
-from raftd.service.answers import Answers
+from raftd.service.access import AccessLog, Right, User, relay_of, rule_of, user_of
+from raftd.service.answers import Answers, NamedQuery
+from raftd.service.authorize import Access
 from raftd.service.budget import Account, Rounds
 from raftd.service.handler import Caller, Handler, handlers_of, seconds_of
+from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import Request, Response, error_from_message, parse_response
@@ -37,6 +46,7 @@ class Service:
     def __init__(self, member: Member, log: Log) -> None:
         self.member = member
         self.record = AccessLog(log, member.loop.time)
+        self.access = Access(member, self.record)
         self.answers = Answers(member, log)
         self.rounds = Rounds(member.loop)
         self.handlers: dict[str, Handler] = {
@@ -59,11 +69,14 @@ class Service:
         body = request.WhichOneof("body") or ""
         refused: AdminError | None = None
         if body not in caller.allowed:
-            refused = refusal(request, caller.user.role, relayed=caller.via != 0)
+            refused = self.access.check(caller.user, request, relayed=caller.via != 0)
         if refused is not None:
             self.record.refused(caller.user, body, caller.via)
-        elif request.state_machine not in self._machines:
-            refused = self._other_machine(request.state_machine)
+        elif (name := request.state_machine) not in self._machines and not self._hosts(name):
+            if name in self.member.applier.hosted:
+                refused = self._start(caller, request, self._serve_later)
+            else:
+                refused = no_such_machine(name)
         elif body == "propose":
             refused = self._propose(caller, request)
         elif body == "query":
@@ -75,18 +88,28 @@ class Service:
         if refused is not None:
             caller.request_failed(request.id, refused)
 
-    def _other_machine(self, wanted: str) -> AdminError:
-        return AdminError(
-            Code.UNSUPPORTED,
-            f"this cluster runs the state machine {self.member.identity.state_machine!r}, "
-            f"not {wanted!r}",
-            hint="a state machine is chosen when a cluster is made: raftd --state-machine "
-            f"{wanted} on new data directories",
-        )
+    def _hosts(self, name: str) -> bool:
+        """Return whether a named state machine can be used now."""
+        return name in self.member.applier.hosted and self.member.versions.current >= 2
+
+    async def _serve_later(self, caller: Caller, request: Request) -> None:
+        """Serve a request for a named state machine as soon as the cluster version is raised."""
+        try:
+            await self.member.versions.require(2, f"the state machine {request.state_machine!r}")
+        except AdminError as error:
+            caller.request_failed(request.id, error)
+            return
+        del caller.tasks[request.id]
+        self.serve(caller, request)
 
     # --- requests that run as tasks -------------------------------------------------------------
 
-    def _start(self, caller: Caller, request: Request) -> AdminError | None:
+    def _start(
+        self,
+        caller: Caller,
+        request: Request,
+        run: Callable[[Caller, Request], Coroutine[Any, Any, None]] | None = None,
+    ) -> AdminError | None:
         """Serve a request by a task of its own; return why not, if not."""
         if request.id in caller.tasks:
             return AdminError(
@@ -99,7 +122,7 @@ class Service:
             return over_limit(
                 "requests at once", running, most, f"{running} of your requests and streams run"
             )
-        task = self.member.loop.create_task(self._run(caller, request))
+        task = self.member.loop.create_task((run or self._run)(caller, request))
         self._tasks.add(task)
         caller.tasks[request.id] = task
         caller.account.running += 1
@@ -108,7 +131,8 @@ class Service:
 
     def _ended(self, task: asyncio.Task[None], caller: Caller, request_id: int) -> None:
         self._tasks.discard(task)
-        caller.tasks.pop(request_id, None)
+        if caller.tasks.get(request_id) is task:
+            del caller.tasks[request_id]
         caller.account.running -= 1
 
     def _cancel(self, caller: Caller, request: Request) -> None:
@@ -185,23 +209,29 @@ class Service:
             if request.no_forward:
                 return self.not_leader()
             return self._start(caller, request)
-        if propose.expect_index:
-            expected = node.raft.raft_log.last_index() + 1 + node.proposals.held
-            if propose.expect_index != expected:
-                return AdminError(
-                    Code.PRECONDITION,
-                    f"the entry would get index {expected}, not {propose.expect_index}",
-                )
+        if propose.expect_index and (first := self._repeated(request)) is not None:
+            caller.proposal_applied(request.id, first)
+            return None
         waits = propose.wait != pb.ProposeRequest.WAIT_NONE
         client: Client = caller if waits else Told()
+        if propose.noop and propose.expect_index:
+            return AdminError(Code.INVALID_REQUEST, "a proposal for measuring has no expect_index")
         if propose.noop:
             refused = self._propose_noop(client, request)
         else:
-            refused = node.propose(client, request.id, propose.data, key, seconds_of(request))
+            refused = node.propose(
+                client,
+                request.id,
+                propose.data,
+                key,
+                seconds_of(request),
+                request.state_machine,
+                propose.expect_index,
+            )
         if refused is not None:
             node.counters.proposals_refused += 1
             return refused
-        machine = self.member.applier.machine
+        machine = self.member.applier.named(request.state_machine).machine
         if not (propose.noop or caller.user.name) and (verb := machine.recorded(propose.data)):
             self.record.done(caller.user, verb, "proposed", caller.via)
         if not waits:
@@ -209,6 +239,20 @@ class Service:
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
             caller.send(response)
         return None
+
+    def _repeated(self, request: Request) -> Applied | None:
+        """Return the first result of a proposal that was applied with its idempotency key.
+
+        Its condition held then, and must not make the repetition report "not applied".
+        """
+        propose, applier = request.propose, self.member.applier
+        first = applier.repeated(request.state_machine, propose.key.encode(), propose.data)
+        if first is None:
+            return None
+        outcome = ApplyOutcome(first.outcome)
+        return Applied(
+            first.index, first.term, EntryKind.PROPOSAL, 0, 0, 0, outcome, first.result, True, 0
+        )
 
     def _propose_noop(self, client: Client, request: Request) -> AdminError | None:
         """Propose data that is replicated like any other, and leaves no trace in the state."""
@@ -222,13 +266,15 @@ class Service:
         )
 
     def _query(self, caller: Caller, request: Request) -> AdminError | None:
-        query, node = request.query, self.member.consensus
+        query, node, name = request.query, self.member.consensus, request.state_machine
+        data = query.data if name in self._machines else NamedQuery.of(name, query.data)
         if query.consistency == pb.QueryRequest.STALE:
             stale_ms = min(
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
             )
             if not query.max_stale_ms or stale_ms <= query.max_stale_ms:
-                caller.send_encoded(request.id, self.answers.read(request.id, query.data, stale_ms))
+                answer = self.answers.read(request.id, data, stale_ms)
+                caller.send_encoded(request.id, answer)
                 node.reads.refresh()
                 return None
             if not node.reads.can_ask():
@@ -236,7 +282,7 @@ class Service:
             # Confirmed now, it is as fresh as can be.
         # Whether the leader asks a quorum or has a lease is a setting of the cluster. A client that
         # asks for a lease read gets a linearizable one.
-        return node.read(caller, request.id, query.data, seconds_of(request))
+        return node.read(caller, request.id, data, seconds_of(request))
 
     def _too_stale(self, stale_ms: int, limit_ms: int) -> AdminError:
         known = stale_ms < limits.NUMBER_MAX
@@ -264,18 +310,21 @@ class Service:
     async def _leases(self, caller: Caller, request: Request) -> Message:
         """Have the leader renew leases, or say how much time they have."""
         wanted, keeper = request.leases, self.member.leases
-        if keeper is None:
-            raise self._other_machine("kv")
         most, count = limits.LEASES_PER_REQUEST_MAX, len(wanted.ids)
         if count > most:
             raise AdminError(Code.TOO_LARGE, f"a request names at most {most} leases, not {count}")
+        if self.member.identity.state_machine != "kv":
+            await self.member.versions.require(2, "the state machine 'kv'")
         if not self.member.consensus.is_leader:
             return await self.relay(caller, request)
         # Confirms that this node leads now, and applies all that was acknowledged.
+        term = self.member.consensus.leading_term
         await self.linearize(request)
-        if not self.member.consensus.is_leader:
+        if self.member.consensus.leading_term != term:
             raise self.not_leader()
-        times = keeper.renew(wanted.ids) if wanted.renew else keeper.left(wanted.ids)
+        own = self.access.own_leases(caller.user, list(wanted.ids))
+        times = dict.fromkeys(wanted.ids, 0.0)
+        times |= await keeper.renew(own, seconds_of(request)) if wanted.renew else keeper.left(own)
         return pb.LeasesReply(
             leases=[pb.LeaseTime(id=k, left_ms=round(left * 1000)) for k, left in times.items()]
         )
@@ -318,7 +367,7 @@ class Service:
     async def ask(self, caller: Caller, peer_id: int, request: Request, seconds: float) -> Response:
         """Have another member serve ``request`` with the rights of the client that asked here."""
         user, rule = caller.user, rule_of(request)
-        relay = Relay(request=request.SerializeToString(), **user._asdict())
+        relay = relay_of(user, request)
         reads = rule is not None and rule.right is Right.READ
         return await self.member.relays.ask(peer_id, relay, seconds, reads=reads)
 
@@ -402,7 +451,7 @@ class MemberRequests:
         request.no_forward = True
         request.id = relay.id
         service, peer_id = self._service, self._peer_id
-        user = User(relay.uid, relay.pid, relay.role, relay.name)
+        user = user_of(relay)
         client = _Passed(service, user, self._account, peer_id)
         client.tasks = self._tasks
         if peer_id in service.member.consensus.raft.prs.ids():

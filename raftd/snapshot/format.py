@@ -25,7 +25,8 @@ from raftd.storage.kvstore import UNREADABLE, ColumnFamily, View
 from raftd.storage.records import AppliedState
 
 MAGIC: Final = b"RAFTSNAP"
-VERSION: Final = 1
+VERSION: Final = 2
+"""The highest that this code reads. A snapshot has the cluster version of its state."""
 CHUNK_BYTES: Final = 64 * 1024
 """Size at which a chunk ends: some 0.3 ms of work, so steps can run between a node's other work."""
 
@@ -87,7 +88,7 @@ class SnapshotHeader:
             "conf_state": base64.b64encode(self.conf_state.SerializeToString()).decode(),
             "addresses": {str(node): self.addresses[node] for node in sorted(self.addresses)},
             "applied": {**asdict(self.applied), "digest": self.applied.digest.hex()},
-            "settings": asdict(self.settings),
+            "settings": self.settings.stored(),
             "created_ms": self.created_ms,
         }
         return json.dumps(values, sort_keys=True).encode()
@@ -127,7 +128,7 @@ class StreamWriter:
         #: Over the whole file, once ``step`` has returned False.
         self.sha256 = b""
         encoded = header.encode()
-        self._put(_PREAMBLE.pack(MAGIC, VERSION, len(encoded)) + encoded)
+        self._put(_PREAMBLE.pack(MAGIC, header.settings.cluster_version, len(encoded)) + encoded)
 
     def step(self) -> bool:
         """Write the next chunk; return whether there is more to do."""

@@ -1,4 +1,4 @@
-"""Committed entries into the state machine: strictly in order, each exactly once.
+"""Committed entries into the state machines: strictly in order, each exactly once.
 
 What applying changes goes into one batch: the machine's records, the table of client keys, the
 configuration, addresses, settings and the applied position. A crash therefore leaves all of it or
@@ -14,7 +14,6 @@ answers differently on one member shows, not only a log that differs.
 """
 
 import enum
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import blake2b
@@ -26,28 +25,38 @@ from google.protobuf.message import DecodeError
 from raft import CodecError, eraftpb, parse_conf_change
 from raft.errors import InvariantViolation
 from raftd.failpoints import hit
+from raftd.state_machine.catalog import Catalog
 from raftd.state_machine.clock import ClusterClock
+from raftd.state_machine.hosted import (
+    ApplyError as ApplyError,
+    ApplyOutcome as ApplyOutcome,
+    HostedMachine,
+)
 from raftd.state_machine.interface import (
     POSITIONS_SKIPPED,
-    BufferedStateMachine,
     CommandRefused,
-    MachineError,
+    LeaseHolder,
     Reader,
     StateMachine,
 )
+from raftd.state_machine.lease_deadlines import LeaseDeadlines
+from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 from raftd.state_machine.sessions import (
     KEPT_MS,
+    UNKNOWN_COMMAND,
     SessionRecord,
     Sessions,
     command_hash,
 )
-from raftd.state_machine.write_buffer import WriteBuffer
-from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.kvstore import Batch, StoreError
+from raftd.state_machine.write_buffer import Records, WriteBuffer
+from raftd.storage import keys
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, ClusterSettings
+from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftd.storage.records import AppliedState
-from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL
-from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo
+from raftwire.envelope import CONTROL, NAMED, ORIGIN_BYTES, PROPOSAL, split_named
+from raftwire.errors import MessageError
+from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo, SetVersion
 
 SAVE_ENTRIES: Final = 512
 SAVE_BYTES: Final = 512 * 1024
@@ -58,9 +67,6 @@ again at a restart, and writing it takes about a millisecond."""
 _LINK: Final = Struct(">16sQQBBII")
 _pack_link = _LINK.pack
 _new_hasher = blake2b(digest_size=16).copy  # Quicker than the constructor.
-
-_STACK_FRAMES: Final = 10_000
-"""Frames of the stack for a command that needs more than are usually left."""
 
 _unpack_origin = Struct(">BQQQ").unpack_from
 """Reads the start of an entry's context; see ``raftwire.envelope``."""
@@ -75,20 +81,9 @@ class EntryKind(enum.IntEnum):
     CONF = 3
 
 
-class ApplyOutcome(enum.IntEnum):
-    """What applying came to. Both are final and the same on every member."""
-
-    APPLIED = 1
-    REFUSED = 2
-
-
 # Looking a member up on its Enum class costs a tenth of a microsecond; applying does so per entry.
 _NOOP, _PROPOSAL, _CONTROL, _CONF = EntryKind
 _APPLIED: Final = ApplyOutcome.APPLIED
-
-
-class ApplyError(Exception):
-    """An entry that this raftd cannot apply; it must stop, or it would diverge from the others."""
 
 
 @dataclass(slots=True)
@@ -117,6 +112,8 @@ class Applier:
     The caller writes the batch of each ``apply`` or ``save`` before the next ``stage``.
 
     Args:
+        machine: The default state machine, which receives proposals without a name.
+        machines: Named state machines beside it and those built in.
         on_conf_entry: Told each committed entry that changes the configuration; returns the
             configuration from it on (``RawNode.apply_conf_entry``). May raise CommandRefused if the
             core refuses the change at apply; the configuration then stays.
@@ -133,16 +130,33 @@ class Applier:
         on_conf_entry: Callable[[eraftpb.Entry], eraftpb.ConfState],
         own_incarnation: int | None = None,
         on_machine_failure: Callable[[int, Exception], None] = lambda index, error: None,
+        machines: Mapping[str, StateMachine] | None = None,
     ) -> None:
         self._log_store = log_store
         self._on_conf_entry = on_conf_entry
         self.machine = machine
         self.own_incarnation = own_incarnation
         self._on_machine_failure = on_machine_failure
+        self.hosted: dict[str, HostedMachine] = {}
+        self.default = self._host(log_store.identity.state_machine, machine)
+        for name, named in {**(machines or {}), **{k: create(k) for k in sorted(BUILT_IN)}}.items():
+            if name not in self.hosted:
+                self._host(name, named)
+        holder = self.hosted["kv"].machine
+        # A test may give the name to another machine, which then has no leases.
+        self.lease_holder = holder if isinstance(holder, LeaseHolder) else _no_leases()
         self.clock = ClusterClock(log_store.kv)
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
         self.reload()
+
+    def _host(self, name: str, machine: StateMachine) -> HostedMachine:
+        hosted = self.hosted[name] = HostedMachine(name, machine, self._on_machine_failure)
+        return hosted
+
+    def _open(self, hosted: HostedMachine) -> None:
+        kv = self._log_store.kv
+        hosted.open(WriteBuffer(kv, self.epoch, self.settings, self.clock, hosted.name))
 
     def reload(self) -> None:
         """Load everything from the store: at start, and after a snapshot was installed."""
@@ -162,12 +176,26 @@ class Applier:
         counters = applied.sessions_next, applied.sessions_oldest, applied.sessions_floor
         self.sessions = Sessions(store.kv, epoch, counters)
         self.sessions.settled = self.clock.index_older_than(KEPT_MS)
-        self.machine.open(self._context)
+        # The state comes from the first release, whose entries `raftd.legacy` applies.
+        self.inherited = self.sessions.get(keys.INHERITED) is not None
+        self.catalog = Catalog(store.kv, epoch)
+        self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)
+        # Named machines that the present batch has called, and their deletes since the last save.
+        self._entered: dict[str, HostedMachine] = {}
+        self._named_deletes = 0
+        self.default.open(self._context)
+        for hosted in self.hosted.values():
+            if hosted is not self.default:
+                self._open(hosted)
 
     @property
     def settings(self) -> ClusterSettings:
         """The cluster's settings."""
         return self._context.settings
+
+    def named(self, name: str) -> HostedMachine:
+        """Return the state machine of this name; the default one for the empty name."""
+        return self.hosted[name] if name else self.default
 
     def query(self, request: bytes) -> bytes:
         """Answer a read from the state as of ``index``; CommandRefused if it is not understood."""
@@ -187,7 +215,7 @@ class Applier:
         return (
             self._due
             or self.unsaved_bytes > SAVE_BYTES
-            or self._context.deletes > SAVE_DELETES
+            or self._context.deletes + self._named_deletes > SAVE_DELETES
             or self.index - self._log_store.applied.index > SAVE_ENTRIES
         )
 
@@ -211,10 +239,11 @@ class Applier:
             ApplyError: An entry is of a kind this version does not know, or is malformed.
             MachineError: The state machine failed in a way it may not.
         """
-        context, sessions, machine = self._context, self.sessions, self.machine
+        context, run, apply = self._context, self.default.run, self.machine.apply
+        changed_leases = self.lease_holder.changed_leases
         if self._saved_in is not None and self._saved_in is not batch:
-            context.settle()
-            sessions.settle()
+            for records in self._records():
+                records.settle()
             self._saved_in = None
         results: list[Applied] = []
         own = self.own_incarnation
@@ -253,19 +282,25 @@ class Applier:
                 if len(origin) < ORIGIN_BYTES:
                     raise _unknown_entry(index, f"its context has {len(origin)} bytes")
                 tag, node, incarnation, sequence = _unpack_origin(origin)
-                if tag == PROPOSAL:
+                if tag == PROPOSAL and len(origin) == ORIGIN_BYTES:
                     kind = _PROPOSAL
-                    if len(origin) == ORIGIN_BYTES:
-                        outcome, result = self._run(machine.apply, data)
+                    outcome, result = run(apply, data)
+                elif tag in (PROPOSAL, NAMED):
+                    kind = _PROPOSAL
+                    if tag == NAMED:
+                        record, deduplicated = self._apply_named(origin, data)
                     else:
-                        record, deduplicated = self._apply_keyed(origin[ORIGIN_BYTES:], data)
-                        at_index, at_term, result = record.index, record.term, record.result
-                        outcome = ApplyOutcome(record.outcome)
+                        key = origin[ORIGIN_BYTES:]
+                        record, deduplicated = self._apply_keyed(self.default, key, data)
+                    at_index, at_term, result = record.index, record.term, record.result
+                    outcome = ApplyOutcome(record.outcome)
                 elif tag == CONTROL:
                     kind = _CONTROL
                     outcome, result = self._apply_control(batch, index, data, digest)
                 else:
                     raise _unknown_entry(index, f"its kind is {tag}")
+                if changed_leases:
+                    self.lease_deadlines.note_changes(index, context.settings.cluster_version)
             answer = result or b""
             size = len(data)
             unsaved_bytes += size
@@ -280,23 +315,38 @@ class Applier:
                 ))  # fmt: skip
         if expected - 1 == self.index:
             return results
-        if isinstance(machine, BufferedStateMachine):
-            machine.finish(context)
+        self._finish()
         self.index, self.term, self.digest = expected - 1, term, digest
         self.unsaved_bytes = unsaved_bytes
         return results
 
-    def skip_positions(self) -> None:
-        """Continue far behind the present index, for data of which some may be lost; then save.
+    def skip_positions(self, index: int = 0) -> None:
+        """Continue far beyond the present index, for data of which some may be lost; then save.
 
         No index or revision is given again that a client may have kept for a lost change.
+
+        Args:
+            index: Where to continue; 0: `POSITIONS_SKIPPED` further.
         """
-        context, machine = self._context, self.machine
-        self.index = context.index = self.index + POSITIONS_SKIPPED
-        context.begin()
-        machine.restored(context)
-        if isinstance(machine, BufferedStateMachine):
-            machine.finish(context)
+        self.index = self._context.index = index or self.index + POSITIONS_SKIPPED
+        self._run_hooks("restored")
+        self.lease_deadlines.clear()
+        self._finish()
+
+    def _finish(self) -> None:
+        """Have the state machines write what they have held back."""
+        self.default.finish()
+        if self._entered:
+            for hosted in self._entered.values():
+                if hosted is not self.default:
+                    hosted.finish()
+                    self._named_deletes += hosted.context.deletes
+                    hosted.context.deletes = 0
+            self._entered.clear()
+
+    def _records(self) -> list[Records]:
+        contexts = [hosted.context for hosted in self.hosted.values()]
+        return [*contexts, self.sessions, self.catalog, self.lease_deadlines]
 
     def save(self, batch: Batch) -> None:
         """Put all that was staged since the last time, and the applied position, into ``batch``.
@@ -304,8 +354,9 @@ class Applier:
         The caller writes the batch before it stages more.
         """
         sessions = self.sessions
-        self._context.flush(batch)
-        sessions.flush(batch)
+        for records in self._records():
+            records.flush(batch)
+        self._named_deletes = 0
         self.clock.flush(batch)
         applied = AppliedState(self.index, self.term, self.digest, *sessions.counters)
         self._log_store.set_applied(batch, applied)
@@ -313,68 +364,68 @@ class Applier:
         self.unsaved_bytes = 0
         self._due = False
 
-    def _run(
-        self, method: Callable[..., bytes | None], *command: bytes, deep: bool = False
-    ) -> tuple[ApplyOutcome, bytes]:
-        """Call a method of the state machine; a refusal, and most failures, change nothing."""
-        context, machine = self._context, self.machine
-        context.begin()
+    def _run_hooks(self, hook: str) -> None:
+        """Call a method of every state machine that may have state, in a fixed order."""
+        position = self._context
+        names = {self.default.name}
+        names.update(name for name, has_hooks in self.catalog.machines.items() if has_hooks)
+        if position.settings.cluster_version >= 2:
+            names |= BUILT_IN
+        for name in sorted(names):
+            hosted = self._enter(name)
+            hosted.run(getattr(hosted.machine, hook))
+
+    def _enter(self, name: str) -> HostedMachine:
+        """Return a state machine, at the position of the entry that is being applied."""
+        position = self._context
+        hosted = self.hosted.get(name)
+        if hosted is None:
+            try:
+                hosted = self._host(name, create(name))  # An installed plug-in.
+            except UnknownStateMachine:
+                raise ApplyError(
+                    f"committed entry {position.index} needs the state machine {name!r}, which this"
+                    " node lacks; nothing is lost: start the node with code that has it"
+                ) from None
+            self._open(hosted)
+        context = hosted.context
+        context.index, context.term = position.index, position.term
+        self._entered[name] = hosted
+        return hosted
+
+    def _apply_named(self, origin: bytes, command: bytes) -> tuple[SessionRecord, bool]:
+        context = self._context
         try:
-            answer = method(context, *command)
-            if answer is not None and not isinstance(answer, bytes):
-                raise TypeError(f"{method.__name__} returned {type(answer).__name__}, not bytes")
-            return _APPLIED, answer or b""
-        except CommandRefused as refusal:
-            outcome = ApplyOutcome.REFUSED, str(refusal).encode(errors="backslashreplace")
-            if not context.undo():
-                return outcome
-        except (StoreError, OSError, MemoryError) as error:
-            # A fault of this node, not of the command.
-            raise MachineError(
-                f"the state machine could not apply entry {context.index} on this node"
-                f" ({type(error).__name__}: {error}); correct the cause, then start the node again"
-            ) from error
-        except Exception as error:
-            context.undo()
-            if isinstance(error, RecursionError) and not deep:
-                machine.open(context)
-                return self._run_deep(method, *command)
-            self._on_machine_failure(context.index, error)
-            outcome = ApplyOutcome.REFUSED, _failed(error)
-        if isinstance(machine, BufferedStateMachine):
-            raise MachineError(
-                f"the state machine {machine.name!r} failed at entry {context.index}:"
-                f" {outcome[1].decode()}; this is a fault of raftd; report it"
-            )
-        # What the machine keeps in memory may be half changed.
-        machine.open(context)
-        return outcome
+            name, key = split_named(origin)
+            hosted = self._enter(name.decode())
+        except (MessageError, UnicodeDecodeError) as error:
+            raise _unknown_entry(context.index, str(error)) from None
+        self.catalog.use(hosted.name, hosted.has_hooks)
+        if key:
+            return self._apply_keyed(hosted, key, command)
+        outcome, result = hosted.run(hosted.machine.apply, command)
+        return SessionRecord(context.index, context.term, outcome, b"", result), False
 
-    def _run_deep(
-        self, method: Callable[..., bytes | None], *command: bytes
-    ) -> tuple[ApplyOutcome, bytes]:
-        """Call a method again that ran out of stack.
+    def repeated(self, name: str, key: bytes, command: bytes) -> SessionRecord | None:
+        """Return the result of this command if it was applied with this idempotency key."""
+        known = self.sessions.lookup(key)
+        return known if known and known.command == self._hash(self.named(name), command) else None
 
-        How much stack was left depends on the caller. Now it is the same, and more, on every
-        member, so all come to the same result.
-        """
-        limit = sys.getrecursionlimit()
-        sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
-        try:
-            return self._run(method, *command, deep=True)
-        finally:
-            sys.setrecursionlimit(limit)
+    def _hash(self, hosted: HostedMachine, command: bytes) -> bytes:
+        return command_hash(command, "" if hosted is self.default else hosted.name)
 
-    def _apply_keyed(self, key: bytes, command: bytes) -> tuple[SessionRecord, bool]:
+    def _apply_keyed(
+        self, hosted: HostedMachine, key: bytes, command: bytes
+    ) -> tuple[SessionRecord, bool]:
         context, sessions = self._context, self.sessions
         known = sessions.lookup(key)
-        used_for = command_hash(command)
+        used_for = self._hash(hosted, command)
         if known is None:
-            outcome, result = self._run(self.machine.apply, command)
+            outcome, result = hosted.run(hosted.machine.apply, command)
             record = SessionRecord(context.index, context.term, outcome, used_for, result)
             sessions.record(key, record, context.settings.sessions_max)
             return record, False
-        if known.command == used_for:
+        if known.command in (used_for, UNKNOWN_COMMAND):
             return known, True
         words = (
             f"the idempotency key was used for another command, at index {known.index}; nothing was"
@@ -404,6 +455,7 @@ class Applier:
             batch, {node: address for node, address in addresses.items() if node in members}
         )
         self._log_store.set_conf_state(batch, conf_state)
+        self.catalog.keep_only(members)
         return ApplyOutcome.APPLIED, b"", context
 
     def _set_addresses(self, batch: Batch, addresses: dict[int, str]) -> None:
@@ -431,24 +483,32 @@ class Applier:
             step = command.advance_clock
             if not self.clock.advance(index, step.since_index, step.elapsed_ms):
                 return ApplyOutcome.REFUSED, b"the clock was advanced meanwhile"
-            self._run(self.machine.advance)
+            self._run_hooks("advance")
         elif which == "expire_sessions":
             self.sessions.expire_up_to(command.expire_sessions.up_to_index)
         elif which == "set_settings":
             wanted = command.set_settings
             changes = {name.name: value for name, value in wanted.ListFields()}
             try:
-                context.settings = ClusterSettings(
-                    **{name: changes.get(name, getattr(context.settings, name)) for name in _NAMES}
-                )
+                settings = replace(context.settings, **changes)
             except ValueError as error:
                 return ApplyOutcome.REFUSED, str(error).encode()
-            self._log_store.set_settings(batch, context.settings)
-            self._run(self.machine.advance)
+            self._set_settings(batch, settings)
+            self._run_hooks("advance")
+        elif which == "set_version":
+            return self._set_version(batch, command.set_version)
+        elif which == "set_support":
+            for member in command.set_support.members:
+                if self._is_member(member.id):
+                    self.catalog.record(member)
+        elif which == "lease_deadlines":
+            if command.lease_deadlines.term != context.term:
+                return ApplyOutcome.REFUSED, b"the deadlines are those of an earlier leader"
+            self.lease_deadlines.apply(command.lease_deadlines)
         elif which == "plan_change":
             self._plan_change(batch, command.plan_change.SerializeToString().hex())
         elif which == "make_room":
-            self._run(self.machine.make_room)
+            self._run_hooks("make_room")
         elif which == "verify_at":
             self.verified = (command.verify_at.nonce, index, digest)
         elif which == "noop":
@@ -463,8 +523,29 @@ class Applier:
         return ApplyOutcome.APPLIED, b""
 
     def _plan_change(self, batch: Batch, plan: str) -> None:
-        self._context.settings = replace(self._context.settings, planned_change=plan)
-        self._log_store.set_settings(batch, self._context.settings)
+        self._set_settings(batch, replace(self.settings, planned_change=plan))
+
+    def _set_settings(self, batch: Batch, settings: ClusterSettings) -> None:
+        for hosted in self.hosted.values():
+            hosted.context.settings = settings
+        self._log_store.set_settings(batch, settings)
+
+    def _set_version(self, batch: Batch, wanted: SetVersion) -> tuple[ApplyOutcome, bytes]:
+        context = self._context
+        if wanted.version > CLUSTER_VERSION_MAX:
+            raise _unknown_entry(context.index, f"it sets cluster version {wanted.version}")
+        if wanted.version <= self.settings.cluster_version:
+            return ApplyOutcome.REFUSED, b"the cluster has this version already"
+        if not set(eraftpb.member_ids(self._log_store.conf_state)) <= set(wanted.members):
+            return ApplyOutcome.REFUSED, b"a member was added meanwhile"
+        self._finish()
+        if not (self.clock.advanced_at or len(self.sessions) or any(context.scan(limit=1))):
+            # Programs of the first release take the clock for Unix time. It may jump there only
+            # while no reading of it can have been stored.
+            self.clock.start(context.index, wanted.unix_ms)
+        self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
+        self._run_hooks("advance")
+        return ApplyOutcome.APPLIED, b""
 
     def _is_member(self, node: int) -> bool:
         conf_state = self._log_store.conf_state
@@ -472,7 +553,10 @@ class Applier:
         return any(node in members for members in groups)
 
 
-_NAMES: Final = tuple(ClusterSettings.__dataclass_fields__)
+def _no_leases() -> LeaseHolder:
+    holder = create("kv")
+    assert isinstance(holder, LeaseHolder)
+    return holder
 
 
 def _conf_context(entry: eraftpb.Entry) -> bytes:
@@ -489,22 +573,3 @@ def _unknown_entry(index: int, what: str) -> ApplyError:
         " and passing over it would make this node differ from the others; run the version that"
         " the other members run"
     )
-
-
-def _failed(error: Exception) -> bytes:
-    """Return the refusal of a command that the machine failed at.
-
-    Without the error's text, which may differ from member to member.
-    """
-    name = type(error).__name__
-    return (
-        f"the state machine failed at this command ({name}); nothing was changed; the log of every "
-        "member says where"
-    ).encode()
-
-
-def _stack_depth() -> int:
-    depth, frame = 0, sys._getframe()
-    while frame.f_back is not None:
-        depth, frame = depth + 1, frame.f_back
-    return depth

@@ -29,7 +29,7 @@ class ClusterClock:
         self._times: list[int] = []
         self._indexes: list[int] = []
         self._changed = False
-        self.now_ms = 0  # Milliseconds that the cluster has run.
+        self.now_ms = 0  # Its start, and the time that the cluster has run.
         self.advanced_at = 0  # Index of the last entry that advanced the clock; 0: none has.
 
     def open(self, epoch: int) -> None:
@@ -43,6 +43,10 @@ class ClusterClock:
         self._indexes = [index for _, index in marks]
         self._changed = False
         self.now_ms, self.advanced_at = marks[-1] if marks else (0, 0)
+
+    def start(self, index: int, time_ms: int) -> None:
+        """Set a clock that was never advanced to ``time_ms``, at entry ``index``."""
+        self.advance(index, 0, time_ms)
 
     def advance(self, index: int, since: int, elapsed_ms: int) -> bool:
         """Advance the clock at entry ``index``; return False if it was advanced since ``since``."""

@@ -10,7 +10,7 @@ only. raftd-machine(7) explains the rest, with an example that a test runs.
 """
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -26,6 +26,23 @@ class CommandRefused(Exception):
 
     For commands this is a result like any other: it must follow from the command and the state
     alone, and be raised before the first write of that command.
+
+    Attributes:
+        reason: A short code for programs; clients get it as ``AdminError.details["reason"]``.
+    """
+
+    reason = ""
+
+    def __init__(self, *args: object, reason: str = "") -> None:
+        super().__init__(*args)
+        self.reason = reason or self.reason
+
+
+class CannotApply(Exception):
+    """This member's code does not understand a committed command; the text says what it needs.
+
+    A refusal would be recorded as the command's result, though other members carry it out. So the
+    node stops instead, and applies the command when it is started with newer code.
     """
 
 
@@ -68,7 +85,7 @@ class Reader(Protocol):
         """Return the value of ``key``, or None."""
 
     def scan(
-        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0
+        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with keys in ``[start, end)`` in order; ``limit`` 0: all."""
 
@@ -78,8 +95,9 @@ class ApplyContext(Reader, Protocol):
 
     Attributes:
         index, term: Of the entry.
-        log_time_ms: Milliseconds that the cluster has run; the same on every member. Only
-            differences have a meaning. It advances about once a minute, and never decreases.
+        log_time_ms: The cluster's clock in milliseconds; the same on every member. Rely on
+            differences only: it starts near Unix time or at 0, and does not count the time without
+            a leader. It advances about once a minute, and never decreases.
         settings: The cluster's settings as of this entry.
     """
 
@@ -96,6 +114,9 @@ class ApplyContext(Reader, Protocol):
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set ``key`` to ``value``."""
+
+    def put_once(self, key: bytes, value: bytes) -> None:
+        """The same as `put`."""
 
     def delete(self, key: bytes) -> None:
         """Remove ``key``; nothing happens if it is absent."""
@@ -140,6 +161,28 @@ class StateMachine(Protocol):
         Raises:
             CommandRefused: The command is not taken; before the first write.
         """
+
+    def finish(self, context: ApplyContext) -> None:
+        """Write what was held back in memory; called after one command, or after several.
+
+        Nothing that a later command can observe may depend on when it is called.
+        """
+        return
+
+    def features(self) -> Iterable[str]:
+        """Return names for what this version of the code can apply, such as its commands."""
+        return ()
+
+    def lacks(self, command: bytes, features: frozenset[str]) -> str:
+        """Return what a member with these `features` lacks to apply ``command``; empty: nothing.
+
+        A command that some member could not apply is refused before it is proposed.
+        """
+        return ""
+
+    def cluster_version_needed(self, command: bytes) -> int:
+        """Return the lowest cluster version at which ``command`` may be proposed."""
+        return 1
 
     def advance(self, context: ApplyContext) -> None:
         """Note that log time or settings have changed: forget what is too old."""
@@ -207,8 +250,8 @@ class LeaseHolder(StateMachine):
     Attributes:
         leases: Seconds that each lease lasts when it is renewed, by its id. The leader keeps the
             time.
-        changed_leases: Those that were granted or have ended. The node looks at them after it has
-            applied entries, and clears the set.
+        changed_leases: Those that were granted or have ended. The applier looks at them after
+            each command, and clears the set.
     """
 
     leases: Mapping[int, int]
@@ -223,12 +266,7 @@ class LeaseHolder(StateMachine):
 
 
 class BufferedStateMachine(StateMachine):
-    """A state machine that holds writes back until the end of a batch: those built in."""
+    """A built-in state machine, whose `finish` is called only once for a batch of entries.
 
-    def finish(self, context: ApplyContext) -> None:
-        """Write what was held back, after the last of the commands that are applied together.
-
-        How many are applied together differs from member to member: nothing that a later command
-        can observe may depend on it.
-        """
-        raise NotImplementedError
+    What it holds back would be lost if it were opened again, so a failure in it stops the node.
+    """

@@ -18,6 +18,8 @@ from raftd.state_machine.log import LogMachine
 ENTRY_POINT_GROUP: Final = "raftd.state_machine"
 
 _BUILT_IN: Final[dict[str, Callable[[], StateMachine]]] = {"kv": KvMachine, "log": LogMachine}
+BUILT_IN: Final = frozenset(_BUILT_IN)
+"""The state machines that every cluster has."""
 
 
 class UnknownStateMachine(Exception):
@@ -37,7 +39,10 @@ def create(name: str) -> StateMachine:
         return factory()
     for point in importlib.metadata.entry_points(group=ENTRY_POINT_GROUP, name=name):
         try:
-            machine: StateMachine = point.load()()
+            found = point.load()()
+            # A replicated object is applied through an adapter, so its methods may have any name.
+            adapter = getattr(found, "_as_state_machine", None)
+            machine: StateMachine = found if adapter is None else adapter()
         except Exception as error:
             raise UnknownStateMachine(
                 f"the state machine {name!r} ({point.value}) cannot be loaded: {error}; the node"

@@ -29,6 +29,9 @@ SWEEP_KEYS: Final = 1024
 RESULT_BYTES_MAX: Final = 64 * 1024
 """A longer result is not remembered, only that the command was carried out and where."""
 
+UNKNOWN_COMMAND: Final = bytes(16)
+"""In place of the hash, in records of the first release: any command counts as the same."""
+
 _RECORD: Final = Struct(">QQB16s")
 _TOO_LONG: Final = 0x80
 _pack_u64 = keys.pack_u64
@@ -47,8 +50,12 @@ class SessionRecord:
     result: bytes | None
 
 
-def command_hash(command: bytes) -> bytes:
+def command_hash(command: bytes, machine: str = "") -> bytes:
     """Return the 16 bytes by which a command is recognized when its key is used again."""
+    if machine:
+        return blake2b(
+            machine.encode() + b"\x00" + command, digest_size=16, person=b"named"
+        ).digest()
     return blake2b(command, digest_size=16).digest()
 
 

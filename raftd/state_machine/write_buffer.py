@@ -13,8 +13,6 @@ from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.kvstore import Batch, ColumnFamily, KeyValueStore
 
-_STATE: Final = ColumnFamily.STATE
-
 _CACHED_RECORDS: Final = 16_384
 _CACHED_BYTES: Final = 512
 """Saved records that are kept in memory, and their greatest length, with the key: RocksDB takes
@@ -47,6 +45,12 @@ class Records:
             return self.unsaved[key]
         return self._kv.get(self._family, self._prefix + key)
 
+    def stored(self, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the saved records whose keys begin with the byte ``kind``, without that byte."""
+        start, end = self._prefix + kind, self._prefix + bytes((kind[0] + 1,))
+        for key, value in self._kv.scan(self._family, start, end):
+            yield key[len(start) :], value
+
     def flush(self, batch: Batch) -> None:
         """Put all changes into ``batch``."""
         prefix = self._prefix
@@ -65,12 +69,25 @@ class Records:
 
 
 class WriteBuffer(Records):
-    """The state machine's records: the applier's ``ApplyContext``."""
+    """The state machine's records: the applier's ``ApplyContext``.
+
+    Args:
+        name: Of a named state machine; empty for the default one.
+    """
 
     def __init__(
-        self, kv: KeyValueStore, epoch: int, settings: ClusterSettings, clock: ClusterClock
+        self,
+        kv: KeyValueStore,
+        epoch: int,
+        settings: ClusterSettings,
+        clock: ClusterClock,
+        name: str = "",
     ) -> None:
-        super().__init__(kv, _STATE, epoch)
+        super().__init__(kv, ColumnFamily.SESSIONS if name else ColumnFamily.STATE, epoch)
+        self._end = keys.epoch_range(epoch)[1]
+        if name:
+            start = self._prefix + keys.MACHINE_RECORDS + name.encode()
+            self._prefix, self._end = start + b"\x00", start + b"\x01"
         self.index = 0
         self.term = 0
         self.settings = settings
@@ -82,7 +99,6 @@ class WriteBuffer(Records):
         self._undo: list[tuple[bytes, bytes | _Absent | None]] = []
         self.begin = self._undo.clear
         """Begin a command: ``undo`` takes back what is written from now on."""
-        self._end = keys.epoch_range(epoch)[1]
         self._ranges: list[tuple[bytes, bytes]] = []
         # The keys of `unsaved` in order, once a scan has needed that.
         self._order: list[bytes] = []
@@ -92,7 +108,7 @@ class WriteBuffer(Records):
 
     @property
     def log_time_ms(self) -> int:
-        """Milliseconds that the cluster has run."""
+        """The cluster's clock."""
         return self.clock.now_ms
 
     def get(self, key: bytes) -> bytes | None:
@@ -105,7 +121,7 @@ class WriteBuffer(Records):
             return cache[key]
         if self._ranges and _in_any(self._ranges, key):
             return None
-        value = self._kv.get(_STATE, self._prefix + key)
+        value = self._kv.get(self._family, self._prefix + key)
         if len(key) + len(value or b"") <= _CACHED_BYTES:
             if len(cache) >= _CACHED_RECORDS:
                 cache.clear()
@@ -115,26 +131,30 @@ class WriteBuffer(Records):
         return value
 
     def scan(
-        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0
+        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with keys in ``[start, end)``, as they are when the scan begins."""
         first, last = self._prefix + start, self._end if end is None else self._prefix + end
+        skip = len(self._prefix)
         unsaved, dropped = self.unsaved, tuple(self._ranges)
         order = self._order = self._order or sorted(unsaved)
         low = bisect_left(order, start)
         high = len(order) if end is None else bisect_left(order, end)
         if low >= high and not dropped:
-            found = self._kv.scan(_STATE, first, last, limit=limit)
-            return ((key[1:], value) for key, value in found)
-        stored = ((key[1:], value) for key, value in self._kv.scan(_STATE, first, last))
+            found = self._kv.scan(self._family, first, last, limit=limit, reverse=reverse)
+            return ((key[skip:], value) for key, value in found)
+        stored = (
+            (key[skip:], value)
+            for key, value in self._kv.scan(self._family, first, last, reverse=reverse)
+        )
         kept = (pair for pair in stored if not _in_any(dropped, pair[0]))
         changed, present = [], 0
-        for at in range(low, high):
+        for at in range(high - 1, low - 1, -1) if reverse else range(low, high):
             changed.append((order[at], value := unsaved[order[at]]))
             present += value is not None
             if present == limit > 0:
                 break  # No further: a transaction may hold a thousand scans.
-        return islice(_merged(changed, kept), limit or None)
+        return islice(_merged(changed, kept, reverse), limit or None)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set ``key`` to ``value``."""
@@ -145,6 +165,10 @@ class WriteBuffer(Records):
         self.unsaved[key] = value
         if before is _ABSENT and self._order:
             insort(self._order, key)
+
+    def put_once(self, key: bytes, value: bytes) -> None:
+        """The same as `put`."""
+        self.put(key, value)
 
     def delete(self, key: bytes) -> None:
         """Remove ``key``."""
@@ -184,7 +208,7 @@ class WriteBuffer(Records):
         """Put all changes into ``batch``: ranges first, as later puts into them replaced them."""
         self.deletes = 0
         for start, end in self._ranges:
-            batch.delete_range(_STATE, self._prefix + start, self._prefix + end)
+            batch.delete_range(self._family, self._prefix + start, self._prefix + end)
         super().flush(batch)
 
     def settle(self) -> None:
@@ -202,11 +226,13 @@ class WriteBuffer(Records):
 
 
 def _merged(
-    changed: Iterable[tuple[bytes, bytes | None]], stored: Iterable[tuple[bytes, bytes]]
+    changed: Iterable[tuple[bytes, bytes | None]],
+    stored: Iterable[tuple[bytes, bytes]],
+    reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield pairs in order; what has changed comes before what is stored under the same key."""
     last: bytes | None = None
-    for key, value in heapq.merge(changed, stored, key=itemgetter(0)):
+    for key, value in heapq.merge(changed, stored, key=itemgetter(0), reverse=reverse):
         if key != last and value is not None:
             yield key, value
         last = key

@@ -7,9 +7,13 @@ switch at the same index.
 
 import json
 from dataclasses import asdict, dataclass, fields, replace
+from typing import Any, Final
 
 from raftd.storage.kvstore import UNREADABLE, CorruptionError
 from raftwire.limits import MIB
+
+CLUSTER_VERSION_MAX: Final = 2
+"""The highest cluster version that this code can apply; raftd/DESIGN.md says what each brings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +31,8 @@ class ClusterSettings:
     # The change of membership that every leader carries out until it is complete: an encoded
     # ``PlanChange`` in hexadecimal; empty: there is none.
     planned_change: str = ""
+    # Decides what entries may contain and how they are applied; it only rises.
+    cluster_version: int = 1
 
     def __post_init__(self) -> None:
         for field in fields(self):
@@ -37,9 +43,16 @@ class ClusterSettings:
             if not least <= value < 2**63:
                 raise ValueError(f"{field.name} must be {least} to 2^63-1, not {value}")
 
+    def stored(self) -> dict[str, Any]:
+        """Return the values as they are stored; version 1 has no field for the version."""
+        values = asdict(self)
+        if self.cluster_version == 1:
+            del values["cluster_version"]
+        return values
+
     def encode(self) -> bytes:
         """Return the settings as JSON."""
-        return json.dumps(asdict(self), sort_keys=True).encode()
+        return json.dumps(self.stored(), sort_keys=True).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterSettings":

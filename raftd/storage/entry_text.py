@@ -29,10 +29,13 @@ def describe(entry: Entry) -> LogEntry:
         shown.type, shown.description = "noop", "first entry of a new leader"
         return shown
     shown.node, shown.incarnation, shown.sequence = origin.node, origin.incarnation, origin.sequence
-    if origin.kind == CONTROL:
+    if origin.kind == CONTROL and entry.sync_log:  # See `raftd.legacy`.
+        shown.type, shown.description = "control", "control entry of release 8f384db"
+    elif origin.kind == CONTROL:
         shown.type, shown.description = "control", _control_words(entry.data)
     else:
         shown.type, shown.data, shown.key = "normal", entry.data, origin.key
+        shown.state_machine = origin.machine
     return shown
 
 
@@ -86,6 +89,8 @@ def _control_words(data: bytes) -> str:
         return f"set_addr {command.set_addr.id}={command.set_addr.addr}"
     if kind == "advance_clock":
         return f"advance_clock {command.advance_clock.elapsed_ms} ms"
+    if kind == "set_version":
+        return f"set_version {command.set_version.version}"
     if kind == "plan_change":
         return f"plan_change {_planned(command.plan_change.request)}"
     return kind or "nothing"

@@ -14,8 +14,9 @@ _META: Final = ColumnFamily.META
 
 SIDE_IDENTITY: Final = "identity"
 
-FORMAT: Final = 1
-"""Version of the on-disk layout this code reads and writes."""
+FORMAT: Final = 2
+"""The highest format of a data directory that this code reads. A directory has the format that its
+cluster version needs, so that a node can go back to an earlier release until that is raised."""
 
 
 class IdentityError(Exception):
@@ -42,7 +43,7 @@ class Identity:
     node_id: int  # 1 to 2^53-1; never given to another store of the same cluster.
     state_machine: str  # Registered name of the cluster's state machine.
     created_ms: int = 0  # When the store was made, milliseconds since 1970; for people.
-    format: int = FORMAT  # Version of the layout.
+    format: int = 1  # Version of the layout.
 
     def __post_init__(self) -> None:
         if len(self.cluster_id) != 16:

@@ -4,6 +4,8 @@ LOG      ``>Q`` index                      crc32 + serialized Entry
 META     the names below                   crc32 + value
 STATE    one byte (epoch) + machine's key  the machine's value
 SESSIONS one byte (epoch) + ``k`` + client key | ``o`` + ``>Q`` number | ``t`` (the clock)
+         and from cluster version 2 on: the catalog, lease deadlines, and
+         ``m`` + name + a zero byte + key  the records of a named state machine
 
 STATE and SESSIONS exist twice, under epoch 0 and epoch 1. One is in force (META ``epoch``); a
 snapshot is built in the other and takes over in one batch. See ``raftd.snapshot``.
@@ -31,6 +33,15 @@ TOKEN: Final = b"token"
 SESSION_BY_KEY: Final = b"k"
 SESSION_BY_AGE: Final = b"o"
 CLOCK: Final = b"t"
+MACHINE_IN_USE: Final = b"n"
+MEMBER_SUPPORT: Final = b"s"
+LEASE_CLOCK: Final = b"c"
+LEASE_DEADLINE: Final = b"d"
+LEASE_GRANTED: Final = b"g"
+INHERITED: Final = b"i"
+"""Keys that begin with this belong to `raftd.legacy`."""
+MACHINE_RECORDS: Final = b"m"
+"""The default machine may use any key of STATE, so named ones lie in SESSIONS."""
 
 _U64: Final = Struct(">Q")
 _U32: Final = Struct(">I")

@@ -134,6 +134,8 @@ class LogStore:
         Blocks; the store is durable when this returns.
         """
         applied = applied or AppliedState()
+        if settings is not None and settings.cluster_version > identity.format:
+            identity = replace(identity, format=settings.cluster_version)
         if kv.side_read(SIDE_IDENTITY) is not None or kv.get(_META, keys.IDENTITY) is not None:
             raise IdentityError(
                 "this store holds a node already; making another over it would forget its votes;"
@@ -463,7 +465,12 @@ class LogStore:
         return at_start and self.hard_state.term == 1 and not self.hard_state.vote
 
     def set_settings(self, batch: Batch, settings: ClusterSettings) -> None:
-        """Put the cluster's settings into ``batch``."""
+        """Put the cluster's settings into ``batch``, and raise the format if they need that."""
+        if settings.cluster_version > self.identity.format:
+            self.identity = replace(self.identity, format=settings.cluster_version)
+            # The file first: an earlier release reads it before anything that it could misread.
+            self.kv.side_write(SIDE_IDENTITY, self.identity.encode())
+            batch.put(_META, keys.IDENTITY, keys.seal(self.identity.encode()))
         batch.put(_META, keys.SETTINGS, keys.seal(settings.encode()))
 
     def set_epoch(self, batch: Batch, epoch: int) -> None:

@@ -28,6 +28,7 @@ _BY_KIND: Final = {
         "settings reloaded": "These settings have changed.",
         "settings not reloaded": "They are wrong; nothing has changed.",
         "settings need a restart": "They changed in the file, and take effect after a restart.",
+        "setting adjusted": "A setting is accepted, but does not have the effect it seems to have.",
         "log level set": "By a client, or back to the settings after the given time.",
         "admin socket missing": "Its file was removed and cannot be made again.",
         "admin socket made again": "Its file had been removed.",
@@ -41,6 +42,7 @@ _BY_KIND: Final = {
         "peers differ": "--peers differs from the replicated addresses, which are tried first.",
         "own address is not known yet": "The name in --listen is not resolved to this host.",
         "all first members have answered": "The new cluster starts.",
+        "cluster version raised": "All members support it; earlier releases cannot run any more.",
     },
     "election": {
         "started": "The Raft core has loaded its state.",
@@ -91,6 +93,7 @@ _BY_KIND: Final = {
         "refused a message": "No correct member sends it; the first is logged, then every 1000th.",
     },
     "refused": {
+        "client connection refused": "A client's TLS handshake failed; logged once a minute.",
         "peer connection refused": "The first of each reason, and then every 100th.",
         "admin client refused": "A local user lacks a right; logged once a minute for each user.",
     },
@@ -98,6 +101,9 @@ _BY_KIND: Final = {
         "client request": "A client on another host wrote, or read much; see raftd-clients(7)."
     },
     "storage": {
+        "migrating data": "The data directory has an earlier format, and is being converted.",
+        "migration progress": "So much of it is converted.",
+        "data migrated": "The data directory has the current format.",
         "data differs": "Two members that applied as many entries disagree; see raftctl verify.",
         "slow disk": "Making writes durable took longer than log.slow_fsync.",
         "slow apply": "Writing and applying a batch took longer than log.slow_apply.",
@@ -112,7 +118,8 @@ _BY_KIND: Final = {
         "admin request": "A client changed something or took all data: who, and what.",
         "certificates loaded": "The TLS files were read; `days` until they expire.",
         "certificates not loaded": "The new files cannot be used; the old ones stay in use.",
-        "certificate expires soon": "Within 30 days.",
+        "certificate expires soon": "In the last quarter of its life, at most 30 days ahead.",
+        "certificate lacks the client host": "Clients that check this node's host name refuse it.",
     },
 }
 

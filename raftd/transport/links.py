@@ -28,6 +28,9 @@ _FAREWELL: Final = 3.0
 
 _SILENT_LOOKS: Final = 3
 """A peer that was not heard from since so many looks, one a second, counts as unreachable."""
+_UNVETTED: Final = "connected, but its release is not known yet"
+_FIRST_RELEASE: Final = "it seems to run release 8f384db, whose protocol is incompatible"
+_FIRST_RELEASE_ADVICE: Final = "stop all nodes of that release, upgrade them, and start them again"
 _SILENT_ADVICE: Final = (
     "on its host: raftctl doctor; its process is stopped or stands still, or it cannot connect to "
     "this node"
@@ -122,6 +125,9 @@ class Link:
     until that succeeds. To hang up first would lose what is on its way, on every node at the same
     moment, and a wrong address would cut off a member that works.
     """
+
+    held = False
+    """The peer may be of a release that would misread Raft messages; see `LinkOwner.is_vetted`."""
 
     def __init__(self, outbound: "Outbound", peer_id: int, addresses: tuple[str, ...]) -> None:
         self._outbound = outbound
@@ -231,13 +237,19 @@ class Link:
         dialer.closed.add_done_callback(lambda _: self._lost(dialer))
         if reply.HasField("config"):
             self._outbound.owner.left_out(reply.config)
-        self._reached()
+        if reply.protocol >= 2 or outbound.owner.is_vetted(self.peer_id, reply.incarnation):
+            self._reached()
+            return
+        self.held, self._looks = True, 0
+        if state.reachable:
+            self._not_reached(_UNVETTED, "")
+        state.error = _UNVETTED
 
     def _reached(self) -> None:
         state = self.state
         state.reachable, state.error, state.advice = True, "", ""
         state.since = self._loop.time()
-        self._said, self._looks = "", 0
+        self._said, self._looks, self.held = "", 0, False
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)
 
@@ -247,8 +259,10 @@ class Link:
         The kernel of a host keeps the connections of a process that is stopped or stands still.
         This one stays in use: the peer may be unable to connect to this node, and still hear it.
         """
-        self._looks = self._looks + 1 if heard == self._heard else 0
+        self._looks = self._looks + 1 if heard == self._heard or self.held else 0
         self._heard = heard
+        if self._looks == _SILENT_LOOKS and self.held and self._dialer is not None:
+            self._not_reached(_FIRST_RELEASE, _FIRST_RELEASE_ADVICE)
         if self._looks == _SILENT_LOOKS and self.state.reachable:
             self._not_reached("connected, but silent", _SILENT_ADVICE)
 
@@ -311,6 +325,9 @@ class LinkOwner(Protocol):
 
     def link_up(self, peer_id: int) -> None:
         """The link to a peer is connected."""
+
+    def is_vetted(self, peer_id: int, incarnation: int) -> bool:
+        """Return whether a process with protocol 1 is known to be compatible."""
 
     def link_lost(self, peer_id: int) -> None:
         """The link to a peer is not connected any more."""
@@ -396,7 +413,7 @@ class Outbound:
                 by_peer[message.to].append(message)
         for peer_id, group in by_peer.items():
             link = self._links.get(peer_id)
-            if link is None or not link.write(encode_message_frames(group)):
+            if link is None or link.held or not link.write(encode_message_frames(group)):
                 self.dropped += len(group)
                 self.owner.message_dropped(peer_id)
 

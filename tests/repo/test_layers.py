@@ -60,13 +60,32 @@ REAL: Final = (
 )
 """Modules that run real daemons with clocks and sockets. The simulator does not load them."""
 
+CONNECTIONS: Final = tuple(
+    f"raftwire.{name}"
+    for name in [
+        "_endpoints",
+        "_route",
+        "_channel",
+        "_tls",
+        "_connection",
+        "_link",
+        "_pipeline",
+        "_claim",
+        "_clock",
+        "async_lock",
+    ]
+)
+"""The modules of the clients that use sockets, threads or clocks."""
+
 
 RULES = {
     "the source root is not imported": Rule(
         ("raft", "raftwire", "raftd", "raftctl", "tests"), ("common",)
     ),
     "the product does not import its tests": Rule(
-        ("raft", "raftwire", "raftd", "raftctl"), ("tests", "pytest", "hypothesis")
+        ("raft", "raftwire", "raftd", "raftctl"),
+        ("tests", "pytest", "hypothesis"),
+        but=("raftd.testing",),
     ),
     "the core has no I/O": Rule(("raft",), IO),
     "the core does not import the other packages": Rule(
@@ -102,12 +121,15 @@ RULES = {
             "raftwire.aio",
             "raftwire.lock",
             "raftwire.paths",
+            *CONNECTIONS,
         ),
         # Keys are random, and the package imports its clients for type checkers.
         save=("secrets.token_hex", "raftwire.client", "raftwire.aio"),
     ),
     "the blocking client has no event loop": Rule(
-        ("raftwire",), ("asyncio",), but=("raftwire.aio", "raftwire.lock")
+        ("raftwire",),
+        ("asyncio",),
+        but=("raftwire.aio", "raftwire.lock", "raftwire._link", "raftwire.async_lock"),
     ),
     "ready has no I/O": Rule(
         ("raftd.consensus.ready",),
@@ -123,7 +145,15 @@ RULES = {
         ("click",),
         but=("raftd.cli", "raftd.__main__", "raftd.storage.cluster_settings"),
     ),
-    "one module uses RocksDB": Rule(("raftd",), ("rocksdict",), but=("raftd.storage.rocksdb",)),
+    "one module uses RocksDB": Rule(
+        ("raftd",),
+        ("rocksdict",),
+        but=(
+            "raftd.storage.rocksdb",
+            "raftd.storage.rocksdb_options",
+            "raftd.storage.rocksdb_salvage",
+        ),
+    ),
     "what the simulator runs has no clock, socket or thread": Rule(
         (
             "raftd.consensus.ready",

@@ -208,20 +208,24 @@ class HelloRequest(_message.Message):
     def __init__(self, protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., client: _Optional[str] = ...) -> None: ...
 
 class HelloReply(_message.Message):
-    __slots__ = ("protocol", "protocol_min", "protocol_max", "version", "state_machine", "access")
+    __slots__ = ("protocol", "protocol_min", "protocol_max", "version", "state_machine", "access", "cluster_version", "state_machines")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MIN_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MAX_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     ACCESS_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    STATE_MACHINES_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     protocol_min: int
     protocol_max: int
     version: str
     state_machine: str
     access: str
-    def __init__(self, protocol: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., access: _Optional[str] = ...) -> None: ...
+    cluster_version: int
+    state_machines: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, protocol: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., access: _Optional[str] = ..., cluster_version: _Optional[int] = ..., state_machines: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CancelRequest(_message.Message):
     __slots__ = ("id",)
@@ -354,7 +358,7 @@ class LogReadRequest(_message.Message):
     def __init__(self, from_index: _Optional[int] = ..., to_index: _Optional[int] = ..., limit: _Optional[int] = ..., follow: _Optional[bool] = ..., types: _Optional[_Iterable[str]] = ..., uncommitted: _Optional[bool] = ..., applied: _Optional[bool] = ..., last: _Optional[int] = ...) -> None: ...
 
 class LogEntry(_message.Message):
-    __slots__ = ("index", "term", "type", "data", "node", "incarnation", "sequence", "key", "description")
+    __slots__ = ("index", "term", "type", "data", "node", "incarnation", "sequence", "key", "description", "state_machine")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +368,7 @@ class LogEntry(_message.Message):
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     type: str
@@ -373,7 +378,8 @@ class LogEntry(_message.Message):
     sequence: int
     key: str
     description: str
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., type: _Optional[str] = ..., data: _Optional[bytes] = ..., node: _Optional[int] = ..., incarnation: _Optional[int] = ..., sequence: _Optional[int] = ..., key: _Optional[str] = ..., description: _Optional[str] = ...) -> None: ...
+    state_machine: str
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., type: _Optional[str] = ..., data: _Optional[bytes] = ..., node: _Optional[int] = ..., incarnation: _Optional[int] = ..., sequence: _Optional[int] = ..., key: _Optional[str] = ..., description: _Optional[str] = ..., state_machine: _Optional[str] = ...) -> None: ...
 
 class LogReadReply(_message.Message):
     __slots__ = ("entries", "first_index", "last_index", "commit", "applied", "next")
@@ -537,14 +543,16 @@ class HealthReason(_message.Message):
     def __init__(self, cause: _Optional[str] = ..., state: _Optional[str] = ..., text: _Optional[str] = ..., advice: _Optional[str] = ...) -> None: ...
 
 class Health(_message.Message):
-    __slots__ = ("state", "tolerance", "reasons")
+    __slots__ = ("state", "tolerance", "reasons", "in_sync")
     STATE_FIELD_NUMBER: _ClassVar[int]
     TOLERANCE_FIELD_NUMBER: _ClassVar[int]
     REASONS_FIELD_NUMBER: _ClassVar[int]
+    IN_SYNC_FIELD_NUMBER: _ClassVar[int]
     state: str
     tolerance: int
     reasons: _containers.RepeatedCompositeFieldContainer[HealthReason]
-    def __init__(self, state: _Optional[str] = ..., tolerance: _Optional[int] = ..., reasons: _Optional[_Iterable[_Union[HealthReason, _Mapping]]] = ...) -> None: ...
+    in_sync: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, state: _Optional[str] = ..., tolerance: _Optional[int] = ..., reasons: _Optional[_Iterable[_Union[HealthReason, _Mapping]]] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Latency(_message.Message):
     __slots__ = ("p50_ms", "p99_ms", "count")
@@ -583,7 +591,14 @@ class LimitsStatus(_message.Message):
     def __init__(self, pending: _Optional[int] = ..., pending_max: _Optional[int] = ..., apply_lag: _Optional[int] = ..., apply_lag_max: _Optional[int] = ..., uncommitted_bytes: _Optional[int] = ..., uncommitted_bytes_max: _Optional[int] = ..., entry_bytes_max: _Optional[int] = ..., connections: _Optional[int] = ..., connections_max: _Optional[int] = ..., sessions: _Optional[int] = ..., sessions_max: _Optional[int] = ...) -> None: ...
 
 class TlsStatus(_message.Message):
-    __slots__ = ("name", "not_after_ms", "ca_not_after_ms", "loaded_ms", "error", "crl_not_after_ms", "client_ca_not_after_ms")
+    __slots__ = ("name", "not_after_ms", "ca_not_after_ms", "loaded_ms", "error", "crl_not_after_ms", "client_ca_not_after_ms", "due")
+    class DueEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     NOT_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     CA_NOT_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
@@ -591,6 +606,7 @@ class TlsStatus(_message.Message):
     ERROR_FIELD_NUMBER: _ClassVar[int]
     CRL_NOT_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_CA_NOT_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_FIELD_NUMBER: _ClassVar[int]
     name: str
     not_after_ms: int
     ca_not_after_ms: int
@@ -598,7 +614,8 @@ class TlsStatus(_message.Message):
     error: str
     crl_not_after_ms: int
     client_ca_not_after_ms: int
-    def __init__(self, name: _Optional[str] = ..., not_after_ms: _Optional[int] = ..., ca_not_after_ms: _Optional[int] = ..., loaded_ms: _Optional[int] = ..., error: _Optional[str] = ..., crl_not_after_ms: _Optional[int] = ..., client_ca_not_after_ms: _Optional[int] = ...) -> None: ...
+    due: _containers.ScalarMap[str, int]
+    def __init__(self, name: _Optional[str] = ..., not_after_ms: _Optional[int] = ..., ca_not_after_ms: _Optional[int] = ..., loaded_ms: _Optional[int] = ..., error: _Optional[str] = ..., crl_not_after_ms: _Optional[int] = ..., client_ca_not_after_ms: _Optional[int] = ..., due: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class LeasesRequest(_message.Message):
     __slots__ = ("ids", "renew")
@@ -628,8 +645,32 @@ class StatusRequest(_message.Message):
     cluster: bool
     def __init__(self, cluster: _Optional[bool] = ...) -> None: ...
 
+class VersionStatus(_message.Message):
+    __slots__ = ("cluster_version", "cluster_version_max", "members")
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    cluster_version: int
+    cluster_version_max: int
+    members: _containers.RepeatedCompositeFieldContainer[MemberVersion]
+    def __init__(self, cluster_version: _Optional[int] = ..., cluster_version_max: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberVersion, _Mapping]]] = ...) -> None: ...
+
+class MemberVersion(_message.Message):
+    __slots__ = ("id", "version", "cluster_version_max", "cluster_version_allowed", "obstacle")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_ALLOWED_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    version: str
+    cluster_version_max: int
+    cluster_version_allowed: int
+    obstacle: str
+    def __init__(self, id: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., obstacle: _Optional[str] = ...) -> None: ...
+
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "members")
+    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "versions", "members")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -670,6 +711,7 @@ class StatusReply(_message.Message):
     TLS_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
     PROPOSE_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
@@ -704,8 +746,9 @@ class StatusReply(_message.Message):
     tls: TlsStatus
     now_ms: int
     propose: Latency
+    versions: VersionStatus
     members: _containers.RepeatedCompositeFieldContainer[MemberAnswer]
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., versions: _Optional[_Union[VersionStatus, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
 
 class MemberAnswer(_message.Message):
     __slots__ = ("id", "addr", "error", "status")
@@ -796,12 +839,14 @@ class HealthRequest(_message.Message):
     def __init__(self, max_lag: _Optional[int] = ...) -> None: ...
 
 class HealthReply(_message.Message):
-    __slots__ = ("health", "ready")
+    __slots__ = ("health", "ready", "live")
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     READY_FIELD_NUMBER: _ClassVar[int]
+    LIVE_FIELD_NUMBER: _ClassVar[int]
     health: Health
     ready: bool
-    def __init__(self, health: _Optional[_Union[Health, _Mapping]] = ..., ready: _Optional[bool] = ...) -> None: ...
+    live: bool
+    def __init__(self, health: _Optional[_Union[Health, _Mapping]] = ..., ready: _Optional[bool] = ..., live: _Optional[bool] = ...) -> None: ...
 
 class WaitRequest(_message.Message):
     __slots__ = ("what", "index", "id", "role")
@@ -921,7 +966,7 @@ class MemberListRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("id", "addr", "role", "leader", "reachable", "since_ms", "error", "version", "promotable", "self")
+    __slots__ = ("id", "addr", "role", "leader", "reachable", "since_ms", "error", "version", "promotable", "self", "client_url")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDR_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -932,6 +977,7 @@ class Member(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     PROMOTABLE_FIELD_NUMBER: _ClassVar[int]
     SELF_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_URL_FIELD_NUMBER: _ClassVar[int]
     id: int
     addr: str
     role: str
@@ -942,7 +988,8 @@ class Member(_message.Message):
     version: str
     promotable: bool
     self: bool
-    def __init__(self_, id: _Optional[int] = ..., addr: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[bool] = ..., reachable: _Optional[bool] = ..., since_ms: _Optional[int] = ..., error: _Optional[str] = ..., version: _Optional[str] = ..., promotable: _Optional[bool] = ..., self: _Optional[bool] = ...) -> None: ...
+    client_url: str
+    def __init__(self_, id: _Optional[int] = ..., addr: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[bool] = ..., reachable: _Optional[bool] = ..., since_ms: _Optional[int] = ..., error: _Optional[str] = ..., version: _Optional[str] = ..., promotable: _Optional[bool] = ..., self: _Optional[bool] = ..., client_url: _Optional[str] = ...) -> None: ...
 
 class MemberListReply(_message.Message):
     __slots__ = ("members", "config")
@@ -1024,16 +1071,18 @@ class MemberChangeRequest(_message.Message):
     def __init__(self, kind: _Optional[_Union[MemberChangeRequest.Kind, str]] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., no_learners: _Optional[bool] = ..., addrs: _Optional[_Mapping[int, str]] = ..., successor: _Optional[int] = ..., auto_finalize: _Optional[bool] = ..., expect_config: _Optional[int] = ..., dry_run: _Optional[bool] = ..., unsafe: _Optional[bool] = ..., campaign: _Optional[bool] = ..., id: _Optional[int] = ..., addr: _Optional[str] = ..., new_id: _Optional[int] = ..., wait: _Optional[bool] = ..., no_wait: _Optional[bool] = ...) -> None: ...
 
 class Quorum(_message.Message):
-    __slots__ = ("voters", "needed", "reachable", "tolerance")
+    __slots__ = ("voters", "needed", "reachable", "tolerance", "in_sync")
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     NEEDED_FIELD_NUMBER: _ClassVar[int]
     REACHABLE_FIELD_NUMBER: _ClassVar[int]
     TOLERANCE_FIELD_NUMBER: _ClassVar[int]
+    IN_SYNC_FIELD_NUMBER: _ClassVar[int]
     voters: int
     needed: int
     reachable: int
     tolerance: int
-    def __init__(self, voters: _Optional[int] = ..., needed: _Optional[int] = ..., reachable: _Optional[int] = ..., tolerance: _Optional[int] = ...) -> None: ...
+    in_sync: int
+    def __init__(self, voters: _Optional[int] = ..., needed: _Optional[int] = ..., reachable: _Optional[int] = ..., tolerance: _Optional[int] = ..., in_sync: _Optional[int] = ...) -> None: ...
 
 class MemberChangeReply(_message.Message):
     __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged")
@@ -1189,20 +1238,24 @@ class SnapshotListReply(_message.Message):
     def __init__(self, snapshots: _Optional[_Iterable[_Union[SnapshotInfo, _Mapping]]] = ...) -> None: ...
 
 class SnapshotSaveRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("allow_stale",)
+    ALLOW_STALE_FIELD_NUMBER: _ClassVar[int]
+    allow_stale: bool
+    def __init__(self, allow_stale: _Optional[bool] = ...) -> None: ...
 
 class SnapshotSaveReply(_message.Message):
-    __slots__ = ("snapshot", "offset", "crc32", "data")
+    __slots__ = ("snapshot", "offset", "crc32", "data", "stale")
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CRC32_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    STALE_FIELD_NUMBER: _ClassVar[int]
     snapshot: SnapshotInfo
     offset: int
     crc32: int
     data: bytes
-    def __init__(self, snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., offset: _Optional[int] = ..., crc32: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+    stale: bool
+    def __init__(self, snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., offset: _Optional[int] = ..., crc32: _Optional[int] = ..., data: _Optional[bytes] = ..., stale: _Optional[bool] = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ("to_index", "keep", "force")

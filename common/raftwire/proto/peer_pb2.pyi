@@ -88,7 +88,7 @@ class HelloReply(_message.Message):
     def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "offer", "resume", "chunk", "done")
+    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "offer", "resume", "chunk", "done")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +96,7 @@ class PeerFrame(_message.Message):
     RELAY_REPLY_FIELD_NUMBER: _ClassVar[int]
     ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
+    SUPPORT_FIELD_NUMBER: _ClassVar[int]
     OFFER_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
     CHUNK_FIELD_NUMBER: _ClassVar[int]
@@ -107,11 +108,12 @@ class PeerFrame(_message.Message):
     relay_reply: RelayReply
     announce: Announce
     condition: Condition
+    support: Support
     offer: SnapshotOffer
     resume: SnapshotResume
     chunk: SnapshotChunk
     done: SnapshotDone
-    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ...) -> None: ...
+    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ...) -> None: ...
 
 class FrameParts(_message.Message):
     __slots__ = ("messages", "forward", "refused")
@@ -213,6 +215,26 @@ class Condition(_message.Message):
     reaches: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class Support(_message.Message):
+    __slots__ = ("version", "cluster_version_max", "cluster_version_allowed", "machines")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_ALLOWED_FIELD_NUMBER: _ClassVar[int]
+    MACHINES_FIELD_NUMBER: _ClassVar[int]
+    version: str
+    cluster_version_max: int
+    cluster_version_allowed: int
+    machines: _containers.RepeatedCompositeFieldContainer[MachineSupport]
+    def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ...) -> None: ...
+
+class MachineSupport(_message.Message):
+    __slots__ = ("name", "features")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class SnapshotOffer(_message.Message):
     __slots__ = ("id", "metadata", "size", "sha256", "term", "message")
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -271,7 +293,7 @@ class MemberInfo(_message.Message):
     def __init__(self, addrs: _Optional[_Mapping[int, str]] = ..., ends_plan: _Optional[bool] = ...) -> None: ...
 
 class ControlCommand(_message.Message):
-    __slots__ = ("set_addr", "expire_sessions", "verify_at", "advance_clock", "set_settings", "noop", "plan_change", "make_room")
+    __slots__ = ("set_addr", "expire_sessions", "verify_at", "advance_clock", "set_settings", "noop", "plan_change", "make_room", "set_version", "set_support", "lease_deadlines")
     SET_ADDR_FIELD_NUMBER: _ClassVar[int]
     EXPIRE_SESSIONS_FIELD_NUMBER: _ClassVar[int]
     VERIFY_AT_FIELD_NUMBER: _ClassVar[int]
@@ -280,6 +302,9 @@ class ControlCommand(_message.Message):
     NOOP_FIELD_NUMBER: _ClassVar[int]
     PLAN_CHANGE_FIELD_NUMBER: _ClassVar[int]
     MAKE_ROOM_FIELD_NUMBER: _ClassVar[int]
+    SET_VERSION_FIELD_NUMBER: _ClassVar[int]
+    SET_SUPPORT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_DEADLINES_FIELD_NUMBER: _ClassVar[int]
     set_addr: SetAddr
     expire_sessions: ExpireSessions
     verify_at: VerifyAt
@@ -288,7 +313,50 @@ class ControlCommand(_message.Message):
     noop: Noop
     plan_change: PlanChange
     make_room: MakeRoom
-    def __init__(self, set_addr: _Optional[_Union[SetAddr, _Mapping]] = ..., expire_sessions: _Optional[_Union[ExpireSessions, _Mapping]] = ..., verify_at: _Optional[_Union[VerifyAt, _Mapping]] = ..., advance_clock: _Optional[_Union[AdvanceClock, _Mapping]] = ..., set_settings: _Optional[_Union[SetSettings, _Mapping]] = ..., noop: _Optional[_Union[Noop, _Mapping]] = ..., plan_change: _Optional[_Union[PlanChange, _Mapping]] = ..., make_room: _Optional[_Union[MakeRoom, _Mapping]] = ...) -> None: ...
+    set_version: SetVersion
+    set_support: SetSupport
+    lease_deadlines: LeaseDeadlines
+    def __init__(self, set_addr: _Optional[_Union[SetAddr, _Mapping]] = ..., expire_sessions: _Optional[_Union[ExpireSessions, _Mapping]] = ..., verify_at: _Optional[_Union[VerifyAt, _Mapping]] = ..., advance_clock: _Optional[_Union[AdvanceClock, _Mapping]] = ..., set_settings: _Optional[_Union[SetSettings, _Mapping]] = ..., noop: _Optional[_Union[Noop, _Mapping]] = ..., plan_change: _Optional[_Union[PlanChange, _Mapping]] = ..., make_room: _Optional[_Union[MakeRoom, _Mapping]] = ..., set_version: _Optional[_Union[SetVersion, _Mapping]] = ..., set_support: _Optional[_Union[SetSupport, _Mapping]] = ..., lease_deadlines: _Optional[_Union[LeaseDeadlines, _Mapping]] = ...) -> None: ...
+
+class SetVersion(_message.Message):
+    __slots__ = ("version", "members", "unix_ms")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    members: _containers.RepeatedScalarFieldContainer[int]
+    unix_ms: int
+    def __init__(self, version: _Optional[int] = ..., members: _Optional[_Iterable[int]] = ..., unix_ms: _Optional[int] = ...) -> None: ...
+
+class SetSupport(_message.Message):
+    __slots__ = ("members",)
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    members: _containers.RepeatedCompositeFieldContainer[MemberSupport]
+    def __init__(self, members: _Optional[_Iterable[_Union[MemberSupport, _Mapping]]] = ...) -> None: ...
+
+class MemberSupport(_message.Message):
+    __slots__ = ("id", "machines")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    MACHINES_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    machines: _containers.RepeatedCompositeFieldContainer[MachineSupport]
+    def __init__(self, id: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ...) -> None: ...
+
+class LeaseDeadlines(_message.Message):
+    __slots__ = ("term", "clock_ms", "as_of_index", "leases", "deadlines_ms", "renewed")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    AS_OF_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
+    DEADLINES_MS_FIELD_NUMBER: _ClassVar[int]
+    RENEWED_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    clock_ms: int
+    as_of_index: int
+    leases: _containers.RepeatedScalarFieldContainer[int]
+    deadlines_ms: _containers.RepeatedScalarFieldContainer[int]
+    renewed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, term: _Optional[int] = ..., clock_ms: _Optional[int] = ..., as_of_index: _Optional[int] = ..., leases: _Optional[_Iterable[int]] = ..., deadlines_ms: _Optional[_Iterable[int]] = ..., renewed: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PlanChange(_message.Message):
     __slots__ = ("request", "cluster_id")

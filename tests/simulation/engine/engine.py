@@ -23,6 +23,7 @@ from raftd.consensus.leader import LeaderDuties
 from raftd.consensus.lease_expiry import LeaseKeeper
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.quota import Quota
+from raftd.consensus.versions import Versions
 from raftd.etcd.api import ClientPort
 from raftd.membership.addresses import AddressBook
 from raftd.membership.peers import Peers, PeerSession
@@ -32,7 +33,6 @@ from raftd.service.budget import Rounds
 from raftd.service.log import LogService
 from raftd.service.service import MemberRequests, Service
 from raftd.state_machine.applier import Applied
-from raftd.state_machine.interface import LeaseHolder
 from raftd.transport.tls import PLAINTEXT
 from raftwire import kv
 from raftwire.errors import AdminError, Code, Outcome
@@ -230,20 +230,6 @@ class FreeRounds(Rounds):
         return False
 
 
-class ShortLeases:
-    """The leases of a state machine, with shorter seconds, as simulations are short."""
-
-    def __init__(self, machine: LeaseHolder) -> None:
-        self._machine = machine
-        self.end_lease = machine.end_lease
-        self.changed_leases = machine.changed_leases
-
-    @property
-    def leases(self) -> dict[int, float]:
-        """The duration of each lease in simulated seconds."""
-        return {lease: ttl * LEASE_MS / _SECONDS for lease, ttl in self._machine.leases.items()}
-
-
 class SimDuties(LeaderDuties):
     """The duties of a leader, with a clock that advances more often, as simulations are short."""
 
@@ -286,7 +272,7 @@ class EngineNode(DaemonNode):
     security: Any = SimpleNamespace(material=None)
 
     @property
-    def node(self) -> RaftLoop:
+    def consensus(self) -> RaftLoop:
         """As `Member.consensus`."""
         return self.engine
 
@@ -350,6 +336,7 @@ class EngineNode(DaemonNode):
             history_entries=0,
             history_bytes=0,
             history_age=0,
+            max_cluster_version=0,
             insecure_clients=True,
         )
         log = self._log
@@ -388,15 +375,14 @@ class EngineNode(DaemonNode):
         self.conditions = Conditions(
             engine, self.quota, self.applier, lambda: int(world.time) + wrong
         )
-        self.leases = LeaseKeeper(
-            engine, cast("Any", ShortLeases(cast("Any", self.applier.machine))), loop
-        )
+        self.versions = Versions(engine, self.applier, lambda: 0)
+        self.leases = LeaseKeeper(engine, self.applier, second=LEASE_MS / _SECONDS)
         self.service = Service(parts, log)
         self.service.rounds = FreeRounds(loop)
         LogService(self.service)
         self.port = ClientPort(self.service, cast("Any", self.applier.machine))
         self.accepted = []
-        self.peers.attach(engine, cast("Any", None), self.conditions, self)
+        self.peers.attach(engine, cast("Any", None), self.conditions, self.versions, self)
         flusher = cast("Any", self.engine)._flusher
         flusher.begin = self._begin_flush
         if not self.inline_flush:
@@ -420,8 +406,13 @@ class EngineNode(DaemonNode):
         self.planned.consider()
         self.quota.consider()
         self.duties.consider()
+        self.versions.consider()
         self.leases.entries_applied()
         self.peers.entries_applied()
+
+    def elected(self) -> None:
+        """As `Member.elected`."""
+        self.versions.reconsider()
 
     def make_room(self) -> None:
         """Compact the log, because the disk is full."""
@@ -437,7 +428,7 @@ class EngineNode(DaemonNode):
         )
         self.engine.proposals.submit(self.planned.command(request), self._patience())
 
-    def frees_space(self, command: bytes) -> bool:
+    def frees_space(self, command: bytes, machine: str) -> bool:
         """Ask the state machine."""
         return self.applier.machine.frees_space(command)
 
@@ -447,6 +438,7 @@ class EngineNode(DaemonNode):
     def configuration_changed(self, state: ConfState) -> None:
         """As `Member.configuration_changed`."""
         self.peers.configuration_changed()
+        self.versions.reconsider()
 
     def for_member(self, peer_id: int) -> MemberRequests:
         """Return what serves the requests that a member passes on."""

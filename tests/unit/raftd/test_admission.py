@@ -55,7 +55,7 @@ class SimulatedCluster:
             schedule=lambda: None,
             failed=False,
             closing=False,
-            owner=SimpleNamespace(frees_space=lambda data: False),
+            owner=SimpleNamespace(frees_space=lambda data, machine: False),
         )
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(

@@ -536,7 +536,7 @@ def test_a_scan_with_a_limit_reads_no_further(monkeypatch: pytest.MonkeyPatch) -
         batch.put(ColumnFamily.STATE, b"\x00%03d" % number, b"")
     kv.write(batch)
     context, scan = stored_records(kv), kv.scan
-    monkeypatch.setattr(kv, "scan", lambda *where: map(noted, scan(*where)))
+    monkeypatch.setattr(kv, "scan", lambda *where, **how: map(noted, scan(*where, **how)))
 
     def noted(pair: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
         read.append(pair)

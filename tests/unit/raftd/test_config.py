@@ -84,6 +84,7 @@ OTHER: dict[str, str] = {
     "history_entries": "17",
     "history_bytes": "18MiB",
     "history_age": "7m",
+    "max_cluster_version": "1",
     "shutdown_timeout": "3s",
     "joint_warn_after": "90s",
     "log_level": "debug",

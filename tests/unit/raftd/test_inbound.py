@@ -155,7 +155,9 @@ class Open:
 
 async def connect(peers: Peers, incarnation: int, node_id: int = 2) -> tuple[Open, Session]:
     connection = Open()
-    said = Hello(kind=Hello.RAFT, node_id=node_id, incarnation=incarnation, advertise="h:1")
+    said = Hello(
+        kind=Hello.RAFT, node_id=node_id, incarnation=incarnation, advertise="h:1", protocol_max=2
+    )
     return connection, peers.session(said, cast(Connection, connection))
 
 
@@ -163,10 +165,11 @@ def some_peers() -> Peers:
     parts = MagicMock()
     parts.store.kv.get.return_value = None
     parts.applier.addresses = {}
+    parts.applier.settings.cluster_version = 1
     parts.node.raft.prs.ids.return_value = ()
     config = load({"node_id": "1", "peers": "1=127.0.0.1:7001"}, {})
     peers = Peers(config, parts.store, parts.applier, 1, PLAINTEXT, new_log())
-    peers.attach(parts.node, parts.snapshots, parts.conditions, parts.requests)
+    peers.attach(parts.node, parts.snapshots, parts.conditions, parts.versions, parts.requests)
     return peers
 
 

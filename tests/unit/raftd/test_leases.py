@@ -1,19 +1,41 @@
-"""The time that leases have left, which the leader keeps."""
+"""The leader's lease keeper, over a real applier and a log that the test commits."""
 
-from __future__ import annotations
-
-from collections.abc import Callable
+import asyncio
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import NoReturn
 
 import pytest
 
-from raftd.consensus.lease_expiry import LOOK_SECONDS, RETRY_SECONDS, LeaseKeeper
-from raftd.consensus.pending import Client
-from raftd.state_machine.kv.machine import KvMachine
+from raft.eraftpb import Entry
+from raftd.consensus.lease_expiry import (
+    CLOCK_SECONDS,
+    ENDS_IN_FLIGHT_MAX,
+    KEYS_IN_FLIGHT_MAX,
+    LOOK_SECONDS,
+    RETRY_SECONDS,
+    LeaseKeeper,
+)
+from raftd.state_machine.applier import Applier
+from raftd.state_machine.kv import KvMachine
+from raftd.storage.cluster_settings import ClusterSettings
+from raftd.storage.identity import Identity
+from raftd.storage.log_store import LogStore
+from raftwire import kv
+from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
 from raftwire.errors import AdminError, Code
+from raftwire.peer import ControlCommand
 from raftwire.proto.kv_pb2 import KvCommand
+from tests.harness.memory_store import MemoryStore
+
+
+@dataclass(eq=False)
+class Call:
+    when: float
+    callback: object
+    cancelled: bool = False
+
+    def cancel(self):
+        self.cancelled = True
 
 
 @dataclass
@@ -21,150 +43,274 @@ class Loop:
     """An event loop whose time the test moves."""
 
     now: float = 100.0
-    calls: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
+    calls: list = field(default_factory=list)
 
-    def time(self) -> float:
+    def time(self):
         return self.now
 
-    def call_at(self, when: float, callback: Callable[[], None]) -> Loop:
-        self.calls.append((when, callback))
-        return self
+    def call_at(self, when, callback):
+        self.calls.append(Call(when, callback))
+        return self.calls[-1]
 
-    def cancel(self) -> None:
-        self.calls.clear()
-
-    def run(self, seconds: float) -> None:
-        end = self.now + seconds
-        while self.calls and min(self.calls, key=lambda call: call[0])[0] <= end:
-            due = min(self.calls, key=lambda call: call[0])
-            self.calls.remove(due)
-            self.now = max(self.now, due[0])
-            due[1]()
-        self.now = end
+    def call_soon(self, callback):
+        return self.call_at(self.now, callback)
 
 
 class Node:
-    """The leader of term 1, and the leases of its state machine."""
+    """A leader. Its proposals wait in `log` until they are committed."""
 
-    def __init__(self) -> None:
-        self.loop = Loop()
+    id, failed = 1, False
+
+    def __init__(self, version=2):
+        self.loop, self.proposals = Loop(), self
         self.leading_term = 1
-        self.machine = KvMachine()
-        self.proposed: list[tuple[float, int, Client]] = []
-        self.refusal: AdminError | None = None
-        self.keeper = LeaseKeeper(self, self.machine, self.loop)  # type: ignore[arg-type]
+        self.store = LogStore.create(
+            MemoryStore(),
+            Identity(bytes(16), 1, "kv"),
+            settings=ClusterSettings(cluster_version=version),
+        )
+        self.log = []
+        self.ended = []
+        self.refusal = None
+        self.entries = 0
+        self.restart(0)
 
-    def propose(
-        self, client: Client, request_id: int, data: bytes, key: str, seconds: float
-    ) -> AdminError | None:
-        lease = KvCommand.FromString(data).lease_revoke.id
-        self.proposed.append((self.loop.now, lease, client))
+    def restart(self, without_leader):
+        """Let another node lead, which has nothing but the stored state."""
+        self.log.clear()
+        self.loop.calls.clear()
+        self.loop.now += without_leader
+        self.leading_term += 1
+        self.applier = Applier(self.store, KvMachine(), None)
+        self.keeper = LeaseKeeper(self, self.applier)
+        self.apply(b"", b"")
+
+    def propose(self, client, request_id, data, key, seconds, machine):
+        self.ended.append((self.loop.now, KvCommand.FromString(data).lease_revoke.id))
+        if self.refusal is None:
+            self.log.append((client, PROPOSAL, data))
         return self.refusal
 
-    def grant(self, lease: int, ttl: int) -> None:
-        self.machine.leases[lease] = ttl
-        self.machine.changed_leases.add(lease)
+    def propose_control(self, client, request_id, data, seconds, local):
+        self.log.append((client, CONTROL, data))
+
+    def apply(self, context, data):
+        entry = Entry(
+            index=self.applier.index + 1, term=self.leading_term, context=context, data=data
+        )
+        batch = self.store.new_batch()
+        self.store.append(batch, [entry])
+        (applied,) = self.applier.apply(batch, [entry])
+        self.store.write(batch)
+        self.entries += 1
         self.keeper.entries_applied()
+        return applied
 
-    def revoke(self, lease: int) -> None:
-        del self.machine.leases[lease]
-        self.machine.changed_leases.add(lease)
-        self.keeper.entries_applied()
+    def command(self, data):
+        return self.apply(pack_origin(PROPOSAL, 1, 1, 1), data)
 
-    def ended(self) -> list[int]:
-        return [lease for _, lease, _ in self.proposed]
+    def commit(self):
+        log, self.log = self.log, []
+        for client, kind, data in log:
+            client.proposal_applied(0, self.apply(pack_origin(kind, 1, 1, 1), data))
+
+    def run(self, seconds, commit=True):
+        loop = self.loop
+        end = loop.now + seconds
+        while loop.calls and (due := min(loop.calls, key=lambda call: call.when)).when <= end:
+            loop.calls.remove(due)
+            loop.now = max(loop.now, due.when)
+            if not due.cancelled:
+                due.callback()
+            if commit:
+                self.commit()
+        loop.now = end
+
+    def renew(self, *leases):
+        async def renewing():
+            task = asyncio.ensure_future(self.keeper.renew(leases, 5))
+            await asyncio.sleep(0)
+            if not task.done():
+                self.commit()
+            return await task
+
+        return asyncio.run(renewing())
+
+    @property
+    def leases(self):
+        return self.applier.lease_holder.leases
 
 
-@pytest.fixture
-def node() -> Node:
-    return Node()
+@pytest.fixture(params=[1, 2])
+def node(request):
+    return Node(request.param)
 
 
-def test_a_lease_expires(node: Node) -> None:
-    node.grant(1, 10)
-    node.loop.run(3)
-    node.grant(2, 2)
-    node.loop.run(1.9)
-    assert node.proposed == []
-    node.loop.run(0.1 + 2 * LOOK_SECONDS)
-    assert node.ended() == [2]
-    node.revoke(2)
-    assert node.keeper.renew([1, 2, 3]) == {1: 10, 2: 0, 3: 0}
+def test_a_lease_expires_unless_it_is_renewed(node):
+    node.command(kv.lease_grant(1, 10))
+    node.run(3)
+    node.command(kv.lease_grant(2, 2))
+    node.run(1.9)
+    assert node.ended == []
+    node.run(0.1 + 2 * LOOK_SECONDS)
+    assert list(node.leases) == [1]
+    assert node.renew(1, 2, 3) == {1: 10, 2: 0, 3: 0}
     assert node.keeper.left([1]) == {1: 10.0}
-    node.loop.run(9.9)
-    assert node.ended() == [2], "it was renewed"
-    node.loop.run(1)
-    assert node.ended() == [2, 1]
-
-
-def test_a_lease_of_thousands_costs_what_it_costs_alone(node: Node) -> None:
-    class Leases(dict[int, int]):
-        def keys(self) -> NoReturn:
-            raise AssertionError("all leases were looked at")
-
-        __iter__ = keys
-
-    for lease in range(3000):
-        node.grant(lease, 10)
-    node.machine.leases = Leases(node.machine.leases)
-    for lease in range(2999):
-        node.revoke(lease)
-    node.loop.run(9)
-    assert node.keeper.renew([2999]) == {2999: 10}
-    assert len(node.keeper._queue) < 1100, "those that have ended are still there"
-    node.grant(2998, 10)
-    node.loop.run(9)
-    assert node.ended() == [], "a lease that was granted again has its full time"
-
-
-def test_after_an_election_every_lease_has_its_full_time(node: Node) -> None:
-    node.grant(1, 10)
-    node.loop.run(9)
-    node.leading_term = 0
-    node.loop.run(20)
-    assert node.proposed == [], "only a leader ends leases"
-    node.leading_term = 3
-    node.keeper.entries_applied()
-    node.loop.run(9.9)
-    assert node.proposed == []
-    node.loop.run(1)
-    assert node.ended() == [1]
-
-
-def test_a_lease_is_not_renewed_while_its_revocation_may_be_applied(node: Node) -> None:
-    refused, unknown = AdminError(Code.OVERLOADED, ""), AdminError(Code.TIMEOUT_UNKNOWN, "")
-    node.grant(1, 1)
-    node.loop.run(1 + LOOK_SECONDS)
-    assert node.keeper.renew([1]) == {1: 0}
-    node.proposed[0][2].request_failed(0, refused)
-    assert node.keeper.renew([1]) == {1: 1}, "the revocation was refused"
-    node.loop.run(1 + LOOK_SECONDS)
-    node.proposed[1][2].request_failed(0, unknown)
-    node.loop.run(RETRY_SECONDS + LOOK_SECONDS)
-    node.proposed[2][2].request_failed(0, refused)
-    assert node.keeper.renew([1]) == {1: 0}, "an earlier revocation may still be applied"
-
-
-def test_a_refused_revocation_is_repeated(node: Node) -> None:
-    node.refusal = AdminError(Code.OVERLOADED, "not now")
-    node.grant(1, 1)
-    node.loop.run(5)
-    times = [when for when, _, _ in node.proposed]
-    assert len(times) >= 3
-    assert all(later - earlier >= RETRY_SECONDS for earlier, later in pairwise(times))
-    node.revoke(1)
-    count = len(times)
-    node.loop.run(5)
-    assert len(node.proposed) == count
+    node.run(9.9)
+    assert list(node.leases) == [1]
+    node.run(1)
+    assert not node.leases
+    node.run(1)
     assert not node.loop.calls, "there is a timer without leases"
 
 
-def test_a_refusal_from_an_earlier_term_is_ignored(node: Node) -> None:
-    node.grant(1, 1)
-    node.loop.run(1 + LOOK_SECONDS)
-    node.leading_term = 2
-    node.keeper.entries_applied()
-    node.loop.run(2)
-    assert len(node.proposed) >= 2
-    node.proposed[0][2].request_failed(0, AdminError(Code.OVERLOADED, ""))
-    assert node.keeper.renew([1]) == {1: 0}
+def test_a_lease_that_is_renewed_in_time_costs_no_entry(node):
+    node.command(kv.lease_grant(1, 9))
+    before = node.entries
+    for _ in range(20):
+        node.run(3)
+        assert node.renew(1) == {1: 9}
+    assert node.entries == before
+
+
+def test_revoked_leases_leave_the_queues(node):
+    for lease in range(1, 1501):
+        node.command(kv.lease_grant(lease, 10))
+    for lease in range(1, 1500):
+        node.command(kv.lease_revoke(lease))
+    assert len(node.keeper._queue) < 1100
+    assert len(node.keeper._record_queue) < 1100
+    node.run(9)
+    node.command(kv.lease_grant(7, 10))
+    node.run(9)
+    assert list(node.leases) == [7], "a lease that was granted again has its full time"
+
+
+@pytest.mark.parametrize("term_seconds", [0.6, 2, 6, 9])
+def test_remaining_time_survives_elections(term_seconds):
+    node = Node()
+    node.command(kv.lease_grant(1, 10))
+    led = elections = 0
+    while node.leases:
+        assert led < 100
+        node.run(term_seconds)
+        led, elections = led + term_seconds, elections + 1
+        if node.leases:
+            node.restart(without_leader=0)
+    lived = node.ended[0][0] - 100
+    assert 10 <= lived <= 10 + 5 + elections * (CLOCK_SECONDS + LOOK_SECONDS)
+
+
+def test_at_cluster_version_1_a_new_leader_gives_the_full_time():
+    node = Node(1)
+    node.command(kv.lease_grant(1, 10))
+    node.run(9)
+    assert node.entries == 2, "an earlier release could not apply a deadline"
+    node.restart(1)
+    assert node.keeper.left([1]) == {1: 10}
+
+
+@pytest.mark.parametrize("recorded", [True, False])
+def test_a_renewal_removes_the_deadline_before_it_counts(recorded):
+    node = Node()
+    node.command(kv.lease_grant(1, 10))
+    node.run(9, commit=recorded)
+    assert node.renew(1) == {1: 10}
+    node.commit()
+    node.restart(0)
+    assert node.keeper.left([1]) == {1: 10}
+
+
+def test_a_deadline_does_not_end_a_later_lease_with_the_same_id():
+    node = Node()
+    node.command(kv.lease_grant(1, 10))
+    node.run(6, commit=False)
+    assert node.log
+    node.command(kv.lease_revoke(1))
+    node.command(kv.lease_grant(1, 100))
+    node.commit()
+    node.restart(0)
+    assert node.keeper.left([1]) == {1: 100}
+
+
+def test_deadlines_of_an_earlier_leader_are_refused():
+    node = Node()
+    node.command(kv.lease_grant(1, 10))
+    node.run(6, commit=False)
+    ((_, _, data),) = node.log
+    assert ControlCommand.FromString(data).lease_deadlines.leases == [1]
+    node.restart(0)
+    node.apply(pack_origin(CONTROL, 1, 1, 1), data)
+    assert not node.applier.lease_deadlines.deadlines
+
+
+def test_a_leader_keeps_no_time_before_it_has_applied_its_own_entry():
+    node = Node()
+    node.command(kv.lease_grant(1, 10))
+    node.run(9)
+    node.leading_term += 1
+    node.run(20)
+    assert node.ended == []
+    with pytest.raises(AdminError):
+        node.keeper.left([1])
+
+
+def test_ends_in_flight_are_bounded_and_not_repeated(node):
+    for lease in range(1, 1001):
+        node.command(kv.lease_grant(lease, 1))
+    node.run(20, commit=False)
+    assert len(node.ended) == ENDS_IN_FLIGHT_MAX
+    node.commit()
+    node.run(LOOK_SECONDS)
+    assert sorted(lease for _, lease in node.ended) == list(range(1, 1001))
+    assert not node.leases
+
+
+def test_keys_in_flight_are_bounded(node):
+    for lease in (1, 2, 3):
+        node.command(kv.lease_grant(lease, 1))
+        puts = [kv.put(b"%d/%d" % (lease, n), b"", lease=lease) for n in range(600)]
+        node.command(kv.txn([], puts))
+    assert 600 < KEYS_IN_FLIGHT_MAX < 1200
+    node.run(5, commit=False)
+    assert len(node.ended) == 1
+    node.commit()
+    node.run(1)
+    assert not node.leases
+
+
+def test_a_lease_is_not_renewed_while_its_end_may_be_applied():
+    node = Node(1)
+    refused, unknown = AdminError(Code.OVERLOADED, ""), AdminError(Code.TIMEOUT_UNKNOWN, "")
+    node.command(kv.lease_grant(1, 1))
+    node.run(1 + LOOK_SECONDS, commit=False)
+    assert node.renew(1) == {1: 0}
+    node.log.pop()[0].request_failed(0, refused)
+    assert node.renew(1) == {1: 1}, "the end was refused"
+    node.run(1 + LOOK_SECONDS, commit=False)
+    node.log.pop()[0].request_failed(0, unknown)
+    node.run(RETRY_SECONDS + LOOK_SECONDS, commit=False)
+    node.log.pop()[0].request_failed(0, refused)
+    assert node.renew(1) == {1: 0}, "an earlier end may still be applied"
+
+
+def test_a_refused_end_is_repeated_after_a_pause(node):
+    node.refusal = AdminError(Code.OVERLOADED, "not now")
+    node.command(kv.lease_grant(1, 1))
+    node.run(5)
+    times = [when for when, _ in node.ended]
+    assert len(times) >= 3
+    assert all(later - earlier >= RETRY_SECONDS for earlier, later in pairwise(times))
+
+
+def test_a_refusal_from_an_earlier_term_is_ignored():
+    node = Node(1)
+    node.command(kv.lease_grant(1, 1))
+    node.run(1 + LOOK_SECONDS, commit=False)
+    client = node.log.pop()[0]
+    node.leading_term += 1
+    node.apply(b"", b"")
+    node.run(2, commit=False)
+    assert node.log
+    client.request_failed(0, AdminError(Code.OVERLOADED, ""))
+    assert node.renew(1) == {1: 0}

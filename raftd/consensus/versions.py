@@ -1,0 +1,258 @@
+"""The cluster version, and the features of state machines: what all members can apply.
+
+Members announce what their code supports. The leader raises the cluster version by a log entry
+once every member, learners included, is connected and allows the next one. It also records the
+features of each member's own state machines, so that they are known while the member is down.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import HOLD_ELECTIONS, Told
+from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
+from raftd.state_machine.catalog import Features, features_of
+from raftd.state_machine.hosted import HostedMachine
+from raftd.state_machine.registry import BUILT_IN
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
+from raftd.version import __version__
+from raftwire.errors import AdminError, Code
+from raftwire.peer import ControlCommand
+from raftwire.proto.peer_pb2 import MachineSupport, Support
+
+_ANSWER_SECONDS: Final = 10.0
+
+
+class MemberVersion(NamedTuple):
+    """What a member has announced over its present connection; all empty if it has none."""
+
+    software: str = ""
+    supported: int = 0  # The highest cluster version that its code can apply.
+    allowed: int = 0  # The same, or less if its settings hold the cluster version back.
+    # None: its release does not announce any.
+    features: Features | None = None
+
+
+class Versions:
+    """What the members support, and what follows from it."""
+
+    def __init__(self, node: RaftLoop, applier: Applier, wall_ms: Callable[[], int]) -> None:
+        self._node = node
+        self._wall_ms = wall_ms
+        self._applier = applier
+        self._announced: dict[int, MemberVersion] = {}
+        self._features: Features = {
+            name: frozenset(getattr(hosted.machine, "features", tuple)())
+            for name, hosted in applier.hosted.items()
+            if name not in BUILT_IN
+        }
+        self._in_flight = False
+        self._changed = True
+        self._seen = self.current
+        self._guard()
+
+    @property
+    def current(self) -> int:
+        """The cluster version as of the last applied entry."""
+        return self._applier.settings.cluster_version
+
+    # --- announcements ------------------------------------------------------------------------
+
+    def own(self) -> Support:
+        """Return what this node announces."""
+        mine = self.of(self._node.id)
+        return Support(
+            version=mine.software,
+            cluster_version_max=mine.supported,
+            cluster_version_allowed=mine.allowed,
+            machines=_machines(self._features),
+        )
+
+    def of(self, node_id: int) -> MemberVersion:
+        """Return what a member supports."""
+        if node_id != self._node.id:
+            return self._announced.get(node_id, MemberVersion())
+        limit = self._node.config.max_cluster_version or CLUSTER_VERSION_MAX
+        allowed = min(limit, CLUSTER_VERSION_MAX)
+        return MemberVersion(__version__, CLUSTER_VERSION_MAX, allowed, self._features)
+
+    def members(self) -> dict[int, MemberVersion]:
+        """Return what each member supports, learners and both sides of a joint change included."""
+        return {node_id: self.of(node_id) for node_id in sorted(self._node.raft.prs.ids())}
+
+    def heard(self, peer_id: int, support: Support) -> None:
+        """Take what a connected node announces."""
+        self.connected(
+            peer_id,
+            MemberVersion(
+                support.version[:100],
+                support.cluster_version_max,
+                support.cluster_version_allowed,
+                features_of(support.machines),
+            ),
+        )
+
+    def connected(self, peer_id: int, version: MemberVersion) -> None:
+        """Take what is known of a connected node."""
+        if self._announced.get(peer_id) != version:
+            self._announced[peer_id] = version
+            self.reconsider()
+            self._node.wake()
+
+    def lost(self, peer_id: int) -> None:
+        """Forget what a node has announced: it may come back with other code."""
+        self._announced.pop(peer_id, None)
+
+    # --- refusals -----------------------------------------------------------------------------
+
+    def obstacles(self, version: int = CLUSTER_VERSION_MAX) -> dict[int, str]:
+        """Return the members that keep the cluster below ``version``, each with the reason."""
+        found: dict[int, str] = {}
+        for node_id, member in self.members().items() if self.current < version else ():
+            if not member.supported:
+                found[node_id] = "is not connected"
+            elif member.supported < version:
+                found[node_id] = f"runs raftd {member.software}"
+            elif member.allowed < version:
+                found[node_id] = f"has max-cluster-version {member.allowed}"
+        return found
+
+    def refusal(self, version: int, what: str) -> AdminError | None:
+        """Return the refusal of ``what`` if the cluster is below ``version``."""
+        if self.current >= version:
+            return None
+        obstacles = self.obstacles(version)
+        words = f"{what} needs cluster version {version}, and this cluster has {self.current}"
+        if not obstacles:
+            return AdminError(
+                Code.UNSUPPORTED, f"{words}; it is being raised", hint="try again", retryable=True
+            )
+        return AdminError(
+            Code.UNSUPPORTED,
+            f"{words}: " + ", ".join(f"node {k} {why}" for k, why in obstacles.items()),
+            hint="start every member with the new release and without --max-cluster-version; "
+            "the leader then raises the version",
+            details={
+                "reason": "cluster_version",
+                "cluster_version": self.current,
+                "needed": version,
+                "members": ",".join(map(str, obstacles)),
+            },
+        )
+
+    async def require(self, version: int, what: str) -> None:
+        """Return if the cluster has ``version``, or reaches it in a moment; else AdminError."""
+        node = self._node
+
+        def decided() -> bool:
+            lags = (0 < member.allowed < version for member in self.members().values())
+            return self.current >= version or any(lags)
+
+        patience = HOLD_ELECTIONS * node.election_timeout
+        if self.current >= version:
+            return
+        if not await node.until(decided, node.loop.time() + patience) and not node.reads.can_ask():
+            raise node.cluster.no_leader_error()
+        if (refused := self.refusal(version, what)) is not None:
+            raise refused
+
+    def _known_features(self) -> dict[int, Features]:
+        """Return the features of each member, as far as they are known."""
+        recorded = self._applier.catalog.features
+        found = {
+            node_id: recorded.get(node_id) if member.features is None else member.features
+            for node_id, member in self.members().items()
+        }
+        return {node_id: features for node_id, features in found.items() if features is not None}
+
+    def check(self, name: str, command: bytes) -> AdminError | None:
+        """Return the refusal of a command that some member could not apply; None: all can."""
+        hosted = self._applier.named(name)
+        if name and (refused := self.refusal(2, f"the state machine {name!r}")) is not None:
+            return refused
+        try:
+            version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
+            lacking = {} if hosted.name in BUILT_IN else self._lacking(hosted, command)
+        except Exception:
+            return None  # The command is malformed, which `apply` reports.
+        if not lacking:
+            return self.refusal(version, "this command")
+        return AdminError(
+            Code.UNSUPPORTED,
+            "; ".join(f"the code of node {k} lacks {what}" for k, what in lacking.items()),
+            hint="run the new code on every member first",
+            details={"reason": "lacks", "members": ",".join(map(str, lacking))},
+        )
+
+    def _lacking(self, hosted: HostedMachine, command: bytes) -> dict[int, str]:
+        """Return the members whose code cannot apply a command, each with what it lacks."""
+        lacks = getattr(hosted.machine, "lacks", lambda command, features: "")
+        verdicts: dict[frozenset[str] | None, str] = {None: f"the state machine {hosted.name!r}"}
+        found = {}
+        for node_id, machines in self._known_features().items():
+            features = machines.get(hosted.name)
+            if features not in verdicts:
+                verdicts[features] = lacks(command, features)
+            if verdicts[features]:
+                found[node_id] = verdicts[features]
+        return found
+
+    def _guard(self) -> None:
+        """Have `check` see the proposals that it could refuse; the others cost nothing."""
+        applier = self._applier
+        names = applier.hosted.keys() if self.current < CLUSTER_VERSION_MAX else self._features
+        checked = {"" if name == applier.default.name else name for name in names}
+        self._node.proposals.guard(applier.default.name, applier.hosted, checked, self.check)
+
+    # --- the leader ---------------------------------------------------------------------------
+
+    def reconsider(self) -> None:
+        """The leader, the members, their code or this node's settings have changed."""
+        self._changed = True
+        self.consider()
+
+    def consider(self) -> None:
+        """Propose what is due; called after entries were applied."""
+        if self._seen != self.current:
+            self._seen, self._changed = self.current, True
+            self._node.log.info("cluster version raised", version=self.current)
+            self._guard()
+        if not self._changed or self._in_flight or not self._node.is_leader:
+            return
+        self._changed = False
+        members, command = self.members(), ControlCommand()
+        version = min((member.allowed for member in members.values()), default=0)
+        if version > self.current:
+            command.set_version.version = version
+            command.set_version.members.extend(members)
+            command.set_version.unix_ms = self._wall_ms()
+        elif self.current >= 2:
+            recorded = self._applier.catalog.features
+            for node_id, member in members.items():
+                features = member.features
+                if features is None or not (features or self._features or node_id in recorded):
+                    continue
+                if features != recorded.get(node_id):
+                    command.set_support.members.add(id=node_id, machines=_machines(features))
+        if command.WhichOneof("command") is None:
+            return
+        # Ahead of the clients' proposals, so that a new cluster applies none at version 1.
+        refused = self._node.proposals.propose_control(
+            Told(self._answered),
+            0,
+            command.SerializeToString(),
+            _ANSWER_SECONDS,
+            local=True,
+            first=True,
+        )
+        self._in_flight = refused is None
+        self._changed = refused is not None
+
+    def _answered(self, result: object) -> None:
+        self._in_flight, self._changed = False, True
+        if not (isinstance(result, Applied) and result.outcome is ApplyOutcome.APPLIED):
+            self._node.loop.call_at(self._node.loop.time() + 1.0, self.consider)
+
+
+def _machines(features: Features) -> Iterable[MachineSupport]:
+    return [MachineSupport(name=name, features=sorted(features[name])) for name in sorted(features)]

@@ -1,0 +1,53 @@
+"""Replicated records about code: the state machines in use, and what each member supports."""
+
+from collections.abc import Container, Iterable, Mapping
+
+from raftd.state_machine.write_buffer import Records
+from raftd.storage import keys
+from raftd.storage.kvstore import ColumnFamily, KeyValueStore
+from raftwire.proto.peer_pb2 import MachineSupport, MemberSupport
+
+Features = Mapping[str, frozenset[str]]
+"""The features of one member's own state machines, by machine."""
+
+
+def features_of(machines: Iterable[MachineSupport]) -> Features:
+    """Return what a member has announced, in a form that can be compared."""
+    return {machine.name: frozenset(machine.features) for machine in machines}
+
+
+class Catalog(Records):
+    """The catalog stored under ``epoch``; empty at cluster version 1.
+
+    Attributes:
+        machines: The named state machines that have received a command, each with whether it has
+            hooks. A member that lacks one with hooks cannot apply the entries that call them.
+        features: What each member announced last, by id. A member that is down cannot be asked.
+    """
+
+    def __init__(self, kv: KeyValueStore, epoch: int) -> None:
+        super().__init__(kv, ColumnFamily.SESSIONS, epoch)
+        self.machines = {
+            name.decode(): bool(hooks) for name, hooks in self.stored(keys.MACHINE_IN_USE)
+        }
+        self.features: dict[int, Features] = {}
+        for _, record in self.stored(keys.MEMBER_SUPPORT):
+            member = MemberSupport.FromString(record)
+            self.features[member.id] = features_of(member.machines)
+
+    def use(self, name: str, has_hooks: bool) -> None:
+        """Note that a named state machine receives a command."""
+        if self.machines.get(name) is not has_hooks:
+            self.machines[name] = has_hooks
+            self.unsaved[keys.MACHINE_IN_USE + name.encode()] = b"hooks" if has_hooks else b""
+
+    def record(self, member: MemberSupport) -> None:
+        """Store what a member supports."""
+        self.features[member.id] = features_of(member.machines)
+        self.unsaved[keys.MEMBER_SUPPORT + keys.pack_u64(member.id)] = member.SerializeToString()
+
+    def keep_only(self, members: Container[int]) -> None:
+        """Forget the nodes that have left the cluster."""
+        for node_id in [node_id for node_id in self.features if node_id not in members]:
+            del self.features[node_id]
+            self.unsaved[keys.MEMBER_SUPPORT + keys.pack_u64(node_id)] = None

@@ -1,0 +1,191 @@
+"""One state machine with its records: how its methods are called, and what a failure comes to."""
+
+import enum
+import inspect
+import sys
+from collections.abc import Callable
+from typing import Final
+
+from raftd.state_machine.interface import (
+    ApplyContext,
+    BufferedStateMachine,
+    CannotApply,
+    CommandRefused,
+    MachineError,
+    Reader,
+    StateMachine,
+)
+from raftd.state_machine.write_buffer import WriteBuffer
+from raftd.storage.kvstore import StoreError
+
+_STACK_FRAMES: Final = 10_000
+"""Frames of the stack for a command that needs more than are usually left."""
+
+_MARK: Final = b"\xff"
+"""Encloses the reason code at the start of a refusal; UTF-8 text never contains this byte."""
+
+_HOOKS: Final = ("advance", "make_room", "restored")
+
+
+class ApplyOutcome(enum.IntEnum):
+    """What applying came to. Both are final and the same on every member."""
+
+    APPLIED = 1
+    REFUSED = 2
+
+
+_APPLIED: Final = ApplyOutcome.APPLIED
+
+
+class ApplyError(Exception):
+    """An entry that this raftd cannot apply; it must stop, or it would diverge from the others."""
+
+
+def read_refusal(result: bytes | None) -> tuple[str, str]:
+    """Return the text and the reason code of a refused entry's result; the code may be empty."""
+    text, reason = result or b"the state machine refused it", b""
+    if text.startswith(_MARK):
+        reason, _, text = text[1:].partition(_MARK)
+    return text.decode(errors="replace"), reason.decode(errors="replace")
+
+
+class HostedMachine:
+    """A state machine that this member runs.
+
+    Attributes:
+        name: Its name in the cluster.
+        reader: Its records as of the last applied entry; replaced when a snapshot is installed.
+        on_failure: Called with the index of a command that it failed at, and the exception.
+    """
+
+    context: WriteBuffer
+    reader: Reader
+
+    def __init__(
+        self, name: str, machine: StateMachine, on_failure: Callable[[int, Exception], None]
+    ) -> None:
+        self.name = name
+        self.machine = machine
+        self._on_failure = on_failure
+        self._buffered = isinstance(machine, BufferedStateMachine)
+        # A plug-in that holds writes back is made to write after each command. Otherwise the
+        # failure of one command, which reopens the machine, would lose the writes of earlier ones.
+        self._finish_command = None if self._buffered else _finish_of(machine)
+
+    def open(self, context: WriteBuffer) -> None:
+        """Load the machine from these records."""
+        self.context = self.reader = context
+        self.machine.open(context)
+
+    @property
+    def has_hooks(self) -> bool:
+        """Whether the machine may write at entries that are not its own commands."""
+        kind = type(self.machine)
+        return any(getattr(kind, hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS)
+
+    def query(self, request: bytes) -> bytes:
+        """Answer a read from the applied state; CommandRefused if it is not understood."""
+        return self.machine.query(self.context, request)
+
+    def finish(self) -> None:
+        """Have the machine write what it has held back during a batch of entries."""
+        if self._buffered:
+            self.machine.finish(self.context)
+
+    def run(
+        self, method: Callable[..., bytes | None], *command: bytes, deep: bool = False
+    ) -> tuple[ApplyOutcome, bytes]:
+        """Call a method of the state machine; a refusal, and most failures, change nothing."""
+        context, machine = self.context, self.machine
+        context.begin()
+        try:
+            answer = method(context, *command)
+            if answer is not None and not isinstance(answer, bytes):
+                raise TypeError(f"{method.__name__} returned {type(answer).__name__}, not bytes")
+            if self._finish_command is not None:
+                self._finish_command(context)
+            return _APPLIED, answer or b""
+        except CommandRefused as refusal:
+            outcome = ApplyOutcome.REFUSED, self._encode(refusal)
+            if not context.undo():
+                return outcome
+        except CannotApply as error:
+            raise ApplyError(
+                f"the state machine {self.name!r} on this node cannot apply committed entry"
+                f" {context.index}: {error}; nothing is lost: start the node with code that can"
+            ) from error
+        except (StoreError, OSError, MemoryError) as error:
+            # A fault of this node, not of the command.
+            raise MachineError(
+                f"the state machine could not apply entry {context.index} on this node"
+                f" ({type(error).__name__}: {error}); correct the cause, then start the node again"
+            ) from error
+        except Exception as error:
+            context.undo()
+            if isinstance(error, RecursionError) and not deep:
+                machine.open(context)
+                return self._run_deep(method, *command)
+            self._on_failure(context.index, error)
+            outcome = ApplyOutcome.REFUSED, _failed(error)
+        if self._buffered:
+            raise MachineError(
+                f"the state machine {machine.name!r} failed at entry {context.index}:"
+                f" {read_refusal(outcome[1])[0]}; this is a fault of raftd; report it"
+            )
+        # What the machine keeps in memory may be half changed.
+        machine.open(context)
+        return outcome
+
+    def _encode(self, refusal: CommandRefused) -> bytes:
+        text = str(refusal).encode(errors="backslashreplace")
+        # Results are part of the digest, and version 1 has no reason codes.
+        if refusal.reason and self.context.settings.cluster_version >= 2:
+            return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
+        return text
+
+    def _run_deep(
+        self, method: Callable[..., bytes | None], *command: bytes
+    ) -> tuple[ApplyOutcome, bytes]:
+        """Call a method again that ran out of stack.
+
+        How much stack was left depends on the caller. Now it is the same, and more, on every
+        member, so all come to the same result.
+        """
+        limit = sys.getrecursionlimit()
+        sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
+        try:
+            return self.run(method, *command, deep=True)
+        finally:
+            sys.setrecursionlimit(limit)
+
+
+def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:
+    """Return the machine's own ``finish``; None if it has none, or one that is not the hook."""
+    found = getattr(type(machine), "finish", StateMachine.finish)
+    # One release had no such hook, so a machine may use the name for a method of its own.
+    if found is StateMachine.finish or hasattr(found, "__wrapped__"):
+        return None
+    try:
+        inspect.signature(machine.finish).bind(None)
+    except TypeError:
+        return None
+    return machine.finish
+
+
+def _failed(error: Exception) -> bytes:
+    """Return the refusal of a command that the machine failed at.
+
+    Without the error's text, which may differ from member to member.
+    """
+    name = type(error).__name__
+    return (
+        f"the state machine failed at this command ({name}); nothing was changed; the log of every "
+        "member says where"
+    ).encode()
+
+
+def _stack_depth() -> int:
+    depth, frame = 0, sys._getframe()
+    while frame.f_back is not None:
+        depth, frame = depth + 1, frame.f_back
+    return depth
