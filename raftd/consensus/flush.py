@@ -54,19 +54,27 @@ class Flusher:
     def flush(self, mark: int) -> None:
         """Flush in the thread, then call ``done`` with ``mark``."""
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="flush", daemon=True)
-            self._thread.start()
+            thread = threading.Thread(target=self._run, name="flush", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:  # The main thread of a program that embeds the node has ended.
+                self._loop.call_soon(self._done, mark, *self._flush())
+                return
+            self._thread = thread
         self._marks.put(mark)
+
+    def _flush(self) -> tuple[float, BaseException | None]:
+        started = time.perf_counter()
+        failure: BaseException | None = None
+        try:
+            self._sync()
+        except BaseException as error:
+            failure = error
+        return time.perf_counter() - started, failure
 
     def _run(self) -> None:
         while (mark := self._marks.get()) is not None:
-            started = time.perf_counter()
-            failure: BaseException | None = None
-            try:
-                self._sync()
-            except BaseException as error:
-                failure = error
-            seconds = time.perf_counter() - started
+            seconds, failure = self._flush()
             try:
                 self._loop.call_soon_threadsafe(self._done, mark, seconds, failure)
             except RuntimeError:
@@ -91,11 +99,17 @@ class Threads:
     def __init__(self) -> None:
         # Its own: its threads end with the member, whatever event loop that runs on.
         self._executor = ThreadPoolExecutor(4, "raftd")
+        self._closed = False
         self._running: set[asyncio.Future[Any]] = set()
 
     async def run(self, action: Callable[[], T]) -> T:
         """Do something in a thread; return what it returns."""
-        future = asyncio.get_running_loop().run_in_executor(self._executor, action)
+        try:
+            future = asyncio.get_running_loop().run_in_executor(self._executor, action)
+        except RuntimeError:
+            if self._closed:
+                raise
+            return action()  # Python starts no such work once the main thread has ended.
         self._running.add(future)
         future.add_done_callback(self._running.discard)
         return await asyncio.shield(future)
@@ -121,4 +135,5 @@ class Threads:
         """Wait for threads that still run, and end them."""
         if self._running:
             await asyncio.wait(set(self._running))
+        self._closed = True
         self._executor.shutdown()
