@@ -11,6 +11,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from raftctl.ports import free_port
 from tests.releases import PROGRAMS, RECORDED, ROOT
 from tests.releases.build import build, clean_environment
 
@@ -100,8 +101,12 @@ def record_examples(release, target):
 
 def record_surface(release, target):
     with tempfile.TemporaryDirectory(dir="/tmp") as work:
-        run(release, "surface.py", work)
-        write_json(target / "surface.json", json.loads(Path(work, "surface.json").read_text()))
+        run(release, "surface.py", work, *(str(free_port()) for _ in range(4)))
+        sections = json.loads(Path(work, "surface.json").read_text())
+    (target / "surface").mkdir(exist_ok=True)
+    for name, found in sections.items():
+        lines = [f"{json.dumps(key)}: {json.dumps(value)}" for key, value in found.items()]
+        (target / "surface" / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
 PARTS = {"data": record_data, "examples": record_examples, "surface": record_surface}

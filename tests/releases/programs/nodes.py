@@ -28,9 +28,12 @@ def wait_for(what, holds):
     raise TimeoutError(f"waited 60 s for {what}")
 
 
+def output(*command):
+    return subprocess.check_output([str(word) for word in command], text=True)
+
+
 def raftctl(*arguments):
-    command = [BIN / "raftctl", "--timeout", "30s", *map(str, arguments)]
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return output(BIN / "raftctl", "--timeout", "30s", *arguments)
 
 
 def plug_in(folder, source):
@@ -45,8 +48,9 @@ def plug_in(folder, source):
 class Nodes:
     """A cluster with its data in ``folder/ID``."""
 
-    def __init__(self, folder, machine, size, *options):
+    def __init__(self, folder, machine, size, *options, address=address):
         self.folder, self.machine, self.size, self.options = folder, machine, size, options
+        self.address = address
         self.processes = {}
         folder.mkdir(exist_ok=True)
 
@@ -67,10 +71,10 @@ class Nodes:
             return client.status()
 
     def start(self, *ids, more=()):
-        peers = ",".join(f"{one}={address(one)}" for one in range(1, self.size + 1))
+        peers = ",".join(f"{one}={self.address(one)}" for one in range(1, self.size + 1))
         for node_id in ids:
             first = ["--peers", peers, "--state-machine", self.machine]
-            later = ["--join", address(1), "--listen", address(node_id)]
+            later = ["--join", self.address(1), "--listen", self.address(node_id)]
             command = [BIN / "raftd", "--id", str(node_id), "--data-dir", str(node_id)]
             command += ["--admin-socket", self.socket(node_id), *self.options, *more]
             with (self.folder / f"{node_id}.log").open("ab") as log:

@@ -1,0 +1,71 @@
+"""The parts of a release's surface that today's code does not offer, as patterns, by section.
+
+Nothing is added here to make a test pass: a name that was public gets an alias. Each conflict is
+in man/upgrade.md with the line to change.
+"""
+
+CONFLICTS = {
+    # 5dae991 gave these another meaning, and one program cannot serve both releases.
+    "8f384db": {
+        "python": [
+            "raft.Config(batch_append=)",
+            "raft.Config(check_quorum=)",
+            "raft.Config(max_size_per_msg=)",
+            "raft.Config(pre_vote=)",
+        ],
+        "json": ["*.health.reasons[]"],
+        "protobuf": [
+            "raftwire.admin.Health 3",
+            "raftwire.kv.KvCommand [234]",
+            "raftwire.kv.KvResult [45]",
+            # The same fields under other names; Python has aliases.
+            "eraftpb.ConfState 10[36]",
+            "eraftpb.Message 100",
+            # Between members, and members of 8f384db are refused.
+            "raftwire.peer.ControlCommand 4",
+            "raftwire.peer.PeerFrame [78]",
+            "raftwire.peer.Query*",
+            "raftwire.peer.SetClock *",
+        ],
+    },
+}
+
+INTERNALS = {
+    # Without an underscore, but in no manual page and of no use to a program.
+    "python": [
+        # The wording of errors.
+        "raft.*(message=)",
+        "raft.*(msg_type=)",
+        "raft.*(reason=)",
+        "raft.*.default",
+        # Checks of invariants.
+        "raft.Inflights.check",
+        "raft.Unstable.check",
+        # Methods that a logger once had to have.
+        "raft.Logger.critical",
+        "raft.Logger.error",
+        # The core's inner state.
+        "raft.Raft.departed_leader",
+        "raft.Raft.fetches_asynchronously",
+        "raft.Raft.flush_appends",
+        "raft.Raft.gives_leases",
+        "raft.Raft.handover_tried",
+        "raft.Raft.has_messages",
+        "raft.Raft.leave_requested",
+        "raft.Raft.quiet_until",
+        "raft.Raft.reduce_uncommitted_size",
+        "raft.Raft.transfer_elapsed",
+        "raft.Raft.transfer_ticks_limit",
+        # The clients' plumbing.
+        "raftwire.*Client.open_connection",
+        "raftwire.*Client.resumed",
+        "raftwire.*Client.turn",
+        "raftwire.FrameError.oversized",
+        # Type variables, aliases of types and constants of a module.
+        "*.[PST]",
+        "raftd.embed.TIMEOUT",
+        "raftd.replicated_object.Propose",
+        "raftd.state_machine.ENTRY_POINT_GROUP",
+        "raftwire.client.SocketPath",
+    ],
+}
