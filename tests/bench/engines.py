@@ -27,6 +27,7 @@ from raftd.member import Member
 from raftd.membership.peers import PeerSession
 from raftd.process import memory as heap
 from raftd.service.unix_socket import AdminConnection, AdminServer
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.telemetry import logger as log
 from raftd.transport.inbound import Connection
 from raftd.transport.tls import PLAINTEXT
@@ -49,7 +50,12 @@ _IDLE_ROUNDS: Final = 5
 class _Wire:
     """Where the frames of one node to another go."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, connection: Connection) -> None:
+    held = False
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, peer_id: int, connection: Connection
+    ) -> None:
+        self.peer_id = peer_id
         self._loop = loop
         self._connection = connection
         self.state = SimpleNamespace(reachable=True)
@@ -162,7 +168,8 @@ class Bench:
                     connection._session = PeerSession(
                         receiver.peers, sender.consensus.id, connection
                     )
-                    wire = _Wire(self.loop, connection)
+                    receiver.versions.heard(sender.consensus.id, sender.versions.own())
+                    wire = _Wire(self.loop, receiver.consensus.id, connection)
                     sender.outbound._links[receiver.consensus.id] = wire  # type: ignore[assignment]
         self.loop.set_exception_handler(self._broken)
         for member, _ in self.members:
@@ -171,9 +178,9 @@ class Bench:
         first = self.members[0][0].consensus
         first.call(first.raw.campaign)
         deadline = self.loop.time() + 10
-        while not all(member.consensus.raft.leader_id == 1 for member, _ in self.members):
+        while not all(member.versions.current == CLUSTER_VERSION_MAX for member, _ in self.members):
             if self.loop.time() > deadline:
-                raise BenchError("nobody was elected")
+                raise BenchError("nobody was elected, or the cluster version was not raised")
             await asyncio.sleep(0.01)
 
     def _broken(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
