@@ -1,0 +1,52 @@
+"""Leases on real nodes: remaining time across elections and restarts, and many that end at once."""
+
+import asyncio
+import time
+
+from raftwire import AsyncClient
+from tests.harness.processes import DEADLINE, Cluster, wait_for
+
+
+def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
+    with Cluster(3) as cluster:
+        cluster.start()
+        with cluster.client(timeout=DEADLINE) as client:
+            granted = time.monotonic()
+            lease = client.kv.grant(4)
+            client.kv.put("held", "x", lease=lease)
+
+            def recorded():
+                entries = client.log_read(types=["control"])
+                return any(entry.description == "lease_deadlines" for entry in entries)
+
+            wait_for("the deadline to be recorded", recorded)
+            cluster.catch_up()
+            for node in cluster.nodes.values():
+                node.kill()
+            cluster.start()
+            assert client.kv.time_left(lease) <= 2.01
+
+            def gone_after_an_election():
+                client.transfer_leader(cluster.follower())
+                time.sleep(0.5)  # The length of a term, far less than the lease.
+                return client.kv.get("held") is None
+
+            wait_for("the lease to end", gone_after_an_election)
+            assert time.monotonic() - granted >= 4
+
+
+def test_thousands_of_leases_are_each_ended_by_one_entry():
+    count = 3000
+
+    async def grant(socket):
+        async with AsyncClient(socket, timeout=DEADLINE) as client:
+            for _ in range(count // 200):
+                await asyncio.gather(*(client.kv.grant(2) for _ in range(200)))
+
+    with Cluster(1) as cluster:
+        cluster.start()
+        asyncio.run(grant(str(cluster[1].socket)))
+        with cluster.client(timeout=DEADLINE) as client:
+            wait_for("the leases to end", lambda: not list(client.kv.leases()))
+            entries = [entry for entry in client.log_read() if entry.state_machine == "kv"]
+        assert sum(not entry.key for entry in entries) == count
