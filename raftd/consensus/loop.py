@@ -87,6 +87,7 @@ class RaftLoop(NodeContext):
         self._next_tick = 0.0
         self.leader_heard = self.loop.time()
         self._led = False
+        self._led_term = 0
         self._change = asyncio.Event()
         self._conf_seen: tuple[int, int, tuple[int, ...]] = (-1, 0, ())
 
@@ -297,6 +298,9 @@ class RaftLoop(NodeContext):
             self.raw.expire_lease()
         if self._inbox:
             self._step_inbox()
+        if self.raft.leader_id == self.id and self.raft.term != self._led_term:
+            self._led_term = self.raft.term
+            self.owner.elected()
         self.proposals.turn()
         self.reads.turn()
         self._pump()
@@ -427,8 +431,6 @@ class RaftLoop(NodeContext):
         if soft_state.leader_id:
             self.proposals.new_leader()
             self.reads.new_leader()
-            if self.is_leader:
-                self.owner.elected()
             self.schedule()
 
     def _note_conf_state(self) -> None:

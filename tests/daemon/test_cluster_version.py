@@ -62,7 +62,7 @@ def test_a_learner_holds_the_version_back():
         cluster.start()
         learner = cluster.join(2, 1)
         with cluster.client(1, timeout=DEADLINE) as client:
-            client.member_add(2, learner.address, learner=True)
+            client.member_add_learner(2, learner.address)
             learner.kill()
             cluster[1].terminate()
             cluster.start(1)
@@ -84,7 +84,7 @@ def test_log_and_kv_share_a_cluster_through_a_crash_and_a_snapshot():
         cluster.start()
         newcomer = cluster.join(4, 1, 2, 3)
         with cluster.client(1, timeout=DEADLINE) as client:
-            client.member_add(4, newcomer.address, learner=True)
+            client.member_add_learner(4, newcomer.address)
         cluster.catch_up()
         with newcomer.client(DEADLINE) as client:
             assert client.kv.get("k").value == b"v"

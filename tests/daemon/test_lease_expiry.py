@@ -3,8 +3,14 @@
 import asyncio
 import time
 
-from raftwire import AsyncClient
+from raftwire import AsyncClient, admin, kv
+from raftwire.proto.kv_pb2 import KvLeases, KvQuery
 from tests.harness.processes import DEADLINE, Cluster, wait_for
+
+
+def leases(client):
+    request = KvQuery(leases=KvLeases()).SerializeToString()
+    return kv.read_query(client.query(request, state_machine="kv").result).leases
 
 
 def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
@@ -24,7 +30,7 @@ def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
             for node in cluster.nodes.values():
                 node.kill()
             cluster.start()
-            assert client.kv.time_left(lease) <= 2.01
+            assert client.call(admin.leases([lease], renew=False)).leases[0].left_ms <= 2010
 
             def gone_after_an_election():
                 client.transfer_leader(cluster.follower())
@@ -47,6 +53,6 @@ def test_thousands_of_leases_are_each_ended_by_one_entry():
         cluster.start()
         asyncio.run(grant(str(cluster[1].socket)))
         with cluster.client(timeout=DEADLINE) as client:
-            wait_for("the leases to end", lambda: not list(client.kv.leases()))
+            wait_for("the leases to end", lambda: not leases(client))
             entries = [entry for entry in client.log_read() if entry.state_machine == "kv"]
         assert sum(not entry.key for entry in entries) == count
