@@ -117,7 +117,8 @@ class Proposal:
     deadline: float
     hold_until: float
     started: float
-    local: bool = False  # Only this node may append it, as the leader.
+    # Only this node may append it, as the leader of this term; 0: any leader may.
+    only_in_term: int = 0
     expect_index: int = 0  # The only index at which it may be appended; 0: any.
     term: int = 0  # Term of the leader that has received it; 0 while it is held.
 

@@ -77,7 +77,7 @@ class Proposals(Requests):
         self._proposals = PendingProposals()
         self._forwards: list[tuple[int, Forward]] = []
         self._forward_after = 0.0
-        # Until then a held proposal may have an expected index, so each must be looked at.
+        # Until then a held proposal may have a condition, so each must be looked at.
         self._conditions_until = 0.0
         self.guard("", (), (), lambda machine, data: None)
 
@@ -131,10 +131,15 @@ class Proposals(Requests):
             return over_limit("max_apply_lag", self.apply_lag, config.max_apply_lag, words)
         refusal = self._hold(PROPOSAL, client, request_id, data, key, seconds, machine)
         if expect_index and refusal is None:
-            proposal = self._proposals.held[-1]
-            proposal.expect_index, proposal.local = expect_index, True
-            self._conditions_until = max(self._conditions_until, proposal.deadline)
+            self._bind_to_term().expect_index = expect_index
         return refusal
+
+    def _bind_to_term(self) -> Proposal:
+        """Let only the present leadership of this node append the newest proposal; return it."""
+        proposal = self._proposals.held[-1]
+        proposal.only_in_term = self._raft.term if self._raft.leader_id == self._id else -1
+        self._conditions_until = max(self._conditions_until, proposal.deadline)
+        return proposal
 
     def _vet(self, machine: str, data: bytes) -> AdminError | None:
         if machine and machine not in self._hosted:
@@ -159,15 +164,14 @@ class Proposals(Requests):
         """Take a command of the daemon itself; as `propose`.
 
         Args:
-            local: It is refused, not forwarded, if another node leads.
+            local: It rests on what this leader has checked, so it is refused in a later term.
             first: It is appended before the proposals that are held now.
         """
         refusal = self._hold(CONTROL, client, request_id, data, "", seconds)
-        if refusal is None:
-            held = self._proposals.held
-            held[-1].local = local
-            if first:
-                held.rotate(1)
+        if refusal is None and local:
+            self._bind_to_term()
+        if refusal is None and first:
+            self._proposals.held.rotate(1)
         return refusal
 
     def _hold(
@@ -200,16 +204,18 @@ class Proposals(Requests):
         self._schedule()
         return None
 
-    async def control(self, command: ControlCommand, seconds: float) -> Applied:
+    async def control(
+        self, command: ControlCommand, seconds: float, *, local: bool = False
+    ) -> Applied:
         """Replicate a command of the daemon itself; return its entry once it is applied here."""
         client = Awaited()
-        refused = self.propose_control(client, 0, command.SerializeToString(), seconds)
+        refused = self.propose_control(client, 0, command.SerializeToString(), seconds, local=local)
         applied: Applied = await client.result(refused)
         return applied
 
-    def submit(self, command: ControlCommand, seconds: float) -> None:
+    def submit(self, command: ControlCommand, seconds: float, *, local: bool = False) -> None:
         """Propose a command of the daemon itself; the outcome is not reported."""
-        self.propose_control(Told(), 0, command.SerializeToString(), seconds)
+        self.propose_control(Told(), 0, command.SerializeToString(), seconds, local=local)
 
     def receive_forward(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
@@ -283,20 +289,26 @@ class Proposals(Requests):
             self._forward(leader_id, self._proposals.take_held())
 
     def _append_with_conditions(self, proposals: list[Proposal]) -> None:
-        """Append proposals; one that expects an index is checked just before it would get one."""
+        """Append proposals; a condition is checked just before its proposal would get an index."""
         if self._loop.time() > self._conditions_until:
             self._conditions_until = 0.0
-        for conditional, run in groupby(proposals, key=lambda each: each.expect_index != 0):
+        for conditional, run in groupby(proposals, key=lambda each: each.only_in_term != 0):
             if not conditional:
                 self._append(list(run))
                 continue
             for proposal in run:
                 index = self._raft.raft_log.last_index() + 1
-                if proposal.expect_index == index:
+                if proposal.only_in_term != self._raft.term:
+                    self._fail((proposal,), self._deposed())
+                elif proposal.expect_index in (0, index):
                     self._append([proposal])
                 else:
                     words = f"the entry would get index {index}, not {proposal.expect_index}"
                     self._fail((proposal,), AdminError(Code.PRECONDITION, words))
+
+    def _deposed(self) -> AdminError:
+        words = f"the term of leader {self._id} ended before it appended the proposal"
+        return AdminError(Code.NOT_LEADER, words, details={"leader": self._raft.leader_id})
 
     def _append(self, proposals: list[Proposal]) -> None:
         term = self._raft.term
@@ -319,10 +331,9 @@ class Proposals(Requests):
     def _forward(self, leader_id: int, proposals: list[Proposal]) -> None:
         """Forward proposals to the leader, as many in a frame as it can hold."""
         term = self._raft.term
-        if local := [proposal for proposal in proposals if proposal.local]:
-            words = f"node {self._id} has stopped leading; the leader is node {leader_id}"
-            self._fail(local, AdminError(Code.NOT_LEADER, words, details={"leader": leader_id}))
-            proposals = [proposal for proposal in proposals if not proposal.local]
+        if local := [proposal for proposal in proposals if proposal.only_in_term]:
+            self._fail(local, self._deposed())
+            proposals = [proposal for proposal in proposals if not proposal.only_in_term]
         start = 0
         while start < len(proposals):
             frame = PeerFrame()

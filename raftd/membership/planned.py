@@ -106,7 +106,9 @@ class PlannedChange:
     async def record(self, request: MemberChangeRequest | None, seconds: float) -> int:
         """Record what every leader carries out from now on, None: nothing; return the index."""
         hit("change.propose")
-        return (await self._node.proposals.control(self.command(request), seconds)).index
+        # Under a later leader the configuration may no longer be the one that was checked.
+        command, checked = self.command(request), request is not None
+        return (await self._node.proposals.control(command, seconds, local=checked)).index
 
     def command(self, request: MemberChangeRequest | None) -> ControlCommand:
         """Return the command that records a change; None: that gives it up."""
@@ -124,7 +126,7 @@ class PlannedChange:
         self._given_up_at = now
         if reason:
             self._log.warning("a change of membership became impossible", reason=reason)
-        self._node.proposals.submit(self.command(None), patience)
+        self._node.proposals.submit(self.command(None), patience, local=True)
 
     def lag(self, node_id: int) -> str:
         """Return why a member does not hold the log closely enough to count; empty: it does."""

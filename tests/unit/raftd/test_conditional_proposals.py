@@ -1,0 +1,91 @@
+"""Conditions of proposals are checked when the entry gets its index, not when it is taken."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from raftd.consensus.context import Counters
+from raftd.consensus.pending import Told
+from raftd.consensus.proposals import Proposals
+from raftwire.envelope import PROPOSAL, pack_origin
+from raftwire.errors import Code, Outcome
+from raftwire.proto.peer_pb2 import Forward
+
+
+class Leader:
+    def __init__(self):
+        self.log, self.sent, self.results = [b"old"] * 9, [], []
+        self.raft = SimpleNamespace(
+            term=2,
+            leader_id=1,
+            lead_transferee=0,
+            is_leader=lambda: self.raft.leader_id == 1,
+            raft_log=SimpleNamespace(last_index=lambda: len(self.log)),
+            prs=SimpleNamespace(ids=lambda: (1, 2, 3)),
+        )
+        context = SimpleNamespace(
+            id=1,
+            incarnation=9,
+            config=SimpleNamespace(
+                election_timeout=1.0,
+                max_entry_bytes=100,
+                max_pending=100,
+                max_pending_bytes=1000,
+                max_apply_lag=0,
+            ),
+            raw=SimpleNamespace(propose_batch=lambda items: self.log.extend(d for _, d in items)),
+            raft=self.raft,
+            network=SimpleNamespace(
+                reachable=lambda peer: True, send_frame=lambda peer, frame: self.sent.append(frame)
+            ),
+            loop=SimpleNamespace(time=lambda: 1.0),
+            counters=Counters(),
+            schedule=lambda: None,
+            failed=False,
+            closing=False,
+            owner=SimpleNamespace(frees_space=None),
+        )
+        self.proposals = Proposals(context, SimpleNamespace(outside=False, quorum_linked=True))
+
+    def propose(self, data, expect_index=0):
+        client = Told(self.results.append)
+        assert self.proposals.propose(client, 0, data, "", 5.0, "", expect_index) is None
+
+    def refusals(self):
+        assert all(error.outcome is Outcome.NOT_APPLIED for error in self.results)
+        return [error.code for error in self.results]
+
+
+def test_a_forwarded_proposal_takes_the_expected_index():
+    leader = Leader()
+    leader.propose(b"mine", expect_index=10)
+    forward = Forward()
+    forward.entries.add(term=2, context=pack_origin(PROPOSAL, 2, 7, 1), data=b"theirs")
+    leader.proposals.receive_forward(2, forward)
+    leader.proposals.turn()
+    assert leader.log[9:] == [b"theirs"]
+    assert leader.refusals() == [Code.PRECONDITION]
+
+
+def test_proposals_of_one_turn_keep_their_order():
+    leader = Leader()
+    for data, index in ((b"a", 0), (b"b", 11), (b"c", 11), (b"d", 12), (b"e", 0)):
+        leader.propose(data, index)
+    leader.proposals.turn()
+    assert leader.log[9:] == [b"a", b"b", b"d", b"e"]
+    assert leader.refusals() == [Code.PRECONDITION]
+
+
+@pytest.mark.parametrize("next_leader", [1, 2])
+def test_a_proposal_lost_with_its_term_is_not_repeated_unchecked(next_leader):
+    leader = Leader()
+    leader.propose(b"mine", expect_index=10)
+    client = Told(leader.results.append)
+    leader.proposals.propose_control(client, 0, b"checked", 5.0, local=True)
+    leader.proposals.turn()
+    leader.log[9:] = [b"of another leader"]
+    leader.raft.term, leader.raft.leader_id = 4, next_leader
+    leader.proposals.lost_with_their_leader(4)
+    leader.proposals.turn()
+    assert (leader.log[10:], leader.sent) == ([], [])
+    assert leader.refusals() == [Code.NOT_LEADER] * 2
