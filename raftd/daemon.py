@@ -13,6 +13,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from raft import InvariantViolation
@@ -26,11 +27,11 @@ from raftd.process.stopped import forget_stop, note_stop
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.service.process import ProcessService
+from raftd.service.remote import RemoteConnection
 from raftd.service.unix_socket import AdminServer, SocketInUse
 from raftd.state_machine.applier import ApplyError
-from raftd.state_machine.interface import MachineError, StateMachine
-from raftd.state_machine.kv.machine import KvMachine
-from raftd.state_machine.registry import UnknownStateMachine, create
+from raftd.state_machine.interface import MachineError
+from raftd.state_machine.registry import UnknownStateMachine
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import (
     CorruptionError,
@@ -49,7 +50,7 @@ from raftd.transport.tls import Security, SecurityError
 from raftd.version import __version__
 from raftd.web.metrics import Metrics
 from raftd.web.pages import Overview, Pages
-from raftd.web.server import HttpServer, Limits
+from raftd.web.server import RAFTWIRE, HttpServer, Limits
 from raftwire.errors import HelloRefused
 
 T = TypeVar("T")
@@ -184,7 +185,7 @@ class Daemon:
         security = Security(self.config, self.log)
         self._reloader.steps.append(security.reload)
         opened = await self._until_stopped(
-            open_member(self.config, security, self.log, self._failed, self._machine_named)
+            open_member(self.config, security, self.log, self._failed)
         )
         if opened is None:
             return
@@ -226,14 +227,6 @@ class Daemon:
             self.log.info("stopped")
         if self._failure is not None:
             raise self._failure
-
-    def _machine_named(self, name: str) -> StateMachine:
-        if self.config.client_listen is not None and name != "kv":
-            raise ConfigError(
-                f"--client-listen serves the state machine kv, this cluster has {name!r}: "
-                "leave it out, or make a cluster with --state-machine kv"
-            )
-        return create(name)
 
     async def _until_stopped(self, opening: Coroutine[Any, Any, T]) -> T | None:
         """Return what was opened; None if the daemon is told to stop before it finds a member."""
@@ -288,9 +281,9 @@ class Daemon:
         if config.metrics_listen is not None:
             server = HttpServer(pages.answer, Limits(), self.log)
             ports.append(("--metrics-listen", config.metrics_listen, server))
-        machine = member.applier.machine
-        if config.client_listen is not None and isinstance(machine, KvMachine):
+        if config.client_listen is not None:
             server = etcd_server(admin.service, self.log)
+            server.protocols[RAFTWIRE] = partial(RemoteConnection, admin)
             ports.append(("--client-listen", config.client_listen, server))
         return ports
 

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.telemetry.logger import Log
@@ -96,9 +96,6 @@ class User:
     prefix: bytes = b""  # It is limited to keys that start with this; empty: it is not.
     serial: str = ""  # Of its certificate, if it is connected to this node.
     not_after_ms: int = 0  # When that certificate expires; 0: there is none.
-
-    def _asdict(self) -> dict[str, Any]:
-        return {"uid": self.uid, "pid": self.pid, "role": self.role, "name": self.name}
 
 
 def relay_of(user: User, request: Request) -> Relay:

@@ -5,7 +5,7 @@ certificate: whether it is still accepted, and whether it limits them to a prefi
 """
 
 from functools import lru_cache
-from typing import Final
+from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
@@ -22,7 +22,7 @@ from raftd.service.access import (
     rule_of,
 )
 from raftd.service.budget import Account
-from raftd.service.prefix import confine
+from raftd.service.prefix import WITHOUT_DATA, confine
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
@@ -104,35 +104,28 @@ class Access:
                 return refused
         if user.prefix:
             try:
-                self._require_scopes(body)
                 confine(request, user.prefix, machine)
             except AdminError as error:
                 return error
+            if body not in WITHOUT_DATA:
+                # Members of release 0.1 would apply a command without its scope.
+                return self._member.versions.refusal(2, "a certificate with a prefix")
         return None
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
         """Return those of some leases that a user may see and renew."""
         if not user.prefix:
             return ids
-        machine = self._kv
-        owners = machine.lease_owners if machine is not None else {}
+        owners = self._kv.lease_owners
         return [lease for lease in ids if owners.get(lease) == user.prefix]
 
-    def _require_scopes(self, body: str) -> None:
-        """Refuse to use data while a member would apply a command without its scope."""
-        if body in ("propose", "query", "watch", "leases", "outcome"):
-            raise AdminError(Code.UNSUPPORTED, "a prefix needs cluster version 2")
-
     @property
-    def _kv(self) -> KvMachine | None:
-        machine = self._member.applier.machine
-        return machine if isinstance(machine, KvMachine) else None
+    def _kv(self) -> KvMachine:
+        return cast(KvMachine, self._member.applier.hosted["kv"].machine)
 
     def _is_denied(self, name: str, serial: str) -> bool:
-        machine = self._kv
-        if machine is None or not machine.denied:
-            return False
-        return name in machine.denied or not machine.denied.isdisjoint(_spellings(serial))
+        denied = self._kv.denied
+        return bool(denied) and (name in denied or not denied.isdisjoint(_spellings(serial)))
 
 
 @lru_cache(USERS_MAX)

@@ -24,7 +24,7 @@ from raftwire.proto.kv_pb2 import (
 
 M = TypeVar("M", bound=Message)
 
-_WITHOUT_DATA: Final = frozenset(
+WITHOUT_DATA: Final = frozenset(
     {"hello", "cancel", "read_index", "health", "status", "wait", "member_list"}
 )
 """Kinds of request that neither show nor change data."""
@@ -42,7 +42,7 @@ def confine(request: Request, prefix: bytes, machine: str) -> None:
         AdminError: PERMISSION: it reaches beyond the prefix, or is of a kind not known here.
     """
     body = request.WhichOneof("body")
-    if body in _WITHOUT_DATA:
+    if body in WITHOUT_DATA:
         return
     if body == "outcome":
         request.outcome.key = _own_key(request.outcome.key, prefix)
