@@ -64,14 +64,26 @@ CHANGES: Final = {
 }
 """Further places, of a change of membership: a member comes to them only while there is one."""
 
+MIGRATION: Final = {
+    "migrate.copy": "a part of the data of release 8f384db is converted, beside the old data",
+    "migrate.built": "all of it is converted and durable",
+    "migrate.committed": "the directory has the new format; the old database is still in its place",
+    "migrate.moved": "a file or folder of the converted data was moved into its place",
+    "migrate.removed": "the old database is removed",
+    "migrate.replay": "entries of that release are applied in memory, not written",
+}
+"""Further places, which only data of an earlier release leads to."""
+
+_ALL: Final = PLACES | CHANGES | MIGRATION
+
 _hits: Counter[str] = Counter()
 
 
 def _parse(text: str) -> tuple[str, int]:
     name, _, times = text.partition(":")
-    if name not in PLACES | CHANGES or not (times or "1").isdigit():
+    if name not in _ALL or not (times or "1").isdigit():
         raise SystemExit(
-            f"raftd: {VARIABLE}={text}: write name:n, with a name of: {', '.join(PLACES | CHANGES)}"
+            f"raftd: {VARIABLE}={text}: write name:n, with a name of: {', '.join(_ALL)}"
         )
     return name, int(times or "1")
 

@@ -65,6 +65,9 @@ class SnapshotHeader:
     applied: AppliedState  # Position, digest, log time and counters of the state in the file.
     settings: ClusterSettings  # The settings that all members share.
     created_ms: int = 0  # When it was made, milliseconds since 1970; for people, 0 if not known.
+    # Only in a file of release 8f384db: its clock. The records of such a file have the old layout,
+    # so only `raftd.legacy` may load them.
+    log_time_ms: int | None = None
 
     @property
     def index(self) -> int:
@@ -99,6 +102,7 @@ class SnapshotHeader:
         try:
             values: dict[str, Any] = json.loads(data)
             applied = values["applied"]
+            log_time_ms = applied.pop("log_time_ms", None)
             return cls(
                 cluster_id=bytes.fromhex(values["cluster_id"]),
                 state_machine=str(values["state_machine"]),
@@ -107,6 +111,7 @@ class SnapshotHeader:
                 applied=AppliedState(**{**applied, "digest": bytes.fromhex(applied["digest"])}),
                 settings=ClusterSettings(**values["settings"]),
                 created_ms=int(values["created_ms"]),
+                log_time_ms=None if log_time_ms is None else int(log_time_ms),
             )
         except (*UNREADABLE, DecodeError) as error:
             raise SnapshotDamaged(f"the snapshot's header cannot be read ({error})") from error

@@ -31,6 +31,10 @@ class WrongStateMachine(IdentityError):
     """The store's cluster runs another state machine."""
 
 
+class LaterFormat(IdentityError):
+    """A later release wrote the store; it is not damaged."""
+
+
 class MissingMeta(IdentityError):
     """The records that say whose store this is are gone."""
 
@@ -57,18 +61,29 @@ class Identity:
 
     @classmethod
     def decode(cls, data: bytes, what: str) -> "Identity":
-        """Return what ``encode`` was called on; IdentityError if its format is above ``FORMAT``."""
+        """Return what ``encode`` was called on; LaterFormat if its format is above ``FORMAT``."""
+        refuse_later_format(data, what)
         found = decode_json(data, what)
-        form = found.get("format")
-        if isinstance(form, int) and form > FORMAT:
-            raise IdentityError(
-                f"{what} says format {form}, but this raftd knows formats up to {FORMAT}; a newer"
-                " raftd wrote this store and an older one could misread it; start the newer one"
-            )
         try:
             return cls(**{**found, "cluster_id": bytes.fromhex(found["cluster_id"])})
         except UNREADABLE as error:
             raise CorruptionError(f"{what} is not an identity ({error})") from error
+
+
+def refuse_later_format(identity: bytes, what: str) -> None:
+    """Raise LaterFormat if an encoded identity names a format above ``FORMAT``.
+
+    Nothing else is looked at, not even the checksum: a later release may have changed all of it.
+    """
+    try:
+        form = json.loads(identity)["format"]
+    except UNREADABLE:
+        return
+    if isinstance(form, int) and form > FORMAT:
+        raise LaterFormat(
+            f"{what} says format {form}, but this raftd knows formats up to {FORMAT}; a newer"
+            " raftd wrote this store and an older one could misread it; start the newer one"
+        )
 
 
 def expect(

@@ -1,0 +1,276 @@
+"""Migrating a data directory of release 8f384db, and reading one that is not migrated.
+
+The converted database is built in the folder ``migration``, and the old one is only read. Until
+``identity.json`` is replaced, a kill or a full disk leaves data that 8f384db opens, and the next
+start begins again. With that file the directory has format 2, which earlier releases refuse, and
+whoever opens it next moves the converted files into place.
+"""
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, cast
+
+from raftd.failpoints import hit
+from raftd.legacy import layout
+from raftd.legacy.convert import RECORD_BYTES, STEP_BYTES, Conversion, Progress
+from raftd.legacy.replay import mark
+from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
+from raftd.storage import keys
+from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
+from raftd.storage.data_dir import DB_DIR, DirectoryLock, check_data_dir, sync_dir
+from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format
+from raftd.storage.kvstore import (
+    ColumnFamily,
+    DataDirError,
+    KeyValueStore,
+    StoreReadError,
+    StoreWriteError,
+)
+from raftd.storage.log_store import BOOTSTRAP_INDEX, SIDE_INITIALIZING, SIDE_RECOVERING, LogStore
+from raftd.storage.records import decode_entry
+from raftd.storage.rocksdb import RocksStore
+from raftd.telemetry.logger import Log
+
+MIGRATION_DIR: Final = "migration"
+
+_REPORT_SECONDS: Final = 2.0
+_IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
+_META: Final = ColumnFamily.META
+
+Check = Callable[[LogStore], None]
+"""Looks at the old data before it is migrated, and raises if it is not what the caller wants."""
+
+
+def prepare(directory: Path) -> None:
+    """Make a data directory ready to be opened; call this before its lock is taken.
+
+    Raises:
+        LaterFormat: A later release wrote it. Nothing was touched.
+        LockedError: A migration is to be completed, and another process uses the directory.
+    """
+    identity = _read(directory / _IDENTITY_FILE)
+    refuse_later_format(identity, str(directory / _IDENTITY_FILE))
+    if (directory / MIGRATION_DIR).exists() and _is_committed(directory):
+        check_data_dir(directory)
+        lock = DirectoryLock(directory)
+        try:
+            _complete(directory)
+        except OSError as error:
+            raise StoreWriteError(
+                f"the migrated data in {directory} could not be moved into place ({error}); repair"
+                " the disk or free space on it, then try again"
+            ) from error
+        finally:
+            lock.release()
+
+
+async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
+    """Open a data directory of any release for writing. A migration lets the event loop run."""
+    kv = _open(directory)
+    if not is_earlier(kv):
+        return kv
+    started = reported = time.monotonic()
+    with closing(_migrate(kv, check)) as steps:
+        for number, progress in enumerate(steps):
+            if not number:
+                log.info("migrating data", release=layout.RELEASE, data=str(directory))
+            elif time.monotonic() - reported >= _REPORT_SECONDS:
+                reported = time.monotonic()
+                log.info("migration progress", **progress._asdict())
+            await asyncio.sleep(0)
+    log.info("data migrated", seconds=round(time.monotonic() - started, 1))
+    return _open(directory)
+
+
+def open_store_blocking(
+    directory: Path, check: Check, report: Callable[[Progress], None]
+) -> RocksStore:
+    """As `open_store`, for tools; ``report`` is called after each step of a migration."""
+    kv = _open(directory)
+    if not is_earlier(kv):
+        return kv
+    with closing(_migrate(kv, check)) as steps:
+        for progress in steps:
+            report(progress)
+    return _open(directory)
+
+
+def is_earlier(kv: KeyValueStore) -> bool:
+    """Return whether 8f384db wrote a store: only the length of one record tells it from 5dae991."""
+    sealed = kv.get(_META, keys.APPLIED)
+    return sealed is not None and len(sealed) == len(keys.seal(bytes(layout.APPLIED.size)))
+
+
+def readable(kv: KeyValueStore) -> KeyValueStore:
+    """Return a store of any release in a form that ``LogStore.open(read_only=True)`` can read.
+
+    Of 8f384db that shows identity, log, configuration, position and clock, but not the state.
+    """
+    return cast(KeyValueStore, _EarlierStore(kv)) if is_earlier(kv) else kv
+
+
+class _EarlierStore:
+    """A store of 8f384db, with its position, clock and entries as a migration would write them."""
+
+    def __init__(self, kv: KeyValueStore) -> None:
+        self._kv = kv
+        stored = keys.unseal(kv.get(_META, keys.APPLIED) or b"", "the applied position")
+        self._applied, self.log_time_ms = layout.decode_applied(stored)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._kv, name)
+
+    def get(self, cf: ColumnFamily, key: bytes) -> bytes | None:
+        if (cf, key) == (_META, keys.APPLIED):
+            return keys.seal(self._applied.encode())
+        if (cf, key[1:]) == (ColumnFamily.SESSIONS, keys.CLOCK):
+            return CLOCK_MARK.pack(self.log_time_ms, 0)
+        return self._kv.get(cf, key)
+
+    def scan(self, cf: ColumnFamily, *span: Any, **how: Any) -> Iterator[tuple[bytes, bytes]]:
+        found = self._kv.scan(cf, *span, **how)
+        return map(_marked, found) if cf is ColumnFamily.LOG else found
+
+
+def _marked(record: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+    key, sealed = record
+    entry = decode_entry(keys.log_index(key), sealed)
+    mark(entry)
+    return key, keys.seal(entry.SerializeToString(), entry.index)
+
+
+def _open(directory: Path) -> RocksStore:
+    prepare(directory)
+    kv = RocksStore.open(directory)
+    try:
+        is_earlier(kv)  # If this fails, the caller gets no store that it could close.
+    except BaseException:
+        kv.close()
+        raise
+    return kv
+
+
+def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
+    """Build the converted copy and commit to it; `prepare` does the rest. Closes ``kv``."""
+    directory = kv.data_dir
+    with closing(kv):
+        source = _EarlierStore(kv)
+        side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", _IDENTITY_FILE)
+        if kv.side_read(SIDE_RECOVERING) is None:
+            store = LogStore.open(cast(KeyValueStore, source), read_only=True)
+        else:
+            store = LogStore.open_for_recovery(cast(KeyValueStore, source), side)
+        check(store)
+        if (directory / DB_DIR).is_symlink() or (directory / DB_DIR).is_mount():
+            raise DataDirError(
+                f"{directory / DB_DIR} is a link or a mount point, so a migration cannot replace"
+                " it; move the database into a folder of that name, then try again"
+            )
+        yield Progress("log", 0, store.last_index() + 1 - store.first_index())
+        identity = replace(side, format=CLUSTER_VERSION).encode()
+        yield from _build(directory, store, source.log_time_ms, identity)
+        hit("migrate.built")
+        kv.side_write(SIDE_IDENTITY, identity)
+        hit("migrate.committed")
+
+
+def _build(
+    directory: Path, store: LogStore, log_time_ms: int, identity: bytes
+) -> Iterator[Progress]:
+    """Make the folder ``migration`` a complete, durable data directory, or remove it."""
+    folder = directory / MIGRATION_DIR
+    shutil.rmtree(folder, ignore_errors=True)
+    needed = sum(file.stat().st_size for file in (directory / DB_DIR).iterdir())
+    try:
+        with closing(RocksStore.create(folder)) as target:
+            yield from _copy(store, log_time_ms, target)
+            target.sync()
+            target.flush()
+            hard_state = store.hard_state
+            save_bounds(target, Bounds(hard_state.term, hard_state.vote, hard_state.commit))
+            target.side_write(SIDE_IDENTITY, identity)
+            target.side_delete(SIDE_INITIALIZING)
+        sync_dir(directory)
+    except BaseException as error:
+        shutil.rmtree(folder, ignore_errors=True)
+        if isinstance(error, OSError | StoreWriteError | StoreReadError | DataDirError):
+            raise StoreWriteError(
+                f"the data of release {layout.RELEASE} could not be migrated"
+                f" ({error.__cause__ or error}); it is unchanged; the converted copy needs about"
+                f" {2 * needed // 10**6 + 1} MB of free space in {directory}; free space or repair"
+                " the disk, then try again"
+            ) from error
+        raise
+
+
+def _copy(store: LogStore, log_time_ms: int, target: KeyValueStore) -> Iterator[Progress]:
+    yield from _copy_log(store, target)
+    applied, settings, epoch = store.applied, store.load_settings(), store.load_epoch()
+    # Before its first entry a member must equal one that starts without data, and it does.
+    if applied.index > BOOTSTRAP_INDEX:
+        settings = upgraded(settings)
+        state = InheritedState(target, epoch, store.identity.state_machine, settings, applied)
+        yield from Conversion(store.kv, epoch, log_time_ms, state).steps()
+    batch = target.new_batch()
+    batch.put_all(_META, store.kv.scan(_META))
+    stored = keys.unseal(store.kv.get(_META, keys.IDENTITY) or b"", "the identity record")
+    identity = replace(Identity.decode(stored, "the identity record"), format=CLUSTER_VERSION)
+    batch.put(_META, keys.IDENTITY, keys.seal(identity.encode()))
+    batch.put(_META, keys.APPLIED, keys.seal(applied.encode()))
+    batch.put(_META, keys.SETTINGS, keys.seal(settings.encode()))
+    target.write(batch)
+
+
+def _copy_log(store: LogStore, target: KeyValueStore) -> Iterator[Progress]:
+    first, end = store.first_index(), store.last_index() + 1
+    batch, unwritten = target.new_batch(), 0
+    for entry, size in store.iterate(first, end):
+        sealed = keys.seal(entry.SerializeToString(), entry.index)
+        batch.put(ColumnFamily.LOG, keys.pack_u64(entry.index), sealed)
+        unwritten += size + RECORD_BYTES
+        if unwritten >= STEP_BYTES or entry.index + 1 == end:
+            target.write(batch)
+            hit("migrate.copy")
+            batch, unwritten = target.new_batch(), 0
+            yield Progress("log", entry.index + 1 - first, end - first)
+
+
+def _is_committed(directory: Path) -> bool:
+    """Return whether the folder ``migration`` holds, or held, the data that is now in force."""
+    built = _read(directory / MIGRATION_DIR / _IDENTITY_FILE)
+    return bool(built) and built == _read(directory / _IDENTITY_FILE)
+
+
+def _complete(directory: Path) -> None:
+    """Move the converted files into place and remove the old ones; may be repeated at any point."""
+    folder = directory / MIGRATION_DIR
+    if not _is_committed(directory):
+        return  # Another process was quicker.
+    moves = [(folder / f"{SIDE_BOUNDS}.json", directory / f"{SIDE_BOUNDS}.json")]
+    if (folder / DB_DIR).exists():
+        moves += [(directory / DB_DIR, folder / "replaced"), (folder / DB_DIR, directory / DB_DIR)]
+    for source, target in moves:
+        if source.exists():
+            os.replace(source, target)
+            sync_dir(folder)
+            sync_dir(directory)
+            hit("migrate.moved")
+    # Before the identity, without which nobody would remove the rest.
+    shutil.rmtree(folder / "replaced", ignore_errors=True)
+    hit("migrate.removed")
+    shutil.rmtree(folder)
+    sync_dir(directory)
+
+
+def _read(path: Path) -> bytes:
+    """Return a small file, or nothing: whoever opens the store reports what is wrong with it."""
+    try:
+        return path.read_bytes()
+    except OSError:
+        return b""

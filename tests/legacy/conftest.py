@@ -1,0 +1,23 @@
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+
+@pytest.fixture(scope="session")
+def old_source(tmp_path_factory):
+    """Return a folder with the packages of release 8f384db, which run on today's dependencies."""
+    archive = subprocess.run(
+        ["git", "archive", "8f384db", "common", "raftd", "raftctl"],
+        cwd=Path(__file__).parents[2],
+        capture_output=True,
+        check=False,
+    )
+    if archive.returncode:
+        pytest.skip("git does not have commit 8f384db here (git fetch --unshallow)")
+    folder = tmp_path_factory.mktemp("8f384db")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder, filter="data")
+    return folder
