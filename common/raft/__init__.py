@@ -118,6 +118,7 @@ except `InvariantViolation`, after which the node must stop.
 
 import types
 
+from raft import prelude as prelude
 from raft._membership import parse_conf_change as parse_conf_change
 from raft._state import SoftState as SoftState, StateRole as StateRole
 from raft.config import Config as Config, ReadOnlyOption as ReadOnlyOption
@@ -134,12 +135,15 @@ from raft.errors import (
     InvalidState as InvalidState,
     InvariantViolation as InvariantViolation,
     Io as Io,
+    LogTemporarilyUnavailable as LogTemporarilyUnavailable,
     MessageRefused as MessageRefused,
     NoPendingMembershipChange as NoPendingMembershipChange,
     NotExists as NotExists,
+    NotLeader as NotLeader,
     Other as Other,
     ProposalDropped as ProposalDropped,
     RequestSnapshotDropped as RequestSnapshotDropped,
+    Result as Result,
     SnapshotOutOfDate as SnapshotOutOfDate,
     SnapshotTemporarilyUnavailable as SnapshotTemporarilyUnavailable,
     StepLocalMsg as StepLocalMsg,
@@ -162,6 +166,7 @@ from raft.progress import (
 from raft.raft_log import RaftLog as RaftLog
 from raft.raw_node import (
     LightReady as LightReady,
+    Peer as Peer,
     RawNode as RawNode,
     SnapshotStatus as SnapshotStatus,
     Status as Status,
@@ -170,6 +175,7 @@ from raft.raw_node import (
 from raft.read_only import ReadState as ReadState
 from raft.ready import Ready as Ready, describe as describe
 from raft.storage import (
+    GetEntriesContext as GetEntriesContext,
     MemStorage as MemStorage,
     MemStorageCore as MemStorageCore,
     RaftState as RaftState,

@@ -1,16 +1,67 @@
-"""Names of the Rust crate `raft` that stand for something this library calls otherwise.
+"""Names of the Rust crate `raft` for things that this library calls otherwise.
 
 Programs that were ported from the crate use them; new ones need none.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from raft import _replication, eraftpb as pb
+from raft._reconfiguration import MembershipPart
 from raft._state import State
+from raft.errors import ViolatesContract
+from raft.logger import Logger, WithLogger
+from raft.progress import Progress, ProgressSet
 from raft.raft_log import StorageT
 
+_T = TypeVar("_T")
 
-class RaftNames(State[StorageT]):
+# The crate's documentation uses this getter and this field; protoc generates neither.
+pb.Entry.get_entry_type = lambda entry: entry.entry_type  # type: ignore[attr-defined]
+pb.ConfState.nodes = property(lambda conf_state: conf_state.voters)  # type: ignore[attr-defined]
+
+
+@dataclass(slots=True)
+class Peer:
+    """A node's id with data of the application. As in the crate, no call takes one."""
+
+    id: int
+    context: bytes = b""
+
+
+class ConfigField(Generic[_T]):
+    """An attribute of `Raft` that reads and writes a field of `Raft.config`."""
+
+    def __init__(self, field: str) -> None:
+        self._field = field
+        self.__doc__ = f"`Config.{field}`."
+
+    def __get__(self, raft: State[Any] | None, owner: type) -> _T:
+        value: Any = self if raft is None else getattr(raft.config, self._field)
+        return value  # type: ignore[no-any-return]
+
+    def __set__(self, raft: State[Any], value: _T) -> None:
+        setattr(raft.config, self._field, value)
+
+
+def _set_logger(raft: State[Any], logger: Logger) -> None:
+    raft.logger = logger
+    raft.raft_log.with_logger(logger)
+
+
+class RaftNames(MembershipPart[StorageT]):
     """Attributes and methods of the crate's ``Raft``."""
+
+    max_inflight = ConfigField[int]("max_inflight_msgs")
+    max_msg_size = ConfigField[int]("max_size_per_msg")
+    check_quorum = ConfigField[bool]("check_quorum")
+    pre_vote = ConfigField[bool]("pre_vote")
+    priority = ConfigField[int]("priority")
+
+    with_logger = WithLogger(_set_logger)
 
     @property
     def store(self) -> StorageT:
@@ -37,30 +88,51 @@ class RaftNames(State[StorageT]):
         """The least index of the snapshot that this follower asked for; 0: none."""
         return self.snapshot_request.index
 
-    @property
-    def max_inflight(self) -> int:
-        """`Config.max_inflight_msgs`."""
-        return self.config.max_inflight_msgs
+    # -- Getters -----------------------------------------------------------------------------
 
-    @property
-    def max_msg_size(self) -> int:
-        """`Config.max_size_per_msg`."""
-        return self.config.max_size_per_msg
+    def get_store(self) -> StorageT:
+        """Return `store`."""
+        return self.store
 
-    @property
-    def check_quorum(self) -> bool:
-        """`Config.check_quorum`."""
-        return self.config.check_quorum
+    mut_store = get_store
 
-    @property
-    def pre_vote(self) -> bool:
-        """`Config.pre_vote`."""
-        return self.config.pre_vote
+    def get_snap(self) -> pb.Snapshot | None:
+        """Return `snap()`."""
+        return self.snap()
 
-    @property
-    def priority(self) -> int:
-        """`Config.priority`."""
-        return self.config.priority
+    def mut_prs(self) -> ProgressSet:
+        """Return `prs`."""
+        return self.prs
+
+    def get_election_timeout(self) -> int:
+        """Return `Config.election_tick`."""
+        return self.config.election_tick
+
+    def get_heartbeat_timeout(self) -> int:
+        """Return `Config.heartbeat_tick`."""
+        return self.config.heartbeat_tick
+
+    def get_heartbeat_elapsed(self) -> int:
+        """Return `heartbeat_elapsed`."""
+        return self.heartbeat_elapsed
+
+    def get_randomized_election_timeout(self) -> int:
+        """Return `randomized_election_timeout`."""
+        return self.randomized_election_timeout
+
+    def pending_read_count(self) -> int:
+        """Return how many reads wait for their confirmation."""
+        return self.read_only.pending_read_count()
+
+    def ready_read_count(self) -> int:
+        """Return how many confirmed reads the next Ready will have."""
+        return len(self.read_states)
+
+    def began_membership_change_at(self) -> int | None:
+        """Return the index of the Begin that made the cluster joint; None: it is not joint."""
+        return self.prs.begin_index if self.prs.is_in_membership_change() else None
+
+    # -- Settings ----------------------------------------------------------------------------
 
     def set_priority(self, priority: int) -> None:
         """Set `Config.priority` of this node."""
@@ -75,7 +147,55 @@ class RaftNames(State[StorageT]):
         self.config.check_quorum = check_quorum
 
     def adjust_max_inflight_msgs(self, target: int, cap: int) -> None:
-        """Set how many appends may be under way to the peer `target`."""
+        """Set how many appends may be in flight to the peer `target`."""
         progress = self.prs.get(target)
         if progress is not None:
             progress.ins.set_cap(cap)
+
+    # -- Single steps of the protocol, which the crate exposes for tests ---------------------
+
+    def set_randomized_election_timeout(self, ticks: int) -> None:
+        """Set the next election timeout, within the bounds of the `Config`."""
+        low, high = (
+            self.config.effective_min_election_tick(),
+            self.config.effective_max_election_tick(),
+        )
+        if not low <= ticks < high:
+            raise ViolatesContract(f"the election timeout must be in [{low}, {high}), not {ticks}")
+        self.randomized_election_timeout = ticks
+
+    def append_entry(self, entries: Sequence[pb.Entry]) -> None:
+        """As leader, give `entries` their term and index and append them, without sending."""
+        _replication.append_own(self, entries)
+
+    def handle_append_entries(self, m: pb.Message) -> None:
+        """As follower, take in an append without checking its term."""
+        _replication.accept_append(self, m, list(m.entries))
+
+    def handle_heartbeat(self, m: pb.Message) -> None:
+        """As follower, take in a heartbeat without checking its term."""
+        _replication.accept_heartbeat(self, m)
+
+    def restore(self, snapshot: pb.Snapshot) -> bool:
+        """Replace log and configuration by `snapshot`; return whether that was done."""
+        return _replication.restore(self, snapshot)
+
+    def send_timeout_now(self, to: int) -> None:
+        """Tell `to` to campaign at once. This ends the read lease for the rest of the term."""
+        self.read_only.lease_usable = False
+        self._send_timeout_now(to)
+
+    def set_progress(self, node_id: int, matched: int, next_idx: int, is_learner: bool) -> None:
+        """Add a member with this progress."""
+        progress = Progress(next_idx, self.max_inflight, self.config.max_inflight_bytes)
+        progress.matched = matched
+        insert = self.prs.insert_learner if is_learner else self.prs.insert_voter
+        insert(node_id, progress)
+
+    def take_prs(self) -> ProgressSet:
+        """Return `prs`; Python needs no loan, so the node keeps it."""
+        return self.prs
+
+    def set_prs(self, prs: ProgressSet) -> None:
+        """Replace `prs`."""
+        self.prs = prs

@@ -17,6 +17,7 @@ from raft.errors import (
 from raft.progress import Progress, ProgressState
 from raft.raft_log import StorageT
 from raft.read_only import context_of
+from raft.storage import GetEntriesContext
 
 _LEADER = StateRole.Leader
 
@@ -167,11 +168,20 @@ class LeaderPart(State[StorageT]):
         else:
             _replication.broadcast_append(self)
 
-    def send_append(self, to: int) -> None:
-        """Send `to` what it needs next."""
-        progress = self.prs.get(to)
+    def send_append(self, to: int, progress: Progress | None = None) -> None:
+        """Send `to` what it needs next, by its own `progress` unless another is given."""
+        progress = progress or self.prs.get(to)
         if progress is not None and to != self.id:
             _replication.send_append(self, to, progress)
+
+    def on_entries_fetched(self, context: GetEntriesContext) -> None:
+        """Send the entries that the storage has fetched, unless term, role or members changed."""
+        progress = self.prs.get(context.to)
+        if self.state is not _LEADER or context.term != self.term or progress is None:
+            return
+        _replication.send_append(self, context.to, progress, allow_empty=not context.aggressively)
+        if context.aggressively:
+            _replication.send_while_possible(self, context.to, progress)
 
     def on_persist_entries(self, index: int, term: int) -> None:
         """Note that entries up to `index`, the last of `term`, are on disk."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from raft import _membership, _replication, eraftpb as pb
 from raft._leader import LeaderPart
 from raft._state import ChangeKind, StateRole, Transfer
-from raft.errors import ConfChangeError, ConfChangeReason, Error, ViolatesContract
+from raft.errors import Error, NotLeader, ViolatesContract
 from raft.raft_log import StorageT
 from raft.util import INVALID_ID
 
@@ -19,9 +19,19 @@ class MembershipPart(LeaderPart[StorageT]):
 
     # -- Proposing ---------------------------------------------------------------------------
 
-    def propose_membership_change(self, change: pb.ConfChange, context: bytes = b"") -> None:
-        """As leader, propose a Begin; raises as `propose_entries`, and nothing is appended."""
+    def propose_membership_change(
+        self, change: _membership.Members | pb.ConfChange, context: bytes = b""
+    ) -> None:
+        """As leader, propose a joint change; raises as `RawNode.propose_membership_change`.
+
+        Args:
+            change: The target as (voters, learners), a `Configuration` or a `ConfState`; or the
+                Begin itself.
+            context: Kept with the entry.
+        """
         self._require_leader()
+        if not isinstance(change, pb.ConfChange):
+            change = _membership.begin_of(change)
         self.propose_entries([_membership.entry_of(change, context)])
 
     def propose_finalize(self, context: bytes = b"") -> None:
@@ -54,7 +64,7 @@ class MembershipPart(LeaderPart[StorageT]):
 
     def _require_leader(self) -> None:
         if self.state is not _LEADER:
-            raise ConfChangeError(ConfChangeReason.NOT_LEADER)
+            raise NotLeader(self.state)
 
     def _leave_joint_if_due(self) -> None:
         """Propose Finalize once, or hand over to the node that is to propose it."""
@@ -64,6 +74,8 @@ class MembershipPart(LeaderPart[StorageT]):
             return
         if any(map(self.in_log_after_begin, (ChangeKind.FINALIZE, ChangeKind.ROLLBACK))):
             return
+        if self.adopted_uncommitted and self.raft_log.applied < self.prs.begin_index:
+            return  # The Begin was passed in before its commit, which rule 5 waits for.
         new = self.prs.next_configuration
         assert new is not None
         if self.id not in new.voters and not self.leave_joint.transfer_tried:
@@ -92,6 +104,7 @@ class MembershipPart(LeaderPart[StorageT]):
         any. Applying an entry again has none either: a restart replays it.
         """
         index = index or _membership.index_of_next(self, change)
+        self._note_passed_in(index)
         if index > self.prs.config_index:
             try:
                 self._apply_change(change, index)
@@ -100,6 +113,10 @@ class MembershipPart(LeaderPart[StorageT]):
                     "membership change has no effect", index=index, reason=str(error)
                 )
         return self.prs.to_conf_state()
+
+    def _note_passed_in(self, index: int) -> None:
+        if any(logged.index == index for logged in self.membership_log):
+            self.changes_applied.add(index)
 
     def _apply_change(self, change: pb.ConfChange | pb.ConfChangeV2, index: int) -> None:
         if _membership.is_void(change):
@@ -188,19 +205,37 @@ class MembershipPart(LeaderPart[StorageT]):
     # -- One step at a time, by the crate's names --------------------------------------------
 
     def begin_membership_change(self, change: pb.ConfChange, index: int = 0) -> None:
-        """Apply a committed Begin at `index`, by default that of `change.start_index`."""
+        """Apply the Begin at `index`, by default at `change.start_index`; a replay does nothing.
+
+        Call it when the entry is committed; see "The crate" in raft(7).
+        """
         if change.change_type != pb.BeginMembershipChange or not change.HasField("configuration"):
             raise ViolatesContract("the change must be a BeginMembershipChange with its target")
         index = index or change.start_index
         if not index:
             raise ViolatesContract("a Begin must name the index of its entry (start_index)")
-        self._apply_change(change, index)
+        self._adopt(change, index)
 
     def finalize_membership_change(self, change: pb.ConfChange, index: int = 0) -> None:
         """Apply a committed Finalize; a second one raises `NoPendingMembershipChange`."""
         if change.change_type != pb.FinalizeMembershipChange or change.HasField("configuration"):
             raise ViolatesContract("the change must be a FinalizeMembershipChange without a target")
-        self._apply_change(change, index or _membership.index_of_next(self, change))
+        index = index or _membership.index_of_next(self, change)
+        ends = [one.index for one in self.membership_log if one.kind is ChangeKind.FINALIZE]
+        if ends and index not in ends and ends[0] < self.prs.begin_index:
+            return  # The previous change's Finalize, passed in again: it must not end this one.
+        self._adopt(change, index)
+
+    def _adopt(self, change: pb.ConfChange, index: int) -> None:
+        """Apply `change`; if its entry is not committed, so that a truncation can undo it."""
+        self._note_passed_in(index)
+        is_logged = index in self.changes_applied
+        if is_logged and index <= self.prs.config_index:
+            return
+        before = self.prs.to_conf_state()
+        self._apply_change(change, index)
+        if is_logged and index > self.raft_log.committed:
+            self.adopted_uncommitted.append((index, before))
 
     def add_node(self, node_id: int) -> None:
         """Make `node_id` a voter now, as an applied AddNode does."""

@@ -9,7 +9,7 @@ from typing import Generic
 
 from raft.config import Config
 from raft.eraftpb import ConfState, Entry, HardState, Message, Snapshot
-from raft.errors import DropReason, ProposalDropped
+from raft.errors import ConfigInvalid, DropReason, ProposalDropped
 from raft.logger import Logger, NullLogger
 from raft.progress import ProgressSet
 from raft.raft_log import RaftLog, StorageT
@@ -68,7 +68,7 @@ class Transfer:
     """A transfer of leadership that this leader has begun (thesis §3.10)."""
 
     target: int = INVALID_ID
-    """The next leader; 0: no transfer is under way."""
+    """The next leader; 0: no transfer has begun."""
     elapsed: int = 0
     timeout: int = 0
     """Ticks after which the leader gives up and takes proposals again."""
@@ -155,7 +155,13 @@ class State(Generic[StorageT]):
         self.term = 0
         self.vote = INVALID_ID
         """The candidate that got this node's vote in the present term; 0: none."""
+        self.hard_state_repaired = False
+        """Whether the log, at the start, proved a later term or commit index than was stored."""
         self.raft_log: RaftLog[StorageT] = RaftLog(store, self.logger)
+        if config.async_log_fetch and not self.raft_log.store_takes_context:
+            raise ConfigInvalid(
+                "async_log_fetch needs a storage whose entries() takes a fourth argument, context"
+            )
         self.state = StateRole.Follower
         self.leader_id = INVALID_ID
         """The leader of the term, as far as known; 0: none is known."""
@@ -186,6 +192,11 @@ class State(Generic[StorageT]):
         """The members, and how far a leader knows each to be."""
         self.membership_log: list[LoggedChange] = []
         """The membership entries of the log that are not applied yet."""
+        self.changes_applied: set[int] = set()
+        """Indexes of those that the application has passed in, with or without an effect."""
+        self.adopted_uncommitted: list[tuple[int, ConfState]] = []
+        """Changes that the application passed in before their commit: the index of each, and the
+        configuration before it."""
 
         # Of a candidate.
         self.votes: dict[int, bool] = {}

@@ -34,9 +34,9 @@ class Config:
         applied: The last index the state machine has applied; set on a restart only.
         max_size_per_msg: Bytes of entries in one append message, 1 MiB; 0: one entry each,
             `NO_LIMIT`: all there are.
-        max_inflight_msgs: Append messages under way to one follower before the leader waits for an
+        max_inflight_msgs: Append messages in flight to one follower before the leader waits for an
             answer.
-        max_inflight_bytes: Bytes of entries under way to one follower likewise; 0: no limit.
+        max_inflight_bytes: Bytes of entries in flight to one follower likewise; 0: no limit.
         check_quorum: Whether a leader that hears from no quorum for an election timeout steps down.
             Followers of a live leader then ignore requests for votes, too.
         pre_vote: Whether a node asks if it could win before it raises the term (thesis §9.6).
@@ -72,6 +72,9 @@ class Config:
             `election_tick`.
         max_pending_reads: Reads that may wait for their confirmation before further ones are
             refused.
+        async_log_fetch: Whether the storage may fetch a follower's entries in the background.
+            `Storage.entries` then gets a `GetEntriesContext` as its fourth argument.
+        tag: A name for the node in the application's own logs; the core does not use it.
     """
 
     id: int = INVALID_ID
@@ -99,12 +102,19 @@ class Config:
     catch_up_round_ticks: int = 0
     transfer_ticks: int = 0
     max_pending_reads: int = 4096
+    async_log_fetch: bool = False
+    tag: str = ""
 
     @classmethod
     def new(cls, id: int) -> Self:
         """Return the defaults of the Rust crate: one entry a message, no PreVote or CheckQuorum."""
         return cls(
-            id=id, max_size_per_msg=0, check_quorum=False, pre_vote=False, batch_append=False
+            id=id,
+            max_size_per_msg=0,
+            check_quorum=False,
+            pre_vote=False,
+            batch_append=False,
+            tag=str(id),
         )
 
     def effective_min_election_tick(self) -> int:

@@ -28,9 +28,21 @@ The others are made by the methods of `RawNode` and never sent: `MsgHup` (`campa
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from raft.proto.eraftpb_pb2 import *  # noqa: F403
-from raft.proto.eraftpb_pb2 import ConfState
+from raft.proto.eraftpb_pb2 import (
+    ConfChange,
+    ConfChangeType,
+    ConfState,
+    Entry,
+    EntryNormal,
+    EntryType,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+)
 
 
 def member_ids(state: ConfState) -> set[int]:
@@ -47,3 +59,42 @@ def conf_state_of(members: ConfState | tuple[Iterable[int], Iterable[int]]) -> C
         return copy
     voters, learners = members
     return ConfState(voters=voters, learners=learners)
+
+
+def new_entry(
+    term: int,
+    index: int,
+    data: bytes = b"",
+    context: bytes = b"",
+    entry_type: EntryType = EntryNormal,
+) -> Entry:
+    """Return an entry at `index` of `term`."""
+    return Entry(entry_type=entry_type, term=term, index=index, data=data, context=context)
+
+
+def new_message(to: int, msg_type: MessageType, from_: int = 0, **fields: Any) -> Message:
+    """Return a message of `msg_type`; `fields` are further fields of `Message`."""
+    return Message(msg_type=msg_type, to=to, from_=from_, **fields)
+
+
+def new_snapshot(
+    index: int,
+    term: int,
+    members: ConfState | tuple[Iterable[int], Iterable[int]] = ((), ()),
+    data: bytes = b"",
+) -> Snapshot:
+    """Return a snapshot whose last entry is at `index` of `term`."""
+    metadata = SnapshotMetadata(conf_state=conf_state_of(members), index=index, term=term)
+    return Snapshot(data=data, metadata=metadata)
+
+
+def new_conf_change(change_type: ConfChangeType, node_id: int = 0, **fields: Any) -> ConfChange:
+    """Return a change of membership; `fields` are further fields of `ConfChange`."""
+    return ConfChange(change_type=change_type, node_id=node_id, **fields)
+
+
+__all__ = [
+    name
+    for name in dir()
+    if not name.startswith("_") and name not in ("Any", "Iterable", "annotations")
+]

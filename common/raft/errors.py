@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Self
+from typing import Annotated, Any, Self, TypeAlias, TypeVar
 
 
 class Error(Exception):
@@ -18,6 +18,12 @@ class Error(Exception):
 
     def __str__(self) -> str:
         return self.text.format_map(vars(self)) or super().__str__()
+
+
+_T = TypeVar("_T")
+
+Result: TypeAlias = Annotated[_T, Error]
+"""The crate's `Result<T>`: a function returns `T` itself, and raises `Error` instead of `Err`."""
 
 
 @dataclass(eq=False)
@@ -64,6 +70,12 @@ class SnapshotTemporarilyUnavailable(StorageError):
     """No suitable snapshot is available now; the leader asks again later."""
 
     text = "no suitable snapshot is available now; the leader asks again later"
+
+
+class LogTemporarilyUnavailable(StorageError):
+    """The entries are being fetched; call `RawNode.on_entries_fetched` when they are there."""
+
+    text = "the entries are being fetched; call on_entries_fetched() when they are there"
 
 
 class Other(StorageError):
@@ -260,6 +272,18 @@ class ConfChangeError(Error):
 
     def __post_init__(self) -> None:
         self.message = self.message or self.reason.text
+
+
+class NotLeader(ConfChangeError, InvalidState):
+    """A change of membership was proposed on a node that does not lead.
+
+    It is the crate's `InvalidState`, and a `ConfChangeError` with the reason NOT_LEADER.
+    """
+
+    def __init__(self, role: object) -> None:
+        super().__init__(ConfChangeReason.NOT_LEADER)
+        self.role = role
+        self.args = (role,)
 
 
 class InvariantViolation(RuntimeError):

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from raft.eraftpb import Entry, Snapshot
 from raft.errors import InvariantViolation
+from raft.logger import Logger
 from raft.util import fitting_count
 
 
@@ -24,7 +25,10 @@ class Unstable:
         last_term: The term of the entry at `next_index - 1`, whether stable or not.
     """
 
-    def __init__(self, offset: int, last_term: int = 0) -> None:
+    def __init__(self, offset: int, logger: Logger | int | None = None, last_term: int = 0) -> None:
+        # The second argument has been both: a logger, which is not used, and `last_term`.
+        if isinstance(logger, int):
+            last_term = logger
         self.snapshot: Snapshot | None = None
         self.entries: list[Entry] = []
         self.offset = offset
@@ -34,6 +38,11 @@ class Unstable:
         # entries to one follower after another.
         self._fit_range: tuple[int, int, int] | None = None
         self._fit_count = 0
+
+    @classmethod
+    def new(cls, offset: int, tag: str = "") -> Unstable:
+        """Return `Unstable(offset)`; the crate's `tag` is not used."""
+        return cls(offset)
 
     def __len__(self) -> int:
         return self.next_index - self.offset
@@ -119,6 +128,10 @@ class Unstable:
             self.entries.extend(entries)
         self.next_index = first + len(entries)
         self.last_term = last.term
+
+    def must_check_outofbounds(self, low: int, high: int) -> None:
+        """Raise `InvariantViolation` unless all of `[low, high)` is here."""
+        self.slice(low, high)
 
     def slice(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
         """Return the entries in `[low, high)`; `max_size` as for `RaftLog.slice`."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Protocol
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeVar
+
+_T = TypeVar("_T")
 
 
 class Logger(Protocol):
@@ -33,3 +36,24 @@ class NullLogger:
 
 
 NULL_LOGGER: Final = NullLogger()
+
+
+class WithLogger:
+    """The method `with_logger`, in both forms that versions of the crate have.
+
+    On the class it is the constructor, with the logger as its last argument. On an instance it
+    sets the logger and returns the instance.
+    """
+
+    def __init__(self, set_logger: Callable[[Any, Logger], object]) -> None:
+        self._set_logger = set_logger
+
+    def __get__(self, instance: _T | None, owner: type[_T]) -> Callable[..., _T]:
+        if instance is None:
+            return owner
+
+        def with_logger(logger: Logger) -> _T:
+            self._set_logger(instance, logger)
+            return instance
+
+        return with_logger

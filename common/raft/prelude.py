@@ -16,6 +16,7 @@ from raft.eraftpb import (
 )
 from raft.progress import Progress as Progress
 from raft.raw_node import (
+    Peer as Peer,
     RawNode as RawNode,
     SnapshotStatus as SnapshotStatus,
     Status as Status,
@@ -24,3 +25,5 @@ from raft.raw_node import (
 from raft.read_only import ReadState as ReadState
 from raft.ready import Ready as Ready
 from raft.storage import RaftState as RaftState, Storage as Storage
+
+__all__ = [name for name in dir() if not name.startswith("_")]

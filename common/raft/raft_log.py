@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import inspect
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from typing import Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from raft.eraftpb import Entry, Snapshot
 from raft.errors import Compacted, InvariantViolation, MessageRefused, Unavailable
 from raft.log_unstable import Unstable
-from raft.logger import NULL_LOGGER, Logger
-from raft.storage import Storage
-from raft.util import limit_size
+from raft.logger import NULL_LOGGER, Logger, WithLogger
+from raft.storage import GetEntriesContext, Storage
+from raft.util import NO_LIMIT as NO_LIMIT, limit_size
 
 StorageT = TypeVar("StorageT", bound=Storage)
+
+
+def _takes_context(store: Storage) -> bool:
+    try:
+        parameters = inspect.signature(store.entries).parameters.values()
+    except ValueError:  # A method of an extension module may have no signature.
+        return False
+    positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
+    return len(positional) > 3
 
 
 class RaftLog(Generic[StorageT]):
@@ -32,17 +42,46 @@ class RaftLog(Generic[StorageT]):
         applied: The highest index that the state machine was told of; at most `committed`.
         max_apply_unpersisted_log_limit: How far beyond `persisted` committed entries are handed
             out. The core sets it when it becomes leader, and 0 when it is none any more.
+        store_takes_context: Whether `store.entries` has a fourth parameter, for a
+            `GetEntriesContext`.
     """
 
-    def __init__(self, store: StorageT, logger: Logger = NULL_LOGGER) -> None:
+    def __init__(
+        self,
+        store: StorageT,
+        logger: Logger = NULL_LOGGER,
+        max_apply_unpersisted_log_limit: int = 0,
+    ) -> None:
         first_index, last_index = store.first_index(), store.last_index()
         self.store = store
-        self.unstable = Unstable(last_index + 1, store.term(last_index))
+        self.unstable = Unstable(last_index + 1, last_term=store.term(last_index))
         self.committed = first_index - 1
         self.persisted = last_index
         self.applied = first_index - 1
-        self.max_apply_unpersisted_log_limit = 0
+        self.max_apply_unpersisted_log_limit = max_apply_unpersisted_log_limit
+        self.store_takes_context = _takes_context(store)
         self._logger = logger
+
+    @classmethod
+    def new(cls, store: StorageT, tag: str = "") -> Self:
+        """Return `RaftLog(store)`; the crate's `tag` is not used."""
+        return cls(store)
+
+    with_logger = WithLogger(lambda log, logger: setattr(log, "_logger", logger))
+
+    def get_store(self) -> StorageT:
+        """Return `store`."""
+        return self.store
+
+    mut_store = get_store
+
+    def get_applied(self) -> int:
+        """Return `applied`."""
+        return self.applied
+
+    def get_unstable(self) -> Unstable:
+        """Return `unstable`."""
+        return self.unstable
 
     def __repr__(self) -> str:
         return (
@@ -290,7 +329,7 @@ class RaftLog(Generic[StorageT]):
         self.persisted = index
         return True
 
-    def snapshot(self, request_index: int, to: int) -> Snapshot:
+    def snapshot(self, request_index: int, to: int = 0) -> Snapshot:
         """Return a snapshot for the peer `to`, at `request_index` or above.
 
         Raises:
@@ -359,12 +398,14 @@ class RaftLog(Generic[StorageT]):
             return []
         return self.slice(low, high, max_size)
 
-    def entries(self, index: int, max_size: int | None = None) -> list[Entry]:
+    def entries(
+        self, index: int, max_size: int | None = None, context: GetEntriesContext | None = None
+    ) -> list[Entry]:
         """Return the entries from `index` to the end of the log; see `slice`."""
         next_index = self.unstable.next_index
         if index >= next_index:
             return []
-        return self.slice(index, next_index, max_size)
+        return self.slice(index, next_index, max_size, context)
 
     def all_entries(self) -> list[Entry]:
         """Return all entries of the log."""
@@ -374,24 +415,34 @@ class RaftLog(Generic[StorageT]):
             except Compacted:
                 continue  # It was compacted just now.
 
-    def scan(self, low: int, high: int, page_size: int) -> Iterator[list[Entry]]:
+    def scan(
+        self, low: int, high: int, page_size: int, context: GetEntriesContext | None = None
+    ) -> Iterator[list[Entry]]:
         """Yield what `slice` returns in pages of `page_size` bytes, for long ranges."""
         while low < high:
-            page = self.slice(low, high, page_size)
+            page = self.slice(low, high, page_size, context)
             if not page:
                 raise self._lost(low, high)
             yield page
             low += len(page)
 
-    def slice(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
+    def slice(
+        self,
+        low: int,
+        high: int,
+        max_size: int | None = None,
+        context: GetEntriesContext | None = None,
+    ) -> list[Entry]:
         """Return the entries in `[low, high)`, as a list of the caller's own.
 
         Args:
             low, high: `low <= high <= last_index() + 1`.
             max_size: Encoded size in bytes; at least one entry is returned. None: no limit.
+            context: Passed to a storage that takes it.
 
         Raises:
             Compacted: `low` lies below `first_index()`.
+            LogTemporarilyUnavailable: The storage is fetching them; only if `context.can_async`.
         """
         unstable = self.unstable
         offset = unstable.offset
@@ -409,7 +460,11 @@ class RaftLog(Generic[StorageT]):
             return []
         stable_high = min(high, offset)
         try:
-            entries = self.store.entries(low, stable_high, max_size)
+            if self.store_takes_context:
+                store: Any = self.store  # The protocol has only the parameters that all must take.
+                entries: list[Entry] = store.entries(low, stable_high, max_size, context)
+            else:
+                entries = self.store.entries(low, stable_high, max_size)
         except Unavailable:
             raise self._lost(low, stable_high) from None
         if high <= offset or len(entries) < stable_high - low:

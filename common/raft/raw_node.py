@@ -11,18 +11,21 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Generic
+from typing import Generic, Self
 
 from raft import _validate, eraftpb as pb
-from raft._membership import entry_of, index_of_next, parse_conf_change
-from raft._state import SoftState, StateRole
+from raft._crate_names import Peer as Peer
+from raft._membership import Members, begin_of, entry_of, parse_conf_change
+from raft._state import SoftState as SoftState, StateRole
 from raft.config import Config
 from raft.core import Raft
 from raft.errors import StepLocalMsg, StepPeerNotFound, ViolatesContract
-from raft.logger import Logger
-from raft.progress import Configuration, ProgressSet
+from raft.logger import Logger, WithLogger
 from raft.raft_log import StorageT
-from raft.ready import Ready
+from raft.ready import Ready as Ready
+from raft.status import Status as Status, StatusRef as StatusRef
+from raft.storage import GetEntriesContext
+from raft.util import is_empty_snap as is_empty_snap
 
 _IMMEDIATE_TYPES = (
     _validate.LEADER_TYPES | _validate.WITHOUT_TERM | {pb.MsgTimeoutNow, pb.MsgReadIndexResp}
@@ -55,37 +58,6 @@ class LightReady:
     messages: list[pb.Message]
 
 
-@dataclass(slots=True)
-class Status:
-    """The state of one node at one moment.
-
-    Attributes:
-        id: The node.
-        hs: Term, vote and commit index.
-        ss: Who leads, and the role.
-        applied: The last index handed to the state machine and reported back.
-        progress: The members' progress; None unless this node leads.
-
-    Source: raft-rs ``Status``.
-    """
-
-    id: int
-    hs: pb.HardState
-    ss: SoftState
-    applied: int
-    progress: ProgressSet | None
-
-    @classmethod
-    def new(cls, raft: Raft[StorageT]) -> Status:
-        """Return the state of `raft` now."""
-        progress = raft.prs if raft.is_leader() else None
-        return cls(raft.id, raft.hard_state(), raft.soft_state(), raft.raft_log.applied, progress)
-
-
-StatusRef = Status
-"""The crate's form without copies. Nothing is copied here either: `progress` is the live set."""
-
-
 class RawNode(Generic[StorageT]):
     """One Raft node, driven by its application: no thread, no clock, no I/O of its own.
 
@@ -114,13 +86,15 @@ class RawNode(Generic[StorageT]):
         raft = self.raft
         self._soft_state = raft.soft_state()
         self._hard_state = (raft.term, raft.vote, raft.raft_log.committed)
-        self._stored_commit = raft.raft_log.committed
-        self._durable_term = raft.term
+        if raft.hard_state_repaired:
+            self._hard_state = (0, 0, 0)  # So the first Ready stores it.
+        self._durable_term, _, self._stored_commit = self._hard_state
         self._number = 0
         self._written: deque[Ready] = deque()
         self._handed_out = raft.raft_log.applied
         self._taken: Ready | None = None
-        self._changes_applied: set[int] = set()
+        self._durable_unsent: list[Ready] = []
+        """Readys on disk whose `persisted_messages` the application has not read."""
 
     def __repr__(self) -> str:
         return f"RawNode({self.raft!r})"
@@ -168,18 +142,19 @@ class RawNode(Generic[StorageT]):
 
     def propose_membership_change(
         self,
-        config: Configuration | tuple[Iterable[int], Iterable[int]],
+        config: Members,
         auto_finalize: bool = True,
         successor: int | None = None,
         *,
         expected_config_index: int = 0,
         promote: Iterable[int] = (),
         context: bytes = b"",
+        promotable: Iterable[int] = (),
     ) -> None:
         """As leader, propose to change the whole membership by joint consensus (Raft §6).
 
         Args:
-            config: The whole target: a `Configuration`, or (voters, learners).
+            config: The whole target: (voters, learners), a `Configuration` or a `ConfState`.
             auto_finalize: Leave the joint state as soon as it is entered. False: stay in it until
                 `propose_finalize` or `propose_rollback`.
             successor: Who leads afterwards if this leader is no voter of the target; None: the
@@ -188,23 +163,18 @@ class RawNode(Generic[StorageT]):
                 at this index; 0: any.
             promote: Learners of the target that become voters when they have caught up.
             context: Kept with the entry.
+            promotable: The former name of `promote`.
 
         Raises:
             ConfChangeError: not now, or not this; `reason` says why. Nothing was changed.
             Exists, ConfigInvalid: the target is no possible configuration.
             ProposalDropped: leadership is being transferred.
         """
-        target = config if isinstance(config, Configuration) else Configuration(*config)
-        target.valid()
-        conf_state = target.to_conf_state()
-        conf_state.awaiting_promotion.extend(sorted(promote))
-        change = pb.ConfChange(
-            change_type=pb.BeginMembershipChange,
-            configuration=conf_state,
-            hold=not auto_finalize,
-            successor=successor or 0,
-            expected_config_index=expected_config_index,
-        )
+        change = begin_of(config)
+        change.configuration.awaiting_promotion.extend(sorted({*promote, *promotable}))
+        change.hold = not auto_finalize
+        change.successor = successor or 0
+        change.expected_config_index = expected_config_index
         self.raft.propose_membership_change(change, context)
 
     def propose_finalize(self, context: bytes = b"") -> None:
@@ -227,8 +197,6 @@ class RawNode(Generic[StorageT]):
         Prefer `apply_conf_entry`, which knows the index. Without `index`, the change is the next
         one of its kind in the log.
         """
-        index = index or index_of_next(self.raft, change)
-        self._changes_applied.add(index)
         return self.raft.apply_conf_change(change, index)
 
     def apply_conf_entry(self, entry: pb.Entry) -> pb.ConfState:
@@ -290,6 +258,13 @@ class RawNode(Generic[StorageT]):
         """Ask the leader for a snapshot; see `Raft`."""
         self.raft.request_snapshot(request_index)
 
+    def on_entries_fetched(self, context: GetEntriesContext) -> None:
+        """Report that the storage now has the entries that it had to fetch for `context`.
+
+        They are sent with the next Ready. See `Config.async_log_fetch`.
+        """
+        self.raft.on_entries_fetched(context)
+
     # -- Taking what is ready ----------------------------------------------------------------
 
     def has_ready(self) -> bool:
@@ -310,6 +285,7 @@ class RawNode(Generic[StorageT]):
             or self._hard_state != (raft.term, raft.vote, log.committed)
             or self._soft_state.raft_state is not raft.state
             or self._soft_state.leader_id != raft.leader_id
+            or (self._durable_unsent and any(rd.unsent for rd in self._durable_unsent))
         )
 
     def ready(self) -> Ready:
@@ -321,7 +297,7 @@ class RawNode(Generic[StorageT]):
         if self._taken is not None:
             raise ViolatesContract(
                 f"Ready {self._taken.number} was taken and not advanced; carry it out and call "
-                "advance() with it, or advance_append_async() if its write is under way"
+                "advance() with it, or advance_append_async() if its write has begun"
             )
         raft = self.raft
         log = raft.raft_log
@@ -332,6 +308,9 @@ class RawNode(Generic[StorageT]):
             or self._soft_state.leader_id != raft.leader_id
         ):
             rd.soft_state = self._soft_state = raft.soft_state()
+        if self._durable_unsent:
+            rd.messages += [m for durable in self._durable_unsent for m in durable.unsent]
+            self._durable_unsent.clear()
         self._split_messages(raft.take_messages(), rd.messages, rd.unsent)
         hard_state = (raft.term, raft.vote, log.committed)
         unstable = log.unstable
@@ -381,9 +360,10 @@ class RawNode(Generic[StorageT]):
     def advance(self, rd: Ready) -> None:
         """Report that all of `rd` was carried out: it is on disk, sent and applied.
 
+        If `rd.persisted_messages` was not read, they come in the next Ready's `messages`.
+
         Raises:
-            ViolatesContract: Votes or acknowledgements were not sent, or changes of membership not
-                applied.
+            ViolatesContract: `rd` was advanced before, or a membership entry was not applied.
         """
         self.advance_append_async(rd)
         self.on_persist_ready(rd.number)
@@ -440,19 +420,14 @@ class RawNode(Generic[StorageT]):
     def on_persist_ready(self, number: int) -> None:
         """Report that the Ready `number` and all before it are on disk.
 
-        Raises:
-            ViolatesContract: The `persisted_messages` of one of them were never read.
+        Their `persisted_messages` that were not read come in the next Ready's `messages`.
         """
         raft = self.raft
         last: pb.Entry | None = None
         while self._written and self._written[0].number <= number:
-            written = self._written[0]
+            written = self._written.popleft()
             if written.unsent:
-                raise ViolatesContract(
-                    f"the persisted_messages of Ready {written.number} were not sent; send them "
-                    "after the write, and messages before or beside it"
-                )
-            self._written.popleft()
+                self._durable_unsent.append(written)
             if written.hard_state is not None:
                 self._durable_term = max(self._durable_term, written.hard_state.term)
             if written.snapshot is not None:
@@ -479,12 +454,11 @@ class RawNode(Generic[StorageT]):
         for change in raft.membership_log:
             if change.index > applied:
                 break
-            if change.index > raft.prs.config_index and change.index not in self._changes_applied:
+            if change.index > raft.prs.config_index and change.index not in raft.changes_applied:
                 raise ViolatesContract(
                     f"entry {change.index} changes the membership and was not applied: pass each "
                     "committed entry whose type is not EntryNormal to apply_conf_entry()"
                 )
-        self._changes_applied = {index for index in self._changes_applied if index > applied}
         raft.commit_apply(applied)
 
     # -- Looking at it, and settings ---------------------------------------------------------
@@ -512,9 +486,11 @@ class RawNode(Generic[StorageT]):
     # -- The same by the crate's names -------------------------------------------------------
 
     @classmethod
-    def with_logger(cls, config: Config, storage: StorageT, logger: Logger) -> RawNode[StorageT]:
-        """Return a node that logs to `logger`."""
+    def new(cls, config: Config, storage: StorageT, logger: Logger | None = None) -> Self:
+        """Return `RawNode(config, storage, logger)`."""
         return cls(config, storage, logger)
+
+    with_logger = WithLogger(lambda node, logger: node.raft.with_logger(logger))
 
     def has_ready_since(self, applied: int | None) -> bool:
         """`has_ready`, counting committed entries after `applied` (None: as `has_ready`)."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 
+from raft._compat import FormerReadyNames
 from raft._state import SoftState
 from raft.eraftpb import Entry, HardState, Message, MessageType, Snapshot
 from raft.read_only import ReadState
 
 
-class Ready:
-    """What a node wants done. The order of the attributes is the order in which to do it.
+class Ready(FormerReadyNames):
+    """The work that a node needs done. The order of the attributes is the order in which to do it.
 
     `raft.describe(ready)` says in words what one asks for.
 
@@ -18,13 +19,14 @@ class Ready:
         number: Counts up; `RawNode.on_persist_ready` takes it.
         soft_state: Leader and role, if they changed; nothing has to be done.
         read_states: Reads that were confirmed. Answer each once its index is applied.
-        messages: Send them before the write, beside it, or after it.
+        messages: Send them before the write, beside it, or after it, in any role.
         snapshot: Install it in place of log and state; None: there is none.
         entries: Append them to the stored log, in place of all from the first one's index on.
         hard_state: Store the term, the vote and the commit index; None: they have not changed.
         must_sync: Whether the write has to be durable (fsync) before the node may continue.
         persisted_messages: Send them after the write, never before: they are votes and
-            acknowledgements, and promise what it makes durable.
+            acknowledgements, and promise what it makes durable. A program that does not read this
+            attribute gets them in `messages` of the first Ready after the write.
         committed_entries: Apply them, in order. An entry whose type is not `EntryNormal` changes
             the membership: pass it to `RawNode.apply_conf_entry`.
 
@@ -45,7 +47,7 @@ class Ready:
         self.committed_entries: list[Entry] = []
         self._persisted: list[Message] = []
         self.unsent = self._persisted
-        """`persisted_messages`, until they are looked at."""
+        """`persisted_messages`, until the application reads them."""
 
     @property
     def persisted_messages(self) -> list[Message]:

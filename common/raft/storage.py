@@ -6,10 +6,19 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol, Self
 
-from raft.eraftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata, conf_state_of
+from raft.eraftpb import (
+    ConfChange,
+    ConfState,
+    Entry,
+    HardState,
+    Snapshot,
+    SnapshotMetadata,
+    conf_state_of,
+)
 from raft.errors import (
     Compacted,
     InvariantViolation,
+    LogTemporarilyUnavailable,
     SnapshotOutOfDate,
     SnapshotTemporarilyUnavailable,
     Unavailable,
@@ -31,9 +40,37 @@ class RaftState:
     pending_conf_state: ConfState | None = None
     pending_conf_state_start_index: int | None = None
 
+    @classmethod
+    def new(cls, hard_state: HardState, conf_state: ConfState) -> Self:
+        """Return `RaftState(hard_state, conf_state)`."""
+        return cls(hard_state, conf_state)
+
     def initialized(self) -> bool:
         """Return whether the store belongs to a cluster: it names members."""
         return self.conf_state != _EMPTY_CONF_STATE
+
+
+@dataclass(slots=True, frozen=True)
+class GetEntriesContext:
+    """The purpose of a call of `Storage.entries`, with `Config.async_log_fetch`.
+
+    If `can_async` is true, the storage may keep this context, raise `LogTemporarilyUnavailable`,
+    and pass the context to `RawNode.on_entries_fetched` when it has the entries. Until then the
+    core may ask for them again. A call without a context must be answered at once.
+
+    Attributes:
+        can_async: Whether the entries may be fetched in the background.
+        to: The follower that needs them.
+        term: The leader's term; in another term `on_entries_fetched` does nothing.
+        aggressively: Whether the leader goes on until the follower's window is full.
+
+    Source: raft-rs 0.7 ``GetEntriesContext``.
+    """
+
+    can_async: bool = False
+    to: int = 0
+    term: int = 0
+    aggressively: bool = False
 
 
 class Storage(Protocol):
@@ -49,6 +86,9 @@ class Storage(Protocol):
     def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
         """Return the log entries in `[low, high)`, as a list of the caller's own.
 
+        For `Config.async_log_fetch`, take a fourth argument, `context=None`; see
+        `GetEntriesContext`.
+
         Args:
             low, high: Log indexes, `low <= high <= last_index() + 1`.
             max_size: Encoded size in bytes; at least one entry is returned. None: no limit.
@@ -56,6 +96,7 @@ class Storage(Protocol):
         Raises:
             Compacted: `low` lies below `first_index()`; the peer needs a snapshot.
             Unavailable: An entry of the range is not in the store.
+
         Source: Raft §5.3; raft-rs `Storage::entries`.
         """
 
@@ -99,6 +140,8 @@ class MemStorage:
         self._applied: int | None = None
         self._snap_unavailable = False
         self._snapshot: Snapshot | None = None
+        self._log_unavailable = False
+        self._fetch_context: GetEntriesContext | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -135,7 +178,13 @@ class MemStorage:
             raise Unavailable
         return self._entries[index - self.first_index()].term
 
-    def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
+    def entries(
+        self,
+        low: int,
+        high: int,
+        max_size: int | None = None,
+        context: GetEntriesContext | None = None,
+    ) -> list[Entry]:
         """Return the entries in `[low, high)`; see `Storage.entries`."""
         if low <= self._compacted_index:
             raise Compacted
@@ -144,6 +193,9 @@ class MemStorage:
                 "entries were asked for beyond the end of the log",
                 {"low": low, "high": high, "last_index": self.last_index()},
             )
+        if self._log_unavailable and context is not None and context.can_async:
+            self._fetch_context = context
+            raise LogTemporarilyUnavailable
         start, stop = low - self.first_index(), high - self.first_index()
         return self._entries[start : start + fitting_count(self._entries, start, stop, max_size)]
 
@@ -228,10 +280,15 @@ class MemStorage:
         self,
         index: int,
         conf_state: ConfState | None = None,
-        pending: tuple[ConfState, int] | None = None,
+        pending: tuple[ConfState, int] | ConfChange | None = None,
     ) -> None:
-        """Commit to `index` and, unless it is None, store the configuration."""
+        """Commit to `index` and, unless it is None, store the configuration.
+
+        `pending` is as for `set_conf_state`, or the Begin that made the cluster joint.
+        """
         self.commit_to(index)
+        if isinstance(pending, ConfChange):
+            pending = pending.configuration, pending.start_index
         if conf_state is not None:
             self.set_conf_state(conf_state, pending)
 
@@ -317,6 +374,15 @@ class MemStorage:
     def trigger_snap_unavailable(self) -> None:
         """Make the next `snapshot()` raise `SnapshotTemporarilyUnavailable`."""
         self._snap_unavailable = True
+
+    def trigger_log_unavailable(self, unavailable: bool = True) -> None:
+        """Make `entries()` raise `LogTemporarilyUnavailable` where it may, or stop doing so."""
+        self._log_unavailable = unavailable
+
+    def take_get_entries_context(self) -> GetEntriesContext | None:
+        """Return and forget the context of the last call that raised that error."""
+        context, self._fetch_context = self._fetch_context, None
+        return context
 
     def __repr__(self) -> str:
         return (

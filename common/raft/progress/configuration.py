@@ -25,6 +25,11 @@ class Configuration:
         self.learners = frozenset(learners)
 
     @classmethod
+    def new(cls, voters: Iterable[int], learners: Iterable[int]) -> Configuration:
+        """Return `Configuration(voters, learners)`."""
+        return cls(voters, learners)
+
+    @classmethod
     def from_conf_state(cls, conf_state: ConfState) -> Configuration:
         """Return the configuration that `conf_state` names; if it is joint, the incoming one."""
         learners = set(conf_state.learners) | set(conf_state.learners_next)

@@ -1,4 +1,4 @@
-"""The append messages that are under way to one follower."""
+"""The append messages that are in flight to one follower."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Inflights:
     message can always be sent.
 
     Attributes:
-        cap: How many messages may be under way; change it by `set_cap()`.
+        cap: How many messages may be in flight; change it by `set_cap()`.
         max_bytes: How many bytes of entries may be; 0: no limit.
         bytes: How many bytes of entries are.
     """
@@ -26,9 +26,14 @@ class Inflights:
         self.bytes = 0
         self._messages: deque[tuple[int, int]] = deque()
 
+    @classmethod
+    def new(cls, cap: int) -> Inflights:
+        """Return `Inflights(cap)`."""
+        return cls(cap)
+
     @property
     def count(self) -> int:
-        """How many messages are under way."""
+        """How many messages are in flight."""
         return len(self._messages)
 
     def full(self) -> bool:
@@ -38,7 +43,7 @@ class Inflights:
         return 0 < self.max_bytes <= self.bytes
 
     def set_cap(self, cap: int, max_bytes: int | None = None) -> None:
-        """Change the bounds; `max_bytes` None: as before. What is under way stays."""
+        """Change the bounds; `max_bytes` None: as before. What is in flight stays."""
         self.cap = cap
         if max_bytes is not None:
             self.max_bytes = max_bytes

@@ -42,14 +42,16 @@ class Progress:
 
     Attributes:
         matched: The highest index known to be the same in both logs.
-        next_idx: The index of the next entry to send.
-        state: How it is sent to.
+        next_idx: The index of the next entry to send; always above `matched`. In `Replicate`, the
+            entries between the two are in flight; in `Probe` it is a guess.
+        state: Probing, replicating, or waiting for a snapshot. Every change of state clears
+            `paused`, `pending_snapshot` and `ins`.
         paused: In `Probe`: a message is out, and nothing more is sent until an answer.
         pending_snapshot: In `Snapshot`: the index of the snapshot that is on its way.
         pending_request_snapshot: The least index of a snapshot that the follower asked for; 0:
             it asked for none.
         recent_active: Whether it has sent a message since the last check of the quorum.
-        ins: The append messages under way to it.
+        ins: The append messages in flight to it; empty unless the state is `Replicate`.
         commit_group_id: Its commit group; 0: none.
         committed_index: The highest commit index it has told.
         sent_commit: The highest commit index that was sent to it and may arrive.
@@ -60,6 +62,11 @@ class Progress:
         self.ins = Inflights(ins_size, ins_bytes)
         self.commit_group_id = 0
         self.reset(next_idx)
+
+    @classmethod
+    def new(cls, next_idx: int, ins_size: int) -> Progress:
+        """Return `Progress(next_idx, ins_size)`."""
+        return cls(next_idx, ins_size)
 
     def __repr__(self) -> str:
         return (
@@ -105,7 +112,7 @@ class Progress:
         """Send nothing more until the snapshot at `snapshot_index` was installed or failed."""
         self._reset_state(ProgressState.Snapshot)
         self.pending_snapshot = snapshot_index
-        # The snapshot carries the commit up to its own index, and nothing else is under way.
+        # The snapshot carries the commit up to its own index, and nothing else is in flight.
         self.sent_commit = snapshot_index
 
     def _send_again_from(self, next_idx: int) -> None:

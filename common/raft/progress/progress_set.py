@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 
 from raft.eraftpb import ConfState
-from raft.errors import Exists, NoPendingMembershipChange, NotExists, ViolatesContract
-from raft.logger import Logger
+from raft.errors import (
+    Exists,
+    NoPendingMembershipChange,
+    NotExists,
+    ViolatesContract,
+)
+from raft.logger import Logger, WithLogger
 from raft.progress.configuration import Configuration
 from raft.progress.progress import Progress
 from raft.progress.quorum import (
@@ -25,10 +30,12 @@ class ProgressSet:
     While a membership change is joint, `configuration` is C_old and `next_configuration` is C_new;
     otherwise `next_configuration` is None.
 
+    It logs nothing; `logger` is accepted because the crate takes one.
+
     Source: raft-rs ``ProgressSet``.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, logger: Logger | None = None) -> None:
         self.progress: dict[int, Progress] = {}
         self.configuration = Configuration()
         self.next_configuration: Configuration | None = None
@@ -60,11 +67,13 @@ class ProgressSet:
         return cls()
 
     @classmethod
-    def with_logger(cls, logger: Logger) -> ProgressSet:
+    def new(cls) -> ProgressSet:
         """Return a new set."""
         return cls()
 
-    # -- Who is there ------------------------------------------------------------------------
+    with_logger = WithLogger(lambda progress_set, logger: None)
+
+    # -- Members ---- ------------------------------------------------------------------------
 
     def ids(self) -> tuple[int, ...]:
         """Return all ids in ascending order."""
@@ -234,7 +243,10 @@ class ProgressSet:
             self.configuration, self.next_configuration = incoming, None
         self.auto_leave = conf_state.auto_leave
         self.begin_index = conf_state.begin_index
-        self.by_v2 = conf_state.by_v2
+        # A joint state without `begin_index` comes from etcd's raft or from the crate's 0.7. They
+        # know neither that field nor `by_v2`, and only ConfChangeV2.
+        foreign = bool(conf_state.voters_outgoing) and not conf_state.begin_index
+        self.by_v2 = conf_state.by_v2 or foreign
         self.config_index = conf_state.config_index
         self.awaiting_promotion = frozenset(conf_state.awaiting_promotion)
         self.awaiting_promotion_outgoing = frozenset(conf_state.awaiting_promotion_outgoing)
@@ -316,8 +328,11 @@ class ProgressSet:
         ]
         return min(index for index, _ in decided), any(grouped for _, grouped in decided)
 
-    def candidacy_status(self, votes: Mapping[int, bool]) -> CandidacyStatus:
+    def candidacy_status(
+        self, votes: Mapping[int, bool] | Iterable[tuple[int, bool]]
+    ) -> CandidacyStatus:
         """Return how an election with `votes` stands: every majority must grant it."""
+        votes = dict(votes)
         return votes_decide(self.quorum_rule, votes)
 
     def has_quorum(self, potential_quorum: Iterable[int]) -> bool:

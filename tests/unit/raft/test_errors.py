@@ -20,9 +20,11 @@ from raft.errors import (
     InvalidState,
     InvariantViolation,
     Io,
+    LogTemporarilyUnavailable,
     MessageRefused,
     NoPendingMembershipChange,
     NotExists,
+    NotLeader,
     Other,
     ProposalDropped,
     RequestSnapshotDropped,
@@ -45,7 +47,9 @@ EVERY_ERROR: list[Error] = [
     Unavailable(),
     SnapshotOutOfDate(),
     SnapshotTemporarilyUnavailable(),
+    LogTemporarilyUnavailable(),
     Other("broken"),
+    NotLeader("Follower"),
     StepLocalMsg("MsgHup"),
     StepLocalMsg(),
     StepPeerNotFound(7),
@@ -86,6 +90,7 @@ def test_the_list_above_has_every_class() -> None:
 
 def test_errors_of_a_storage_have_a_common_base_and_take_a_message() -> None:
     raised = {Compacted, Unavailable, SnapshotOutOfDate, SnapshotTemporarilyUnavailable}
+    raised.add(LogTemporarilyUnavailable)
     found = {type(error) for error in EVERY_ERROR if isinstance(error, StorageError)}
     assert found == raised | {Other, StorageError}
     for cls in raised | {Error}:
