@@ -1,15 +1,41 @@
-"""Checks the files, directories and groups that the settings name."""
+"""Checks what the settings name on this host, without changing anything: files, data, ports."""
 
+import errno
+import importlib.util
 import os
+import socket
+import stat
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
+from raftd.bootstrap import _is_superseded as is_superseded
+from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
+from raftd.config.tls_files import load
 from raftd.service.access import group_id
-from raftd.transport.tls import SecurityError, load
+from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
+from raftd.state_machine.registry import UnknownStateMachine, create
+from raftd.storage import keys
+from raftd.storage.damage import refuse_damaged
+from raftd.storage.data_dir import LOCK_FILE, check_data_dir, is_initialized
+from raftd.storage.identity import (
+    SIDE_IDENTITY,
+    Identity,
+    IdentityError,
+    check_token,
+    expect,
+)
+from raftd.storage.kvstore import ColumnFamily, StoreError
+from raftd.storage.log_store import LogStore
+from raftd.storage.rocksdb import RocksStore
+from raftwire.limits import MEMBERS_MAX
+from raftwire.values import split_address
 
 
-def check_environment(config: DaemonConfig, *, data: bool = True) -> list[str]:
-    """Return what is wrong with the files that are named; ``data``: and with the data directory."""
-    problems = _check_data_dir(config) if data else []
+def check_environment(config: DaemonConfig) -> list[str]:
+    """Return what is wrong with the files and groups that are named."""
+    problems = []
     folder = config.log_file.parent if config.log_file is not None else None
     if folder is not None and not os.access(folder, os.W_OK | os.X_OK):
         problems.append(f"--log-file: {folder} is not a directory to write to")
@@ -27,21 +53,164 @@ def check_environment(config: DaemonConfig, *, data: bool = True) -> list[str]:
     return problems
 
 
-def _check_data_dir(config: DaemonConfig) -> list[str]:
-    directory = os.path.abspath(config.data_dir)
+def check_start(config: DaemonConfig) -> list[str]:
+    """Return what else would end a start. If the node runs, its ports and socket may be in use."""
+    running = _is_running(config.data_dir)
+    problems = [*_data(config, running), *_admin_socket(config, running), *_ports(config, running)]
+    file = config.log_file
+    if (
+        file is not None
+        and os.path.exists(file)
+        and (file.is_dir() or not os.access(file, os.W_OK))
+    ):
+        problems.append(f"--log-file: {file} is not a file to write to")
+    if config.loop == "uvloop" and importlib.util.find_spec("uvloop") is None:
+        problems.append("--loop uvloop: uvloop is not installed")
+    return problems
+
+
+def _is_running(data_dir: Path) -> bool:
+    """Return whether a node has the data open. Trying its lock could make a start fail."""
+    try:
+        os.kill(int((data_dir / LOCK_FILE).read_text()), 0)
+    except PermissionError:
+        return True
+    except (OSError, ValueError, OverflowError):
+        return False
+    return True
+
+
+def _existing(path: Path) -> Path:
+    """Return the path, or the nearest directory above it that exists."""
     # os.path answers False for what this user may not even see; Path raises.
-    parent = directory
-    while not os.path.exists(parent):
-        parent = os.path.dirname(parent)
-    if parent == directory and not os.path.isdir(directory):
-        return [f"--data-dir {directory} is not a directory"]
-    if not os.access(parent, os.R_OK | os.W_OK | os.X_OK):
-        return [
-            f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
-        ]
-    if parent != directory and config.bootstrap == "never":
-        return [
-            f"--data-dir {directory} does not exist, and --bootstrap never makes none: is it the "
+    return next(each for each in (path, *path.parents) if os.path.exists(each))
+
+
+def _is_judged(directory: Path) -> bool:
+    """Root often checks the settings of a service that runs as the directory's owner."""
+    return bool(os.geteuid()) or not directory.stat().st_uid
+
+
+def _is_repaired(directory: Path) -> bool:
+    """Return whether a start would narrow the mode of the data directory; a check must not."""
+    found = directory.stat()
+    shared = found.st_mode & stat.S_ISVTX and any(directory.iterdir())
+    return found.st_uid == os.geteuid() and bool(found.st_mode & 0o022) and not shared
+
+
+def _data(config: DaemonConfig, running: bool) -> Iterator[str]:
+    directory = Path(os.path.abspath(config.data_dir))
+    parent = _existing(directory)
+    if not parent.is_dir():
+        yield f"--data-dir {directory}: {parent} is not a directory"
+    elif not os.access(parent, os.R_OK | os.W_OK | os.X_OK):
+        yield f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
+    else:
+        try:
+            if parent == directory and _is_judged(directory) and not _is_repaired(directory):
+                check_data_dir(directory)
+            if is_initialized(directory):
+                _require_own_data(config, directory, running)
+            else:
+                yield from _new_data(config, directory)
+        except (StoreError, IdentityError, UnknownStateMachine) as error:
+            yield str(error)
+
+
+def _new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
+    if config.bootstrap == "never":
+        yield (
+            f"--data-dir {directory} holds no data, and --bootstrap never makes none: is it the "
             "right one, and is its disk mounted?"
-        ]
-    return []
+        )
+    elif not config.peers and not config.join:
+        yield f"--data-dir {directory} holds no data, and neither --peers nor --join is given"
+    elif not config.join and len(config.peers) > MEMBERS_MAX:
+        yield f"--peers has {len(config.peers)} members; a cluster has at most {MEMBERS_MAX}"
+    create(config.state_machine)
+
+
+def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
+    """Raise what a start would for another node's data; the log itself is not checked."""
+    refuse_damaged(directory)
+    file = directory / f"{SIDE_IDENTITY}.json"
+    try:
+        identity = Identity.decode(file.read_bytes(), str(file))
+    except OSError as error:
+        raise IdentityError(f"{file} cannot be read: {error.strerror}") from None
+    expect(identity, node_id=config.node_id)
+    chosen = config.origins["state_machine"] != "default"
+    machine = config.state_machine if chosen else identity.state_machine
+    create(machine)
+    if running:
+        expect(identity, state_machine=machine)
+    elif config.cluster_token or machine != identity.state_machine:
+        with closing(RocksStore.open_read_only(directory)) as store:
+            try:
+                expect(identity, state_machine=machine)
+                if store.get(ColumnFamily.META, keys.TOKEN) is not None:
+                    check_token(store, config.cluster_token)
+            except IdentityError:
+                if not is_superseded(config, LogStore.open(store, read_only=True)):
+                    raise
+
+
+def _admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
+    path = Path(os.path.abspath(config.admin_socket))
+    parent = _existing(path.parent)
+    if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
+        yield f"--admin-socket {path}: {parent} is not a directory to write to"
+        return
+    try:
+        if parent == path.parent and _is_judged(parent):
+            require_safe(parent)
+        if not (running and os.path.lexists(path) and stat.S_ISSOCK(path.lstat().st_mode)):
+            is_stale(path)
+    except SocketInUse as error:
+        yield str(error)
+    except OSError as error:
+        yield f"--admin-socket {path}: {error.strerror}"
+    group = group_id(config.admin_group) if config.admin_group is not None else None
+    if group is not None and os.geteuid() and group not in (os.getegid(), *os.getgroups()):
+        yield f"--admin-group: user {os.geteuid()} is not in the group {config.admin_group}"
+
+
+def _ports(config: DaemonConfig, running: bool) -> Iterator[str]:
+    for flag, address in (
+        ("--listen", config.listen),
+        ("--metrics-listen", config.metrics_listen),
+        ("--client-listen", config.client_listen),
+    ):
+        if address is None or (error := _bind_error(address)) is None:
+            continue
+        if error.errno == errno.EADDRINUSE:
+            if not running:
+                yield f"{flag} {address} is in use by another process"
+        # A start waits until the node's own name leads to this host.
+        elif flag != "--listen" or error.errno == errno.EACCES or _is_number(address):
+            yield f"cannot listen on {flag} {address}: {error.strerror}"
+
+
+def _bind_error(address: str) -> OSError | None:
+    """Return why no address of a host can be bound; None: one can."""
+    try:
+        found = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
+    except OSError as error:
+        return error
+    errors = []
+    for family, kind, _, _, target in found:
+        try:
+            with socket.socket(family, kind) as sock:
+                # Bound so, and not listening, it does not keep a node from starting meanwhile.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock.bind(target)
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                return error
+            errors.append(error)
+    return errors[0] if len(errors) == len(found) else None
+
+
+def _is_number(address: str) -> bool:
+    host = split_address(address)[0]
+    return ":" in host or host.replace(".", "").isdigit()

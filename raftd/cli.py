@@ -1,8 +1,10 @@
 """The ``raftd`` command: its options come from the table in options.py."""
 
 import json
+import os
 import sys
 import textwrap
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -25,10 +27,29 @@ def _click_option(option: Option) -> click.Option:
     return click.Option(
         [flag, option.name],
         metavar=option.kind.metavar,
-        multiple=option.repeatable,
-        default=None,
+        multiple=True,  # Also to tell when an earlier value is not used.
         help=text,
     )
+
+
+def _flags(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """Return the options that are on the command line, and warnings of those given twice."""
+    flags, warnings = {}, []
+    for option in OPTIONS:
+        value = given[option.name]
+        if value is None or value == ():
+            continue
+        if not (option.switch or option.repeatable):
+            *earlier, value = value
+            if set(earlier) - {value}:
+                warnings.append(f"--{option.flag_name} is given more than once; {value} is used")
+        flags[option.name] = value
+    return flags, warnings
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for text in warnings:
+        click.echo(f"raftd: warning: {text}", err=True)
 
 
 def _run(
@@ -41,18 +62,28 @@ def _run(
     sample_config: bool,
     **given: Any,
 ) -> None:
+    flags, warnings = _flags(given)
+    if not print_config:
+        unused = [flag for flag, used in (("--origin", origin), ("--json", as_json)) if used]
+        warnings += [f"{flag} has no effect without --print-config" for flag in unused]
     if sample_config:
+        if flags or config_file is not None or check_config or print_config:
+            warnings.append("--sample-config prints the defaults; other options are not used")
+        _warn(warnings)
         click.echo(sample())
         return
-    flags = {name: value for name, value in given.items() if value is not None and value != ()}
+    if config_file == "":
+        warnings.append("--config is empty, and names no file")
     settings: DaemonConfig | None = None
     try:
-        settings = load(flags, file=Path(config_file) if config_file else None)
-        if not print_config:
-            from raftd.check_config import check_environment
+        settings = load(flags, file=Path(os.path.expanduser(config_file)) if config_file else None)
+        settings.warnings += tuple(warnings)
+        if check_config or not print_config:
+            from raftd.check_config import check_environment, check_start
 
-            # A start looks at the data directory itself.
-            problems = check_environment(settings, data=check_config)
+            # A start finds the rest by itself, and ends with an exit status for each cause.
+            problems = check_environment(settings)
+            problems += check_start(settings) if check_config else []
             if problems:
                 raise ConfigError(*problems)
     except ConfigError as error:
@@ -65,13 +96,15 @@ def _run(
             line = f"raftd: {problem}"
             click.echo(with_priority("error", line) if in_journal(sys.stderr) else line, err=True)
         sys.exit(EXIT_USAGE)
+    if print_config or check_config:
+        _warn(settings.warnings)  # A start logs them.
     if print_config:
         click.echo(_as_json(settings, origin) if as_json else _as_toml(settings, origin))
         return
     if check_config:
         click.echo(f"the configuration of node {settings.node_id} is valid")
         return
-    # Imported late: --help and --check-config need neither RocksDB nor an event loop.
+    # Imported late: --help and --print-config need neither RocksDB nor an event loop.
     from raftd.daemon import run
 
     sys.exit(run(settings))
@@ -146,6 +179,7 @@ _EXAMPLES = {
     "admin.readonly_group": '"monitoring"',
     "http.listen": '"127.0.0.1:7080"',
     "client.listen": '"0.0.0.0:2379"',
+    "client.advertise": '"https://db1.example.com:2379"',
     "client.ca": '"/etc/raftd/client-ca.crt"',
     "log.file": '"/var/log/raftd/1.log"',
 }
@@ -174,7 +208,8 @@ main = click.Command(
         click.Option(
             ["--check-config"],
             is_flag=True,
-            help="Check the settings, and the files they name, and exit: 0 fine, 2 not.",
+            help="Check the settings, files, data directory and ports as a start would, and "
+            "exit: 0 fine, 2 not.",
         ),
         click.Option(["--print-config"], is_flag=True, help="Print the settings and exit."),
         click.Option(
@@ -193,7 +228,8 @@ main = click.Command(
         "Run one Raft node: a replicated log (or key-value store) on RocksDB, "
         "spoken to with raftctl.\n\n"
         "Exit status: 0 stopped as asked, 1 failed, 2 bad settings, 4 not this node's data, "
-        "9 corrupt data, 70 a bug was caught, 75 the data directory is in use."
+        "9 corrupt data, 70 a bug was caught, 74 the disk failed, 75 the data directory is in "
+        "use."
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )

@@ -94,6 +94,8 @@ def run(config: DaemonConfig) -> int:
         sys.stderr.write(f"raftd: --log-file {config.log_file}: {error.strerror or error}\n")
         return EXIT_RUNTIME
     log = log.bind(node=config.node_id)
+    for text in config.warnings:
+        log.warning("setting adjusted", reason=text)
     faulthandler.enable()  # When a watchdog aborts the process, its stacks are logged.
     heap.set_up()
     with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
@@ -230,17 +232,24 @@ class Daemon:
 
     async def _until_stopped(self, opening: Coroutine[Any, Any, T]) -> T | None:
         """Return what was opened; None if the daemon is told to stop before it finds a member."""
-        if not will_join(self.config):
+        if will_join(self.config):
+            # Ready: a restart by the service manager would not help it.
+            self._notifier.ready()
+            self._notifier.status(f"looking for members at {', '.join(self.config.join)}")
+            reporting = self._loop.create_task(self._feed_watchdog())
+        else:
             self._notifier.opening(_OPENING_SECONDS)
-            return await _unless(self._stop, opening)
-        # Ready: a restart by the service manager would not help it.
-        self._notifier.ready()
-        self._notifier.status(f"looking for members at {', '.join(self.config.join)}")
-        feeding = self._loop.create_task(self._feed_watchdog())
+            reporting = self._loop.create_task(self._ask_for_time())
         try:
             return await _unless(self._stop, opening)
         finally:
-            feeding.cancel()
+            reporting.cancel()
+
+    async def _ask_for_time(self) -> None:
+        """Extend the start while the loop runs: a migration yields to it, a hung open does not."""
+        while True:
+            await asyncio.sleep(_OPENING_SECONDS / 10)
+            self._notifier.opening(_OPENING_SECONDS)
 
     async def _feed_watchdog(self) -> None:
         while True:

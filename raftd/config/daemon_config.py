@@ -1,7 +1,7 @@
 """The daemon's settings, resolved: flags over environment over a TOML file over defaults.
 
-Giving the same option twice is never an error. What is not an option is: an unknown key of the file
-or an unknown ``RAFTD_*`` variable is refused with the nearest known name, because a misspelt limit
+An option may come from several sources; the first of these wins. An unknown key of the file or an
+unknown ``RAFTD_*`` variable is refused with the nearest known name, because a misspelt limit
 that is silently ignored is found out in an outage.
 """
 
@@ -10,23 +10,31 @@ import ipaddress
 import os
 import re
 import tomllib
+import unicodedata
 from collections.abc import Mapping
 from functools import partial
+from itertools import combinations
 from pathlib import Path
 from typing import Any, Final
 
 from raftd.config.options import BY_ENV, BY_KEY, OPTIONS, DaemonConfig as DaemonConfig
-from raftd.config.values import seconds_text
+from raftd.config.text_file import read_text
+from raftd.config.values import ALL_INTERFACES, count, http_address, scheme_of, seconds_text
+from raftd.config.warnings import warnings_of
 from raftwire import paths
-from raftwire.limits import SOCKET_PATH_BYTES_MAX
+from raftwire.limits import COUNT_MAX, SOCKET_PATH_BYTES_MAX
 from raftwire.values import split_address
 
 _RESERVED_ENV: Final = frozenset({"RAFTD_CONFIG", "RAFTD_FAIL"})
 _KUBERNETES_ENV: Final = re.compile(r"RAFTD_(\w+_)?(PORT|SERVICE_HOST|SERVICE_PORT)(_\w+)?$")
 """What Kubernetes sets in every pod for Services named raftd or raftd-something."""
 _FROM_ONE: Final = (
-    "max_inflight_msgs", "max_pending", "max_clients", "snapshot_keep", "dedup_entries",
-)  # fmt: skip
+    "max_inflight_msgs",
+    "max_pending",
+    "max_clients",
+    "snapshot_keep",
+    "dedup_entries",
+)
 
 
 class ConfigError(Exception):
@@ -52,11 +60,13 @@ def load(
     """
     environ = os.environ if environ is None else environ
     if file is None and environ.get("RAFTD_CONFIG"):
-        file = Path(environ["RAFTD_CONFIG"])
+        file = Path(os.path.expanduser(environ["RAFTD_CONFIG"]))
     problems = _unknown_variables(environ)
     from_file = _read_file(file, problems) if file is not None else {}
     values: dict[str, Any] = {}
     origins: dict[str, str] = {}
+    schemes: dict[str, str] = {}
+    warnings: list[str] = []
     for option in OPTIONS:
         if option.name in flags:
             raw, origin, where = flags[option.name], "flag", f"--{option.flag_name}"
@@ -74,12 +84,22 @@ def load(
             values[option.name] = option.kind.parse(raw)
         except ValueError as error:
             problems.append(f"{where}: {error}")
+            continue
+        if option.kind.parse is http_address:
+            schemes[option.name] = scheme_of(raw)
+        elif option.kind.parse is count and values[option.name] > COUNT_MAX:
+            warnings.append(
+                f"{where}: {values[option.name]} is lowered to {COUNT_MAX}, the maximum"
+            )
+            values[option.name] = COUNT_MAX
     if problems:
         raise ConfigError(*problems)
+    _check_schemes(values, schemes)
     _settle(values)
+    warnings += warnings_of(values, origins)
     kept = {name: value for name, value in environ.items() if name.startswith("RAFTD_")}
     read_again = partial(load, dict(flags), kept, file)
-    return DaemonConfig(origins=origins, read_again=read_again, **values)
+    return DaemonConfig(origins=origins, read_again=read_again, warnings=tuple(warnings), **values)
 
 
 def _unknown_variables(environ: Mapping[str, str]) -> list[str]:
@@ -107,17 +127,40 @@ def _key_meant(section: str, key: str) -> str:
     return _did_you_mean(f"{section}.{key}", BY_KEY)
 
 
-def _read_file(file: Path, problems: list[str]) -> dict[str, Any]:
-    """Return {option name: raw value} of a TOML file, adding what is wrong with it."""
+def _parse_file(file: Path) -> dict[str, Any]:
     try:
-        with file.open("rb") as stream:
-            document = tomllib.load(stream)
+        text = read_text(file)
     except OSError as error:
         raise ConfigError(f"cannot read {file}: {error.strerror}") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except ValueError as error:
         raise ConfigError(f"{file} is not valid TOML: {error}") from None
+    try:
+        return tomllib.loads(text)
+    except ValueError as error:
+        raise ConfigError(f"{file} is not valid TOML: {error}{_toml_advice(text, error)}") from None
     except RecursionError:
         raise ConfigError(f"{file} is nested too deeply to be read") from None
+
+
+def _toml_advice(text: str, error: ValueError) -> str:
+    """Name the usual mistake in the line of a syntax error, if it has one."""
+    number = re.search(r"at line (\d+)", str(error))
+    line = text.split("\n")[int(number[1]) - 1 if number else -1]
+    if odd := re.search("[\u00a0\u200b\ufeff\u2018\u2019\u201c\u201d]", line):
+        return f": it has a {unicodedata.name(odd[0]).lower()}; type plain spaces and quotes"
+    if bare := re.fullmatch(r"""\s*([\w.-]+)\s*=\s*([^\s"'\[{#][^"#]*?)\s*(#.*)?""", line):
+        if "overwrite" in str(error):
+            return f": {bare[1]} is set twice"
+        switch = bare[2].lower() in ("true", "false")
+        return f": write {bare[1]} = " + (bare[2].lower() if switch else f'"{bare[2]}"')
+    if re.match(r"\s*[\w.-]+:(\s|$)", line):
+        return ": write key = value; this is not YAML"
+    return ""
+
+
+def _read_file(file: Path, problems: list[str]) -> dict[str, Any]:
+    """Return {option name: raw value} of a TOML file, adding what is wrong with it."""
+    document = _parse_file(file)
     found: dict[str, Any] = {}
     sections = dict.fromkeys(option.section for option in OPTIONS)
     for section, content in document.items():
@@ -136,7 +179,7 @@ def _read_file(file: Path, problems: list[str]) -> dict[str, Any]:
     return found
 
 
-# --- making sense of it -----------------------------------------------------------------------
+# --- checking ---------------------------------------------------------------------------------
 
 
 def _settle(values: dict[str, Any]) -> None:
@@ -157,7 +200,7 @@ def _settle(values: dict[str, Any]) -> None:
                     "between the nodes is trusted"
                 )
     _check_client_port(values)
-    problems = _check_numbers(values)
+    problems = _check_numbers(values) + _check_ports(values)
     if values["read_mode"] == "lease" and not values["check_quorum"]:
         problems.append(
             "--read-mode lease needs --check-quorum: without it a leader never learns that "
@@ -224,6 +267,20 @@ def _check_tls(values: dict[str, Any]) -> None:
         raise ConfigError("--insecure-peers and --tls-cert contradict each other: drop one")
 
 
+def _check_schemes(values: dict[str, Any], schemes: Mapping[str, str]) -> None:
+    """Refuse a URL whose scheme is not the one that its port is served with."""
+    if schemes.get("metrics_listen") == "https":
+        raise ConfigError("--metrics-listen is served without TLS: write http://, or no scheme")
+    served = "http" if values["insecure_clients"] else "https"
+    advertised = (values["client_advertise"] or "").partition(":")[0]
+    for flag, scheme in (("listen", schemes.get("client_listen")), ("advertise", advertised)):
+        if scheme and scheme != served:
+            raise ConfigError(
+                f"--client-{flag} has {scheme}://, but the port is served as {served}://: "
+                "it uses TLS unless --insecure-clients is given"
+            )
+
+
 def _check_client_port(values: dict[str, Any]) -> None:
     address = values["client_listen"]
     if address is None:
@@ -244,6 +301,22 @@ def _check_client_port(values: dict[str, Any]) -> None:
         )
 
 
+def _check_ports(values: dict[str, Any]) -> list[str]:
+    names = ("listen", "metrics_listen", "client_listen")
+    used = {name: split_address(values[name]) for name in names if values[name] is not None}
+    return [
+        f"--{one.replace('_', '-')} and --{other.replace('_', '-')} both use port {port}: "
+        "each needs its own"
+        for (one, (host, port)), (other, (other_host, other_port)) in combinations(used.items(), 2)
+        if port == other_port and (host == other_host or _covers(host, other_host))
+    ]
+
+
+def _covers(one: str, other: str) -> bool:
+    """Return whether one of two hosts is all interfaces of the family of the other."""
+    return (":" in one) == (":" in other) and not {one, other}.isdisjoint(ALL_INTERFACES)
+
+
 def _check_numbers(values: dict[str, Any]) -> list[str]:
     problems = []
     if values["election_timeout"] < 2 * values["heartbeat"]:
@@ -251,12 +324,6 @@ def _check_numbers(values: dict[str, Any]) -> list[str]:
             f"election timeout {seconds_text(values['election_timeout'])} is below twice the "
             f"heartbeat {seconds_text(values['heartbeat'])}: one late heartbeat would depose the "
             "leader; ten heartbeats are usual"
-        )
-    if values["election_timeout"] > 60:
-        problems.append(
-            f"election timeout {seconds_text(values['election_timeout'])} is above 60s: the "
-            "cluster would be without a leader for as long after each failure; a number without "
-            "a unit is in seconds"
         )
     if values["heartbeat"] < 0.004:
         problems.append("a heartbeat below 4ms is finer than the event loop's timers")

@@ -30,6 +30,8 @@ _SIZE: Final = Kind(values.size, values.size_text, "SIZE")
 _DURATION: Final = Kind(values.duration, values.seconds_text, "DURATION")
 _INTERVAL: Final = Kind(values.duration_or_zero, values.seconds_text, "DURATION")
 _ADDRESS: Final = Kind(values.address, str, "ADDR")
+_LISTEN: Final = Kind(values.listen_address, str, "ADDR")
+_LISTEN_HTTP: Final = Kind(values.http_address, str, "ADDR")
 _ADDRESSES: Final = Kind(values.addresses, list, "ADDR,...")
 _PEERS: Final = Kind(values.peers, values.peers_table, "ID=ADDR,...")
 _SWITCH: Final = Kind(values.switch, bool, "")
@@ -39,8 +41,8 @@ _GROUP: Final = Kind(values.text, str, "GROUP")
 _MODE: Final = Kind(values.mode, "{:04o}".format, "OCTAL")
 
 
-def _one_of(metavar: str, *words: str) -> Kind:
-    return Kind(values.choice(*words), str, metavar)
+def _one_of(metavar: str, *words: str, **synonyms: str) -> Kind:
+    return Kind(values.choice(*words, **synonyms), str, metavar)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,11 +141,11 @@ class DaemonConfig:
     )
     state_machine: str = _option(
         "cluster.state_machine", _NAME, "log",
-        "What entries are applied to: log, kv, or the name of a plug-in. It cannot be changed "
-        "later.",
+        "The state machine for proposals that name none: log, kv, or the name of a plug-in. It "
+        "cannot be changed later. log and kv are always there.",
     )
     listen: str = _option(
-        "listen.peer", _ADDRESS, None,
+        "listen.peer", _LISTEN, None,
         "Address on which the node listens for peers. Default: its own entry in --peers.",
     )
     advertise: str = _option(
@@ -196,14 +198,19 @@ class DaemonConfig:
         "Members of this group may read over the admin socket. Needs a mode such as 0666.",
     )
     metrics_listen: str | None = _option(
-        "http.listen", _ADDRESS, None,
+        "http.listen", _LISTEN_HTTP, None,
         "Address for /metrics, /livez, /readyz and a live page of the cluster, over HTTP. "
         "Default: none.",
     )
     client_listen: str | None = _option(
-        "client.listen", _ADDRESS, None,
-        "Address for clients on other hosts, over HTTPS: etcd's v3 API in JSON, for the state "
-        "machine kv. Shows them --tls-cert. See raftd-clients(7). Default: none.",
+        "client.listen", _LISTEN_HTTP, None,
+        "Address for clients on other hosts: raftctl, raftwire and clients of etcd. It uses mutual "
+        "TLS, with --tls-cert and --client-ca. Default: none.",
+    )
+    client_advertise: str | None = _option(
+        "client.advertise", Kind(values.url, str, "URL"), None,
+        "URL at which clients reach this node; they learn it from any member. Default: "
+        "--client-listen, with the host of --advertise if that listens on all interfaces.",
     )
     client_ca: Path | None = _option(
         "client.ca", _FILE, None,
@@ -320,7 +327,9 @@ class DaemonConfig:
         "yet; 0: no limit.", reload=True,
     )
     max_clients: int = _option(
-        "limits.max_clients", _COUNT, 4096, "Connections to the admin socket.", reload=True
+        "limits.max_clients", _COUNT, 4096,
+        "Connections of raftctl and raftwire, on the admin socket and the client port.",
+        reload=True,
     )
     dedup_entries: int = _option(
         "limits.dedup_entries", _COUNT, 100_000,
@@ -329,7 +338,7 @@ class DaemonConfig:
     )
     dedup_ttl: float = _option(
         "limits.dedup_ttl", _INTERVAL, 24 * 3600.0,
-        "How long the cluster remembers an idempotency key; 0s: as long as there is room. "
+        "How long the cluster remembers an idempotency key; 0s: no limit in time. "
         "Cluster-wide.", reload=True,
     )
     history_entries: int = _option(
@@ -362,11 +371,11 @@ class DaemonConfig:
         "Warn if a membership change is not finished after this time; 0s: never.", reload=True,
     )
     log_level: str = _option(
-        "log.level", _one_of("LEVEL", "debug", "info", "warning", "error"), "info",
-        "Least severe messages that are logged.", reload=True,
+        "log.level", _one_of("LEVEL", "debug", "info", "warning", "error", warn="warning"),
+        "info", "Least severe messages that are logged.", reload=True,
     )
     log_format: str = _option(
-        "log.format", _one_of("FORMAT", "auto", "console", "json"), "auto",
+        "log.format", _one_of("FORMAT", "auto", "console", "json", text="console"), "auto",
         "auto: console on a terminal, else json.",
     )
     log_file: Path | None = _option(
@@ -386,6 +395,9 @@ class DaemonConfig:
         "Event loop. auto: uvloop if it is installed.",
     )
     # fmt: on
+
+    warnings: tuple[str, ...] = ()
+    """Settings that are accepted, but have no effect or not the one that they seem to have."""
 
     @property
     def tick_interval(self) -> float:
@@ -407,8 +419,10 @@ class DaemonConfig:
         """Where clients on other hosts reach this node; empty: nowhere."""
         if self.client_listen is None:
             return ""
+        if self.client_advertise is not None:
+            return self.client_advertise
         host, port = split_address(self.client_listen)
-        if host in ("0.0.0.0", "::"):  # noqa: S104
+        if host in values.ALL_INTERFACES:
             host, _ = split_address(self.advertise)
         scheme = "http" if self.insecure_clients else "https"
         return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"

@@ -37,6 +37,8 @@ class Reloader:
             except (OSError, ValueError) as error:
                 problems.append(str(error))
         self._log.info("settings reloaded", changed=adopted.changed)
+        for text in found.warnings:
+            self._log.warning("setting adjusted", reason=text)
         if adopted.needs_restart:
             self._log.warning("settings need a restart", keys=adopted.needs_restart)
         if problems:

@@ -8,10 +8,12 @@ what would do.
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-from raftwire.limits import COUNT_MAX
+from raftd.config.text_file import read_text
 from raftwire.values import parse_address, parse_duration, parse_id, parse_size
+
+ALL_INTERFACES: Final = ("0.0.0.0", "::")  # noqa: S104
 
 
 def peers(raw: Any) -> dict[int, str]:
@@ -35,10 +37,10 @@ def _pairs(raw: Any) -> Iterator[tuple[str, str]]:
         words = text(part)
         if words.startswith("@"):
             try:
-                words = Path(words[1:]).read_text(encoding="utf-8")
-            except (OSError, UnicodeDecodeError) as error:
+                words = re.sub("#.*", "", read_text(path(words[1:].strip())))
+            except (OSError, ValueError) as error:
                 raise ValueError(f"cannot read the peers from {words[1:]}: {error}") from None
-        for pair in re.split(r"[,\s]+", words):
+        for pair in re.split(r"[,\s]+", re.sub(r"[ \t]*=[ \t]*", "=", words)):
             name, equals, address = pair.partition("=")
             if pair and not equals:
                 raise ValueError(f"{pair!r} is not a peer: write id=host:port")
@@ -48,7 +50,8 @@ def _pairs(raw: Any) -> Iterator[tuple[str, str]]:
 
 def text(raw: Any) -> str:
     if not isinstance(raw, str):
-        raise ValueError(f"{raw!r}: expected text")
+        advice = "; put it in quotes" if isinstance(raw, (int, float)) else ""
+        raise ValueError(f"{raw!r}: expected text{advice}")
     return raw
 
 
@@ -62,6 +65,35 @@ def address(raw: Any) -> str:
     return parse_address(text(raw))
 
 
+def listen_address(raw: Any) -> str:
+    """Read an address to listen on; ``:PORT`` is all interfaces."""
+    words = text(raw).strip()
+    return parse_address(re.sub("^(?=:[0-9]+$)", ALL_INTERFACES[0], words))
+
+
+def scheme_of(raw: Any) -> str:
+    """Return ``http`` or ``https`` if a value is such a URL; else nothing."""
+    found = re.match(r"\s*(https?)://", text(raw), re.IGNORECASE)
+    return found[1].lower() if found else ""
+
+
+def http_address(raw: Any) -> str:
+    """Read an address to listen on that may be written as a URL; the scheme is checked apart."""
+    if not scheme_of(raw):
+        return listen_address(raw)
+    address, _, page = text(raw).strip().partition("://")[2].partition("/")
+    if page:
+        raise ValueError(f"{raw!r} has a path: write {address}")
+    return listen_address(address)
+
+
+def url(raw: Any) -> str:
+    """Read ``https://host:port`` or ``http://host:port``; without a scheme it is https."""
+    scheme = scheme_of(raw)
+    address = text(raw).strip().partition("://")[2] if scheme else text(raw)
+    return f"{scheme or 'https'}://{parse_address(address.removesuffix('/'))}"
+
+
 def addresses(raw: Any) -> tuple[str, ...]:
     """Read a list of addresses, each once: a flag repeated, a text with commas, or a TOML array."""
     parts = raw if isinstance(raw, (list, tuple)) else [raw]
@@ -73,7 +105,7 @@ def addresses(raw: Any) -> tuple[str, ...]:
 
 def duration(raw: Any) -> float:
     """Read a duration above zero, in seconds."""
-    seconds = parse_duration(text(raw))
+    seconds = duration_or_zero(raw)
     if seconds <= 0:
         raise ValueError(f"{raw!r}: the duration must be above zero")
     return seconds
@@ -81,35 +113,41 @@ def duration(raw: Any) -> float:
 
 def duration_or_zero(raw: Any) -> float:
     """Read a duration, in seconds; zero means never."""
+    if isinstance(raw, (int, float)) and not isinstance(raw, bool):
+        if raw:
+            raise ValueError(f'{raw!r} has no unit: write "{raw}s" or "{raw}ms", with the quotes')
+        return 0.0
     return parse_duration(text(raw))
 
 
 def size(raw: Any) -> int:
     """Read a size, in bytes; a bare number is bytes."""
-    if isinstance(raw, int) and not isinstance(raw, bool):
+    if isinstance(raw, float) and raw.is_integer():
+        raw = int(raw)
+    if isinstance(raw, (int, float)) and not isinstance(raw, bool):
         raw = str(raw)
     return parse_size(text(raw))
 
 
 def count(raw: Any) -> int:
     """Read a whole number, zero or more."""
+    if isinstance(raw, float) and raw.is_integer():
+        raw = int(raw)
     if isinstance(raw, bool) or not isinstance(raw, (int, str)):
         raise ValueError(f"{raw!r} is not a whole number")
     try:
         value = int(raw)
     except ValueError:
-        raise ValueError(f"{raw!r} is not a whole number") from None
+        raise ValueError(f"{raw!r} is not a whole number: write digits only") from None
     if value < 0:
         raise ValueError(f"{value} is below zero")
-    if value > COUNT_MAX:
-        raise ValueError(f"{value} is too large: the maximum is {COUNT_MAX}")
     return value
 
 
 def switch(raw: Any) -> bool:
     if isinstance(raw, bool):
         return raw
-    word = text(raw).lower()
+    word = str(raw).strip().lower()
     if word in ("1", "true", "yes", "on"):
         return True
     if word in ("0", "false", "no", "off"):
@@ -119,6 +157,8 @@ def switch(raw: Any) -> bool:
 
 def mode(raw: Any) -> int:
     """Read the file mode of a socket."""
+    if isinstance(raw, int):
+        raise ValueError(f'{raw!r} may be meant as octal or not: write it in quotes, as in "0600"')
     try:
         value = int(text(raw), 8)
     except ValueError:
@@ -128,13 +168,15 @@ def mode(raw: Any) -> int:
     return value
 
 
-def choice(*allowed: str) -> Callable[[Any], str]:
-    """Return a reader of one of these words."""
+def choice(*allowed: str, **synonyms: str) -> Callable[[Any], str]:
+    """Return a reader of one of these words, in any case."""
 
     def parse(raw: Any) -> str:
-        if raw not in allowed:
+        word = raw.strip().lower().replace("_", "-") if isinstance(raw, str) else ""
+        word = synonyms.get(word, word)
+        if word not in allowed:
             raise ValueError(f"{raw!r} is none of {', '.join(allowed)}")
-        return str(raw)
+        return word
 
     return parse
 
@@ -144,7 +186,12 @@ def path(raw: Any) -> Path:
     words = text(raw)
     if not words:
         raise ValueError("the path is empty")
-    return Path(words).expanduser()
+    if "\0" in words:
+        raise ValueError("the path has a zero byte")
+    try:
+        return Path(words).expanduser()
+    except RuntimeError:
+        raise ValueError(f"{words!r}: there is no such user, or it has no home directory") from None
 
 
 def seconds_text(seconds: float) -> str:

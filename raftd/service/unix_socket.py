@@ -68,8 +68,9 @@ class AdminServer(Connections):
     async def _make_socket(self) -> None:
         path = self._path
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _require_safe(path.parent)
-        _remove_stale(path)
+        require_safe(path.parent)
+        if is_stale(path):
+            path.unlink(missing_ok=True)
         temporary = path.with_name(f".{path.name[:40]}.{os.getpid()}")
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -129,7 +130,7 @@ def _bind(sock: socket.socket, path: Path) -> None:
         os.close(directory)
 
 
-def _require_safe(directory: Path) -> None:
+def require_safe(directory: Path) -> None:
     """Refuse a directory in which another user could put a socket in the place of this node's."""
     found = directory.lstat()
     writable = found.st_mode & stat.S_IWOTH and not found.st_mode & stat.S_ISVTX
@@ -141,12 +142,16 @@ def _require_safe(directory: Path) -> None:
         )
 
 
-def _remove_stale(path: Path) -> None:
-    """Remove a socket that no process listens on; its owner died without cleaning up."""
+def is_stale(path: Path) -> bool:
+    """Return whether a socket is left over from a process that died; False: there is none.
+
+    Raises:
+        SocketInUse: A process listens there, or it is no socket.
+    """
     try:
         found = path.lstat()
     except FileNotFoundError:
-        return
+        return False
     if not stat.S_ISSOCK(found.st_mode):
         raise SocketInUse(
             f"{path} exists and is not a socket; it is left alone: "
@@ -157,10 +162,9 @@ def _remove_stale(path: Path) -> None:
     try:
         probe.connect(str(path))
     except ConnectionRefusedError:
-        path.unlink()
-        return
+        return True
     except FileNotFoundError:
-        return
+        return False
     except OSError as error:
         raise SocketInUse(f"{path} cannot be checked: {error.strerror}") from None
     finally:
