@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import tempfile
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from google.protobuf import descriptor_pb2
+from grpc_tools import protoc  # type: ignore[import-untyped]
 
 import raftwire
 
@@ -34,12 +33,10 @@ def comments() -> dict[str, str]:
     found: dict[str, str] = {}
     with tempfile.TemporaryDirectory() as folder:
         target = Path(folder) / "set"
-        protoc = [sys.executable, "-m", "grpc_tools.protoc", "-I", "."]
-        subprocess.run(  # noqa: S603
-            [*protoc, "--include_source_info", f"--descriptor_set_out={target}", *WIRE],
-            cwd=Path(raftwire.__file__).parents[1],
-            check=True,
-        )
+        root = Path(raftwire.__file__).parents[1]
+        options = [f"-I{root}", "--include_source_info", f"--descriptor_set_out={target}"]
+        if protoc.main(["protoc", *options, *WIRE]):
+            raise RuntimeError("protoc has failed")
         files = descriptor_pb2.FileDescriptorSet.FromString(target.read_bytes()).file
     for file in files:
         names = dict(_names(file))

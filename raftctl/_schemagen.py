@@ -176,57 +176,158 @@ NODE: Final[Schema] = {
 }
 FINDING: Final = record(check=TEXT, state=words("ok", "warn", "fail"), text=TEXT, advice=TEXT)
 TIMES: Final = record(
-    count=UINT, rate=NUMBER, min_ms=NUMBER, mean_ms=NUMBER, max_ms=NUMBER,
-    p50_ms=NUMBER, p90_ms=NUMBER, p95_ms=NUMBER, p99_ms=NUMBER, p999_ms=NUMBER,
-)  # fmt: skip
+    count=UINT,
+    rate=NUMBER,
+    min_ms=NUMBER,
+    mean_ms=NUMBER,
+    max_ms=NUMBER,
+    p50_ms=NUMBER,
+    p90_ms=NUMBER,
+    p95_ms=NUMBER,
+    p99_ms=NUMBER,
+    p999_ms=NUMBER,
+)
 CERTIFICATE: Final = record(
-    path=TEXT, name=TEXT, cluster=TEXT, node_id=or_null(UINT), authority=BOOL, issuer=TEXT,
-    serial=TEXT, sha256=TEXT, not_before=TIME, not_after=TIME, not_after_ms={"type": "integer"},
+    path=TEXT,
+    name=TEXT,
+    cluster=TEXT,
+    node_id=or_null(UINT),
+    authority=BOOL,
+    issuer=TEXT,
+    serial=TEXT,
+    sha256=TEXT,
+    not_before=TIME,
+    not_after=TIME,
+    not_after_ms={"type": "integer"},
     hosts=array(TEXT),
-)  # fmt: skip
+    client=TEXT,
+    role=words("", "ro", "rw", "admin"),
+    prefix=TEXT,
+)
 CERTIFICATES: Final = record(certificates=array(ref("Certificate")))
 STORED_CONFIG: Final = record(
-    index=UINT, joint=BOOL, voters=array(UINT), learners=array(UINT), voters_outgoing=array(UINT),
-    learners_next=array(UINT), removed=array(UINT),
-)  # fmt: skip
+    index=UINT,
+    joint=BOOL,
+    voters=array(UINT),
+    learners=array(UINT),
+    voters_outgoing=array(UINT),
+    learners_next=array(UINT),
+    removed=array(UINT),
+)
 REPLICATED: Final = record(
-    sessions_max=UINT, session_ttl_ms=UINT, history_count=UINT, history_bytes=UINT,
-    history_age_ms=UINT, planned_change=TEXT,
-)  # fmt: skip
+    sessions_max=UINT,
+    session_ttl_ms=UINT,
+    history_count=UINT,
+    history_bytes=UINT,
+    history_age_ms=UINT,
+    planned_change=TEXT,
+    cluster_version=UINT,
+)
 SNAPSHOT_FILE: Final = record(
-    cluster_id=HEX, state_machine=TEXT, index=UINT, term=UINT, digest=HEX,
-    config=ref("StoredConfiguration"), addresses=mapping(TEXT), settings=ref("Replicated"),
-    created_ms=UINT, bytes=UINT, records=UINT, state_bytes=UINT,
-)  # fmt: skip
+    cluster_id=HEX,
+    state_machine=TEXT,
+    index=UINT,
+    term=UINT,
+    digest=HEX,
+    config=ref("StoredConfiguration"),
+    addresses=mapping(TEXT),
+    settings=ref("Replicated"),
+    created_ms=UINT,
+    bytes=UINT,
+    records=UINT,
+    state_bytes=UINT,
+)
 CHECKED: Final = record(
-    id=UINT, cluster_id=HEX, first_index=UINT, last_index=UINT, entries=UINT, bytes=UINT,
-    commit=UINT, applied=UINT, state_records=UINT, state_bytes=UINT, keys_records=UINT,
-    keys_bytes=UINT, snapshots=UINT,
-)  # fmt: skip
+    id=UINT,
+    cluster_id=HEX,
+    first_index=UINT,
+    last_index=UINT,
+    entries=UINT,
+    bytes=UINT,
+    commit=UINT,
+    applied=UINT,
+    state_records=UINT,
+    state_bytes=UINT,
+    keys_records=UINT,
+    keys_bytes=UINT,
+    snapshots=UINT,
+)
 RAW: Final = record(entry_type=UINT, context=HEX, data=HEX)
 DUMPED: Final = record(ENTRY, optional={"raw": RAW})
 INFO: Final = record(
-    cluster_id=HEX, id=UINT, state_machine=TEXT, format=UINT, created_ms=UINT, opens=UINT,
-    term=UINT, vote=UINT, commit=UINT, applied=UINT, applied_term=UINT, digest=HEX,
-    first_index=UINT, last_index=UINT, last_term=UINT,
-    config=ref("StoredConfiguration"), addresses=mapping(TEXT), settings=ref("Replicated"),
-    keys=UINT, bytes=UINT,
+    cluster_id=HEX,
+    id=UINT,
+    state_machine=TEXT,
+    format=UINT,
+    created_ms=UINT,
+    opens=UINT,
+    term=UINT,
+    vote=UINT,
+    commit=UINT,
+    applied=UINT,
+    applied_term=UINT,
+    digest=HEX,
+    first_index=UINT,
+    last_index=UINT,
+    last_term=UINT,
+    config=ref("StoredConfiguration"),
+    addresses=mapping(TEXT),
+    settings=ref("Replicated"),
+    keys=UINT,
+    bytes=UINT,
     snapshots=array(record(file=TEXT, bytes=UINT, index=UINT, term=UINT, created_ms=UINT)),
-    recovered_from=or_null(HEX), recovered_ms=or_null(UINT),
-)  # fmt: skip
+    recovered_from=or_null(HEX),
+    recovered_ms=or_null(UINT),
+    optional={"log_time_ms": UINT},
+)
 REPORT: Final = record(
-    cluster_id=HEX, node_id=UINT, state_machine=TEXT, address=TEXT, term=UINT, vote=UINT,
-    commit=UINT, applied=UINT, digest=HEX, first_index=UINT, last_index=UINT, last_term=UINT,
-    runs=array(array(UINT)), conf_unapplied=array(UINT), config_index=UINT, voters=array(UINT),
-    voters_outgoing=array(UINT), learners=array(UINT), addresses=mapping(TEXT), collected_ms=UINT,
-    kind=TEXT, format=UINT, file=or_null(TEXT), report=TEXT,
-)  # fmt: skip
+    cluster_id=HEX,
+    node_id=UINT,
+    state_machine=TEXT,
+    address=TEXT,
+    term=UINT,
+    vote=UINT,
+    commit=UINT,
+    applied=UINT,
+    digest=HEX,
+    first_index=UINT,
+    last_index=UINT,
+    last_term=UINT,
+    runs=array(array(UINT)),
+    conf_unapplied=array(UINT),
+    config_index=UINT,
+    voters=array(UINT),
+    voters_outgoing=array(UINT),
+    learners=array(UINT),
+    addresses=mapping(TEXT),
+    collected_ms=UINT,
+    kind=TEXT,
+    format=UINT,
+    file=or_null(TEXT),
+    report=TEXT,
+)
 PLAN: Final = record(
-    old_cluster_id=HEX, new_cluster_id=HEX, node_id=UINT, address=TEXT, last_index=UINT,
-    last_term=UINT, applied=UINT, digest=HEX, commit=UINT, conf_unapplied=array(UINT),
-    removed=array(UINT), lost=array(UINT), others=array(UINT), may_lose=BOOL, words=array(TEXT),
-    planned_ms=UINT, kind=TEXT, format=UINT, file=or_null(TEXT), plan=TEXT,
-)  # fmt: skip
+    old_cluster_id=HEX,
+    new_cluster_id=HEX,
+    node_id=UINT,
+    address=TEXT,
+    last_index=UINT,
+    last_term=UINT,
+    applied=UINT,
+    digest=HEX,
+    commit=UINT,
+    conf_unapplied=array(UINT),
+    removed=array(UINT),
+    lost=array(UINT),
+    others=array(UINT),
+    may_lose=BOOL,
+    words=array(TEXT),
+    planned_ms=UINT,
+    kind=TEXT,
+    format=UINT,
+    file=or_null(TEXT),
+    plan=TEXT,
+)
 
 PARTS: Final = {
     "Certificate": CERTIFICATE,
@@ -270,41 +371,69 @@ def _answers() -> dict[str, Answer]:
     written = record(
         message(wire.ProposeReply, "result"), revision=UINT, succeeded=BOOL, deleted=UINT
     )
-    added = record(CHANGE, start=TEXT)
+    pair = or_null(ref("KeyValue"))
+    one_key = record(
+        written,
+        prev=pair | {"description": "With --prev: the pair that was replaced or deleted."},
+        current=pair | {"description": "Of cas: the pair as it is now."},
+    )
+    config = or_null(ref("Configuration"))
+    added = record(CHANGE, start=TEXT, optional={"promoted": BOOL, "config": config})
     many = record(
-        ok=UINT, not_applied=UINT, unknown=UINT, per_second=NUMBER, p50_ms=NUMBER, p99_ms=NUMBER,
+        ok=UINT,
+        not_applied=UINT,
+        unknown=UINT,
+        per_second=NUMBER,
+        p50_ms=NUMBER,
+        p99_ms=NUMBER,
         results=array(ref("ManyRow")),
-    )  # fmt: skip
+    )
     bench = record(
-        profile=TEXT, clients=UINT, size=UINT, reads_percent=UINT, rate_wanted=NUMBER,
-        seconds=NUMBER, rate=NUMBER, writes=TIMES, reads=TIMES, errors=mapping(UINT),
+        profile=TEXT,
+        clients=UINT,
+        size=UINT,
+        reads_percent=UINT,
+        rate_wanted=NUMBER,
+        seconds=NUMBER,
+        rate=NUMBER,
+        writes=TIMES,
+        reads=TIMES,
+        errors=mapping(UINT),
         thresholds=array(record(name=TEXT, value=NUMBER, limit=NUMBER, ok=BOOL)),
         optional={"histogram": TEXT},
-    )  # fmt: skip
+    )
     top = record(
-        error=or_null(TEXT), node=UINT, leader=UINT, term=UINT, health=TEXT, commit=UINT,
-        rate=NUMBER, pending=UINT, lag=mapping(UINT),
+        error=or_null(TEXT),
+        node=UINT,
+        leader=UINT,
+        term=UINT,
+        health=TEXT,
+        commit=UINT,
+        rate=NUMBER,
+        pending=UINT,
+        lag=mapping(UINT),
         times_ms=mapping(record(p50=NUMBER, p99=NUMBER)),
-    )  # fmt: skip
+    )
     logged = ref("Entries"), ref("Entry")
     lease = record(id=UINT, ttl_ms=UINT, left_ms=UINT, keys=array(TEXT))
     changed = Answer(CHANGED)
     moved = Answer(ref("TransferLeaderReply"))
     return {
         "propose": Answer(any_of(ref("Proposed"), many), ref("ManyRow")),
+        "query": Answer(ref("QueryReply")),
         "outcome": Answer(record(message(wire.OutcomeReply), key=TEXT)),
         "read-index": Answer(ref("ReadIndexReply")),
         "log show": Answer(*logged),
         "log tail": Answer(*logged, lines=True),
         "log digest": Answer(record(sha256=HEX, first=UINT, last=UINT, entries=UINT)),
         "log stat": Answer(ref("LogStatReply")),
-        "kv put": Answer(written),
+        "kv put": Answer(one_key),
         "kv compact": Answer(written),
         "kv get": Answer(
             record(revision=UINT, index=UINT, kv=ref("KeyValue"), optional={"stale_ms": UINT})
         ),
-        "kv del": Answer(written),
-        "kv cas": Answer(record(written, current=or_null(ref("KeyValue")))),
+        "kv del": Answer(one_key),
+        "kv cas": Answer(one_key),
         "kv txn": Answer(
             record(written, results=array(record(deleted=UINT, kvs=array(ref("KeyValue")))))
         ),
@@ -392,13 +521,13 @@ def _answers() -> dict[str, Answer]:
         "member begin": changed,
         "member finalize": changed,
         "member abort": changed,
-        "member change": changed,
+        "member change": Answer(record(CHANGE, optional={"steps": array(TEXT), "config": config})),
         "member add": Answer(added),
         "member add-learner": Answer(added),
         "member promote": changed,
         "member demote": changed,
         "member remove": changed,
-        "member replace": changed,
+        "member replace": Answer(record(CHANGE, optional={"config": config})),
         "member set-addr": changed,
         "config show": Answer(ref("ConfigReply"), ref("ConfigItem")),
         "loglevel get": Answer(ref("LogLevelReply")),
@@ -410,7 +539,7 @@ def _answers() -> dict[str, Answer]:
         "tls init": Answer(CERTIFICATE),
         "tls issue": Answer(CERTIFICATES, ref("Certificate")),
         "tls issue-client": Answer(CERTIFICATE),
-        "tls deny": Answer(record(denied=array(TEXT))),
+        "tls deny": Answer(record(denied=array(TEXT), unconfirmed=array(UINT))),
         "tls revoke": Answer(record(path=TEXT, serials=array(TEXT), days=UINT)),
         "tls show": Answer(CERTIFICATES, ref("Certificate")),
         "demo": Answer(

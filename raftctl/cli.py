@@ -18,10 +18,11 @@ from raftwire.errors import LocalError, Outcome
 SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Data": {
         "propose": "Append to the replicated log.",
+        "query": "Ask a state machine.",
         "outcome": "Show whether a proposal with a key was applied.",
         "read-index": "Get a log index that is safe to read at.",
         "log": "Show and follow the replicated log.",
-        "kv": "Use the key-value store (--state-machine kv).",
+        "kv": "Use the key-value store.",
         "lock": "Run a command on one host at a time.",
         "elect": "Run a command on the host that leads.",
         "lease": "Keys that end with their client.",
@@ -56,7 +57,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "reload": "Make a node read its settings again.",
         "debug": "Collect data for a bug report.",
     },
-    "Security": {"tls": "Make certificates for the nodes."},
+    "Security": {"tls": "Make certificates for nodes and clients."},
     "Other": {
         "demo": "Run a cluster on this machine, for 30 seconds.",
         "version": "Show the versions of raftctl and the node.",
@@ -74,7 +75,7 @@ _SHARED: Final = {
     "lock": ("elect", "lease"),
     "log": ("compact", "verify"),
     "offline": ("recover",),
-    "propose": ("outcome", "read-index"),
+    "propose": ("query", "outcome", "read-index"),
     "status": ("progress", "health"),
 }
 """Modules with several commands; all other commands have a module of their own name."""
@@ -111,8 +112,8 @@ cli = Root(
     "raftctl",
     """Use and administer a raftd cluster.
 
-    Without --socket or --id, the only node that runs on this host is used. Answers go to standard
-    output, messages to standard error. --json prints one JSON object, also for errors.
+    Without --socket, --id or --endpoint, the only node that runs on this host is used. Answers go
+    to standard output, messages to standard error. --json prints one JSON object, also for errors.
     """,
     context_settings={**CONTEXT, "auto_envvar_prefix": ENV_PREFIX},
 )
@@ -210,7 +211,7 @@ def _format_of(args: Sequence[str]) -> str:
             found = arg.removeprefix("--output=")
         elif arg.startswith("-o") and len(arg) > 2:
             found = arg[2:]
-    return found if found in FORMATS else "table"
+    return found.lower() if found.lower() in FORMATS else "table"
 
 
 def main() -> NoReturn:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from raftctl.options import GlobalOption, argument, global_options, option
+from raftctl.options import GlobalOption, argument, global_options, option, unknown_variables
 
 __all__ = ["Command", "Group", "argument", "command", "option"]
 
@@ -24,6 +24,19 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """Return the command's own options, then the global ones."""
         return [*super().get_params(ctx), *_options_after()]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments, and note each option of which only the last value counts."""
+        given = list(args)
+        rest = super().parse_args(ctx, args)
+        if not ctx.resilient_parsing and sum(word.startswith("-") for word in given) > 1:
+            order = self.make_parser(ctx).parse_args(given)[2]
+            ctx.find_root().obj.warnings += [
+                f"{param.opts[-1]} is given {order.count(param)} times; only the last one counts"
+                for param in dict.fromkeys(order)
+                if order.count(param) > 1 and _takes_one_value(param)
+            ]
+        return rest
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's own options, then the global ones under their own heading."""
@@ -46,6 +59,13 @@ class Command(click.Command):
             names = ", ".join(p.opts[0] for p in params if isinstance(p, GlobalOption))
             with formatter.section("Global options"):
                 formatter.write_text(f"{names}; see raftctl --help.")
+
+
+def _takes_one_value(param: click.Parameter) -> bool:
+    # A global option is often repeated on purpose, to override that of a shell alias.
+    if not isinstance(param, click.Option) or isinstance(param, GlobalOption):
+        return False
+    return not (param.multiple or param.is_flag or param.count)
 
 
 class Group(Command, click.Group):
@@ -99,8 +119,12 @@ def command(
     """
 
     def declare(function: Callable[..., int | None]) -> Command:
-        names = function.__code__.co_varnames[1 : function.__code__.co_argcount]
-        declared = {**dict(zip(names, function.__defaults__ or (), strict=True)), **more}
+        _, *parameters = inspect.signature(function).parameters.values()
+        declared = {
+            each.name: each.default
+            for each in parameters
+            if each.kind is each.POSITIONAL_OR_KEYWORD
+        } | more
         made = Command(
             name,
             callback=partial(_run, function),
@@ -118,8 +142,14 @@ def command(
 def _run(function: Callable[..., int | None], /, **values: Any) -> int | None:
     from raftctl.session import Session
 
-    session = Session(click.get_current_context().find_root().obj)
+    root = click.get_current_context().find_root()
+    session = Session(root.obj)
+    assert isinstance(root.command, Group)
+    for text in (*root.obj.warnings, *unknown_variables(root.command.list_commands(root))):
+        session.out.warn(text)
     try:
-        return function(session, **values)
+        code = function(session, **values)
+        session.warn_of_unused_options()
+        return code
     finally:
         session.close()

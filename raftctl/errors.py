@@ -17,7 +17,7 @@ EXIT_MEANINGS: Final[dict[ExitCode, str]] = {
     ExitCode.OK: "Success.",
     ExitCode.FAILED: "Failed; nothing was applied.",
     ExitCode.USAGE: "The command line is wrong, or a confirmation is missing.",
-    ExitCode.UNREACHABLE: "raftd cannot be reached: no socket, no permission, or another protocol.",
+    ExitCode.UNREACHABLE: "raftd cannot be reached, refuses access, or speaks another protocol.",
     ExitCode.PRECONDITION: "The cluster's state does not allow it: membership, lag, compacted "
     "log, compared value.",
     ExitCode.NO_LEADER: "No leader or no quorum; nothing was applied.",
@@ -39,9 +39,7 @@ _OWN_EXIT: Final[dict[str, ExitCode]] = {
 }
 """Exit codes of the error codes that only raftctl itself raises."""
 
-_FIELDS: Final = (
-    "code", "message", "hint", "outcome", "retryable", "retry_after_ms", "details",
-)  # fmt: skip
+_FIELDS: Final = ("code", "message", "hint", "outcome", "retryable", "retry_after_ms", "details")
 
 
 class CtlError(AdminError):

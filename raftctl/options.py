@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -29,6 +29,10 @@ class Settings:
 
     sockets: tuple[str, ...] = ()
     id: int | None = None
+    endpoints: tuple[str, ...] = ()
+    cacert: str | None = None
+    cert: str | None = None
+    key_file: str | None = None
     output: str = "table"
     timeout: float | None = None  # None: the command's own default.
     yes: bool = False
@@ -37,9 +41,13 @@ class Settings:
     color: str = "auto"
     no_forward: bool = False
     sources: dict[str, ParameterSource]  # Where each option that was given came from.
+    warnings: list[str]  # About the command line; printed before the command runs.
+    used: set[str]  # The options for a connection that the command has used.
 
     def __init__(self, **given: Any) -> None:
         self.sources = {}
+        self.warnings = []
+        self.used = set()
         vars(self).update(given)
 
     def deadline(self, default: float = 5.0) -> float:
@@ -79,9 +87,17 @@ class Parsed(click.ParamType[T]):
 
 
 def _whole(least: int, text: str) -> int:
-    if not re.fullmatch("[0-9]{1,16}", text) or not least <= int(text) <= NUMBER_MAX:
-        raise ValueError(f"{text!r} is not a whole number from {least} to 2^53-1")
-    return int(text)
+    digits = re.fullmatch(r"\s*\+?([0-9]{1,16}|[0-9]{1,3}(?:_[0-9]{3}){1,5})\s*", text)
+    if digits is None or not least <= int(digits[1]) <= NUMBER_MAX:
+        comma = "; write it without a separator" if re.search("[0-9],[0-9]", text) else ""
+        raise ValueError(f"{text!r} is not a whole number from {least} to 2^53-1{comma}")
+    return int(digits[1])
+
+
+def _items(text: str) -> list[str]:
+    """Split a list at commas or white space; ``1,,2`` has an empty item, as from a mistake."""
+    bare = re.sub(r"\s*=\s*", "=", text).strip().removesuffix(",").strip()
+    return re.split(r"\s*,\s*|\s+", bare)
 
 
 def _positive_duration(text: str) -> float:
@@ -93,9 +109,9 @@ def _positive_duration(text: str) -> float:
 
 def _ids(text: str) -> tuple[int, ...]:
     """Return the ids in ``1,2,3`` in their order; ``-``, ``none`` or nothing is the empty list."""
-    if text.strip() in ("", "-", "none"):
+    if text.strip().lower() in ("", "-", "none"):
         return ()
-    ids = tuple(parse_id(part) for part in text.split(","))
+    ids = tuple(parse_id(part) for part in _items(text))
     for id_ in ids:
         if ids.count(id_) > 1:
             raise ValueError(f"id {id_} is in the list twice")
@@ -105,7 +121,7 @@ def _ids(text: str) -> tuple[int, ...]:
 def _addresses(text: str) -> dict[int, str]:
     """Return ``4=10.0.0.4:7001,5=[fd00::5]:7001`` as a mapping."""
     found: dict[int, str] = {}
-    for part in text.split(","):
+    for part in _items(text):
         id_text, equals, address = part.strip().partition("=")
         if not equals:
             raise ValueError(f"{part.strip()!r} is not of the form ID=HOST:PORT")
@@ -114,6 +130,19 @@ def _addresses(text: str) -> dict[int, str]:
             raise ValueError(f"id {id_} has two addresses")
         found[id_] = parse_address(address)
     return found
+
+
+def _endpoints(text: str) -> tuple[str, ...]:
+    """Return the URLs in a list; ``host:port`` stands for ``https://host:port``."""
+    found = []
+    for part in _items(text):
+        scheme, _, address = part.rpartition("://")
+        if part.startswith(("/", "./")) or scheme.lower() == "unix":
+            raise ValueError(f"{part!r} is a path: give an admin socket with --socket")
+        if scheme.lower() not in ("", "http", "https"):
+            raise ValueError(f"{part!r}: an endpoint starts with https:// or http://")
+        found.append(f"{scheme.lower() or 'https'}://{parse_address(address.removesuffix('/'))}")
+    return tuple(found)
 
 
 ADDRESS: Final = Parsed("host:port", parse_address)
@@ -126,6 +155,12 @@ FROM_ONE: Final = Parsed("number", partial(_whole, 1))
 INTERVAL: Final = Parsed("duration", _positive_duration)
 NODE_ID: Final = Parsed("id", parse_id, "raftctl.complete:member_ids")
 NODE_IDS: Final = Parsed("ids", _ids, "raftctl.complete:member_ids")
+
+
+_PEM: Final = click.Path(dir_okay=False, readable=False)
+
+_NODE: Final = {"sockets": "--socket", "id": "--id", "endpoints": "--endpoint"}
+"""The options that say which node to ask."""
 
 
 def _store(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
@@ -141,16 +176,29 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
             settings.output = "json"
             settings.sources["output"] = source
         return value
+    if name == "endpoints":
+        value = tuple(url for urls in value for url in urls)
+    repeated = name in _NODE and settings.sources.get(name) is ParameterSource.COMMANDLINE
+    if repeated and getattr(settings, name) != value:
+        settings.warnings.append(f"{_NODE[name]} after the command replaces the one before it")
     settings.sources[name] = source
     setattr(settings, name, value)
-    flag, variable = ParameterSource.COMMANDLINE, ParameterSource.ENVIRONMENT
-    sources = settings.sources
-    if sources.get("id") is flag and sources.get("sockets") is variable:
-        # A flag has priority over the environment, also if it is the other one of the two.
+    flags = [each for each in _NODE if settings.sources.get(each) is ParameterSource.COMMANDLINE]
+    if len(flags) > 1:
+        raise click.UsageError(f"give either {_NODE[flags[0]]} or {_NODE[flags[1]]}", ctx)
+    # A flag has priority over the environment, also over the other ways to name a node.
+    if flags and flags != ["sockets"]:
         settings.sockets = ()
-    if sources.get("id") is sources.get("sockets") is flag:
-        raise click.UsageError("give either --socket or --id", ctx)
+    if flags and flags != ["endpoints"]:
+        settings.endpoints = ()
+    if flags == ["endpoints"]:
+        settings.id = None
     return value
+
+
+def _in_any_case(type: click.ParamType[Any] | None) -> None:
+    if isinstance(type, click.Choice):
+        type.case_sensitive = False
 
 
 def argument(metavar: str = "", type: click.ParamType[Any] | None = None, **attrs: Any) -> Any:
@@ -159,6 +207,7 @@ def argument(metavar: str = "", type: click.ParamType[Any] | None = None, **attr
     ``metavar`` is what the help calls it: in brackets if it may be missing, with dots if it may be
     given several times; empty: the values to choose from.
     """
+    _in_any_case(type)
     attrs.setdefault("nargs", -1 if "..." in metavar else 1)
     attrs.setdefault("required", not metavar.startswith("["))
     return lambda name: click.Argument([name], type=type, metavar=metavar or None, **attrs)
@@ -170,6 +219,7 @@ def option(usage: str, help: str, type: click.ParamType[Any] | None = None, **at
     ``usage`` has its names and what the help calls its value, ``-n, --limit N``. Without such a
     word and a type it is a flag.
     """
+    _in_any_case(type)
     words = usage.split()
     names = [word.rstrip(",") for word in words if word.startswith("-")]
     attrs["metavar"] = words[-1] if len(words) > len(names) else None
@@ -184,9 +234,12 @@ def option(usage: str, help: str, type: click.ParamType[Any] | None = None, **at
 
 
 WATCH: Final = option(
-    "-w, --watch [TIME]", "Repeat every TIME until Ctrl-C; default 2s.", INTERVAL,
-    is_flag=False, flag_value=2.0,
-)  # fmt: skip
+    "-w, --watch [TIME]",
+    "Repeat every TIME until Ctrl-C; default 2s.",
+    INTERVAL,
+    is_flag=False,
+    flag_value=2.0,
+)
 
 
 class GlobalOption(click.Option):
@@ -199,8 +252,34 @@ class GlobalOption(click.Option):
 
 
 _FROM_ENVIRONMENT: Final = {
-    "sockets": "SOCKET", "id": "ID", "output": "OUTPUT", "timeout": "TIMEOUT", "color": "COLOR"
-}  # fmt: skip
+    "sockets": "SOCKET",
+    "id": "ID",
+    "endpoints": "ENDPOINT",
+    "cacert": "CACERT",
+    "cert": "CERT",
+    "key_file": "KEY_FILE",
+    "output": "OUTPUT",
+    "timeout": "TIMEOUT",
+    "color": "COLOR",
+}
+
+_FOR_CHILDREN: Final = ("TOKEN", "LOCK_KEY")
+"""The variables that ``raftctl lock`` sets for its command, which may run raftctl again."""
+
+
+def unknown_variables(commands: Iterable[str]) -> Iterator[str]:
+    """Yield a warning for each ``RAFTCTL_`` variable that no option reads."""
+    known = [f"{ENV_PREFIX}_{name}" for name in (*_FROM_ENVIRONMENT.values(), *_FOR_CHILDREN)]
+    # click reads the options of a command from variables such as RAFTCTL_KV_RANGE_LIMIT.
+    own = tuple(f"{ENV_PREFIX}_{name.upper().replace('-', '_')}_" for name in commands)
+    for name, value in os.environ.items():
+        if name.startswith(f"{ENV_PREFIX}_") and value and not name.startswith(own):
+            if name in known:
+                continue
+            import difflib
+
+            close = difflib.get_close_matches(name, known, n=1, cutoff=0.8)
+            yield f"the variable {name} is not used" + (f"; is it {close[0]}?" if close else "")
 
 
 def global_options(*, root: bool) -> list[click.Parameter]:
@@ -217,6 +296,18 @@ def global_options(*, root: bool) -> list[click.Parameter]:
             multiple=True,
         ),
         "id": option("--id N", "Use the node on this host that has this id.", NODE_ID),
+        "endpoints": option(
+            "--endpoint URL",
+            "Client port of a node on any host, such as https://db1:2379. Give several to go on "
+            "when one fails.",
+            Parsed("url", _endpoints),
+            multiple=True,
+        ),
+        "cacert": option(
+            "--cacert FILE", "With --endpoint: the CA of the nodes' certificates.", _PEM
+        ),
+        "cert": option("--cert FILE", "With --endpoint: this client's certificate.", _PEM),
+        "key_file": option("--key-file FILE", "With --endpoint: the key of --cert.", _PEM),
         "output": option(
             "-o, --output",
             "Text with aligned columns, one JSON object, JSON lines, or plain text.",

@@ -10,7 +10,8 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TextIO
+from itertools import chain, islice
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TextIO
 
 from raftctl.errors import CtlError, ExitCode
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 SCHEMA: Final = "raftctl/v1"
+ROWS_IN_MEMORY: Final = 100
+ROWS_ALIGNED: Final = 100
 
 _SGR: Final = {"bold": "1", "dim": "2", "red": "31", "green": "32", "yellow": "33", "cyan": "36"}
 
@@ -88,6 +91,8 @@ def printable(data: bytes) -> str:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
         return "0x" + data.hex()
+    if text.isprintable():
+        return text
     return "".join(
         c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in text
     )
@@ -129,12 +134,61 @@ def percentile(times: Sequence[float], percent: float) -> float:
 
 
 def format_ids(ids: Iterable[int]) -> str:
-    """Return ids as ``1,2,3``, or an en dash when there are none."""
+    """Return ids as ``1,2,3``, or a hyphen when there are none."""
     return ",".join(str(i) for i in sorted(ids)) or "-"
 
 
 Text = str | Iterable[str] | Callable[[], None]
 """An answer for people: a line, several, or what prints it."""
+
+
+class Rows:
+    """A list in a JSON answer that may be too long for memory.
+
+    It is kept in a temporary file until the answer is complete, so that a command that fails on
+    the way prints one error object instead of half an answer.
+    """
+
+    def __init__(self) -> None:
+        self.items: list[Mapping[str, Any]] = []  # Those that are not in the file yet.
+        self._file: IO[str] | None = None
+
+    def extend(self, items: Iterable[Mapping[str, Any]]) -> None:
+        import json
+        import tempfile
+
+        self.items.extend(items)
+        if len(self.items) < ROWS_IN_MEMORY:
+            return
+        try:
+            comma = ", " if self._file else ""
+            self._file = self._file or tempfile.TemporaryFile("w+", encoding="utf-8")  # noqa: SIM115
+            self._file.write(comma + json.dumps(self.items, ensure_ascii=False)[1:-1])
+            self._file.flush()
+        except OSError as error:
+            raise CtlError(
+                "FILE",
+                f"the answer cannot be kept in {tempfile.gettempdir()}: {error.strerror}.",
+                hint="set TMPDIR, or use -o ndjson, which needs no file",
+            ) from None
+        self.items.clear()
+
+    @property
+    def in_memory(self) -> bool:
+        return self._file is None
+
+    def write_to(self, stream: TextIO) -> None:
+        """Write a list that is not `in_memory` as JSON, and remove its file."""
+        import json
+        import shutil
+
+        assert self._file is not None
+        with self._file as file:
+            file.seek(0)
+            stream.write("[")
+            shutil.copyfileobj(file, stream)
+        rest = json.dumps(self.items, ensure_ascii=False)[1:]
+        stream.write(f", {rest}" if self.items else rest)
 
 
 class Output:
@@ -264,14 +318,24 @@ class Output:
         color = self.color and self.stderr.isatty()
         self.message(f"\x1b[2m{text}\x1b[0m" if color else text)
 
-    def table(self, headers: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Write aligned columns; those that hold only figures are aligned to the right."""
+    def warn(self, text: str) -> None:
+        """Say on standard error that input has no effect, or not the one that it seems to have."""
+        self.message(f"raftctl: warning: {text}")
+
+    def table(self, headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+        """Write aligned columns; those that hold only figures are aligned to the right.
+
+        The first `ROWS_ALIGNED` rows decide the layout, so that any number can follow.
+        """
+        texts = ([each if isinstance(each, str) else str(each) for each in row] for row in rows)
         cells: list[list[str]] = [[Styled(header, "bold") for header in headers]]
-        cells += [[each if isinstance(each, str) else str(each) for each in row] for row in rows]
+        cells += islice(texts, ROWS_ALIGNED)
         columns = list(zip(*cells, strict=True))
         widths = [max(map(len, column)) for column in columns]
         right = [_are_figures(column[1:]) for column in columns]
-        for row in cells:
+        if not right[-1]:
+            widths[-1] = 0  # Nothing follows it, and one large value would pad every row.
+        for row in chain(cells, texts):
             parts = []
             for cell, width, figures in zip(row, widths, right, strict=True):
                 shown, padding = self.style(cell), " " * (width - len(cell))
@@ -292,6 +356,12 @@ class Output:
         self.stdout.buffer.write(data)
         self.stdout.buffer.flush()
 
+    def value(self, data: bytes) -> None:
+        """Write a stored value unchanged; on a terminal, end its line."""
+        self.binary(data)
+        if self.stdout.isatty() and not data.endswith(b"\n"):
+            self.line()
+
     def _print(self, human: Text) -> None:
         if callable(human):
             human()
@@ -303,7 +373,22 @@ class Output:
         import json
 
         pretty = pretty and self.format == "json" and self.stdout.isatty()
-        self.stdout.write(json.dumps(item, ensure_ascii=False, indent=2 if pretty else None) + "\n")
+        long: dict[str, Rows] = {}
+
+        def stand_in(rows: object) -> object:
+            if not isinstance(rows, Rows):
+                raise TypeError(f"{type(rows).__name__} is not JSON")
+            if rows.in_memory:
+                return rows.items
+            long[mark := os.urandom(16).hex()] = rows
+            return mark
+
+        text = json.dumps(item, ensure_ascii=False, indent=2 if pretty else None, default=stand_in)
+        for mark, rows in long.items():
+            before, _, text = text.partition(f'"{mark}"')
+            self.stdout.write(before)
+            rows.write_to(self.stdout)
+        self.stdout.write(text + "\n")
 
 
 def _plain(answer: Message | Mapping[str, Any]) -> Mapping[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from typing import Final, Self
@@ -10,6 +11,8 @@ from raftctl.output import Output, safe
 
 EVERY: Final = 2.0
 """Seconds between two plain lines."""
+COUNT_EVERY: Final = 0.25
+"""Seconds before a count is drawn, and drawn again."""
 WIDTH: Final = 40
 
 
@@ -53,4 +56,36 @@ class Bars:
 
     def _draw(self, text: str) -> None:
         self._out.stderr.write(text)
+        self._out.stderr.flush()
+
+
+class Count:
+    """A count without a known end, on standard error if that is a terminal; a context manager.
+
+    Args:
+        printing: The command prints while it counts. On a terminal that shows its progress.
+    """
+
+    def __init__(self, out: Output, what: str, *, printing: bool = False) -> None:
+        self._out = out
+        self._what = what
+        terminal = out.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        self._live = terminal and not out.quiet and not (printing and out.stdout.isatty())
+        self._due = time.monotonic() + COUNT_EVERY
+        self._shown = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        if self._shown:
+            self._draw("")
+
+    def update(self, done: int) -> None:
+        if self._live and (now := time.monotonic()) >= self._due:
+            self._due, self._shown = now + COUNT_EVERY, True
+            self._draw(f"{done:,} {self._what}")
+
+    def _draw(self, text: str) -> None:
+        self._out.stderr.write(f"\r\x1b[K{text}")
         self._out.stderr.flush()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from raftctl.errors import CtlError, from_wire
 from raftctl.options import Settings
@@ -22,6 +23,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_UNUSED: Final = {
+    "sockets": "--socket is not used: this command asks no node",
+    "endpoints": "--endpoint is not used: this command asks no node",
+    "cacert": "--cacert is not used: it goes with an https:// --endpoint",
+    "cert": "--cert is not used: it goes with an https:// --endpoint",
+    "key_file": "--key-file is not used: it goes with an https:// --endpoint",
+}
+"""The warning for each option that a command has not used."""
+
 
 class Session:
     """What a command works with."""
@@ -32,7 +42,14 @@ class Session:
         self._client: Client | None = None
 
     def sockets(self) -> list[str]:
-        """Return the admin sockets to try, in order."""
+        """Return the admin sockets, or the URLs of the client ports, to try in order."""
+        self.settings.used.update(("sockets", "endpoints"))
+        if self.settings.endpoints:
+            if self.settings.sockets or self.settings.id is not None:
+                raise click.UsageError(
+                    "RAFTCTL_ENDPOINT is set together with RAFTCTL_SOCKET or RAFTCTL_ID: unset one"
+                )
+            return list(self.settings.endpoints)
         if self.settings.sockets:
             return list(self.settings.sockets)
         from raftwire import paths
@@ -59,16 +76,44 @@ class Session:
             f"{listed}"
         )
 
+    def new_client(self, endpoints: Sequence[str] = (), **options: Any) -> Client:
+        """Return a client of these endpoints, by default of `sockets`, with the certificates."""
+        from raftwire.client import Client
+
+        endpoints = endpoints or self.sockets()
+        if any(each.startswith("https://") for each in endpoints):
+            options |= self._certificates()
+        return Client(endpoints, **options)
+
+    def _certificates(self) -> dict[str, str | None]:
+        settings = self.settings
+        if settings.cert is None:
+            raise CtlError(
+                "USAGE",
+                "an https:// endpoint needs a client certificate.",
+                hint="give --cacert, --cert and --key-file; raftctl tls issue-client makes them",
+            )
+        settings.used.update(("cacert", "cert", "key_file"))
+        return {"cacert": settings.cacert, "cert": settings.cert, "key": settings.key_file}
+
+    def given(self, parameter: str) -> bool:
+        """Return whether a parameter of the command was given, and does not have its default."""
+        source = click.get_current_context().get_parameter_source(parameter)
+        return source not in (None, ParameterSource.DEFAULT)
+
+    def warn_of_unused_options(self) -> None:
+        """Warn of the flags for a connection that the command has not used."""
+        for name, why in _UNUSED.items():
+            flag = self.settings.sources.get(name) is ParameterSource.COMMANDLINE
+            if flag and name not in self.settings.used:
+                self.out.warn(why)
+
     @contextmanager
     def client(self) -> Iterator[Client]:
         """Lend the client; its errors become those of raftctl."""
         if self._client is None:
-            from raftwire.client import Client
-
-            self._client = Client(
-                self.sockets(),
-                timeout=self.settings.deadline(),
-                no_forward=self.settings.no_forward,
+            self._client = self.new_client(
+                timeout=self.settings.deadline(), no_forward=self.settings.no_forward
             )
         try:
             yield self._client

@@ -12,8 +12,11 @@ if TYPE_CHECKING:
     from raftwire.proto import admin_pb2
 
 HEALTH_STYLES: Final = {
-    "healthy": "green", "degraded": "yellow", "read_only": "red", "unhealthy": "red"
-}  # fmt: skip
+    "healthy": "green",
+    "degraded": "yellow",
+    "read_only": "red",
+    "unhealthy": "red",
+}
 
 
 def config_text(config: admin_pb2.Configuration) -> str:

@@ -6,7 +6,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, groupby
 from statistics import fmean, pstdev
@@ -21,7 +21,9 @@ from raftctl.output import Output, format_bytes, format_ms, percentile
 from raftctl.progress_bar import Bars
 from raftctl.session import Session
 from raftwire import admin
+from raftwire.client import Client
 from raftwire.errors import AdminError
+from raftwire.values import parse_size
 
 
 def _rate(text: str) -> float:
@@ -29,6 +31,12 @@ def _rate(text: str) -> float:
     if not 0 <= rate <= 1e9:
         raise ValueError(f"{text!r} is not a number of requests a second")
     return rate
+
+
+def _size(text: str) -> int:
+    if (size := parse_size(text)) > 4 * 2**20:
+        raise ValueError(f"{text!r} is above 4MiB, the largest proposal")
+    return size
 
 
 RATE: Final = Parsed("number", _rate)
@@ -47,8 +55,14 @@ PROFILES: Final = {
     "l": Profile(clients=64, size=1024, seconds=30.0, reads=20),
 }
 PERCENTILES: Final = {
-    "min": 0, "p50": 50, "p90": 90, "p95": 95, "p99": 99, "p999": 99.9, "max": 100
-}  # fmt: skip
+    "min": 0,
+    "p50": 50,
+    "p90": 90,
+    "p95": 95,
+    "p99": 99,
+    "p999": 99.9,
+    "max": 100,
+}
 
 
 @dataclass
@@ -67,12 +81,14 @@ class Load:
 
     Attributes:
         sockets: The clients are spread over them.
+        connect: Returns a client of some sockets.
         rate: Requests per second of all clients together; 0: as fast as they are answered. With a
             rate, latency is measured from the time at which a request was due, so that requests
             delayed by a slow one count as slow.
     """
 
     sockets: Sequence[str]
+    connect: Callable[..., Client]
     clients: int
     size: int
     reads: int
@@ -113,13 +129,11 @@ class Load:
         return sum(tally.done for tally in self.tallies)
 
     def _run(self, number: int) -> None:
-        from raftwire.client import Client
-
         tally = self.tallies[number]
         share = self.total // self.clients + (number < self.total % self.clients)
         choose = random.Random(number).randrange  # noqa: S311 - a share of reads
         own = self.sockets[number % len(self.sockets)]
-        with Client(own, timeout=self.timeout, retries=False) as client:
+        with self.connect([own], timeout=self.timeout, retries=False) as client:
             self._go.wait()
             done = 0
             while not self._stop.is_set() and (not self.total or done < share):
@@ -158,7 +172,7 @@ def bench(
         default="s",
     ),
     clients: int | None = option("--clients N", "Number of clients.", click.IntRange(1, 1024)),
-    size: int | None = option("--size BYTES", "Size of a proposal.", click.IntRange(0, 4 * 2**20)),
+    size: int | None = option("--size BYTES", "Size of a proposal.", Parsed("size", _size)),
     rate: float = option(
         "--rate N",
         "Requests per second of all clients together.  [default: as fast as possible]",
@@ -186,14 +200,17 @@ def bench(
     """Measure the throughput and latency of proposals and reads.
 
     The proposals are replicated and made durable, but do not change the state. Clients are spread
-    over all --socket given. raftctl is one Python process, so above some thousand requests per
-    second it may be the bottleneck itself.
+    over all --socket or --endpoint given. raftctl is one Python process, so above some thousand
+    requests per second it may be the bottleneck itself.
     """
     base, out = PROFILES[profile], session.out
+    if total and duration is not None:
+        out.warn("--duration is not used together with --total")
     # Fail early, with one error, if the node does not answer.
     session.call(admin.status())
     load = Load(
         session.sockets(),
+        session.new_client,
         clients=clients or base.clients,
         size=base.size if size is None else size,
         reads=base.reads if reads is None else reads,

@@ -44,6 +44,9 @@ def show(
         and (not diff_default or item.value != item.default_value)
     ]
     out = session.out
+    for key in keys:
+        if not any(item.key.startswith(key) for item in reply.items):
+            out.warn(f"no setting starts with {key!r}; keys are written as in raft.heartbeat")
 
     def human() -> None:
         rows = []

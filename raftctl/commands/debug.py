@@ -23,6 +23,8 @@ from raftwire.message_json import to_dict
 LOG_ENTRIES: Final = 200
 REDACTED: Final = "(left out)"
 SECRET_KEYS: Final = frozenset({"cluster.token"})
+KEY_FIELDS: Final = frozenset({"key", "range_end"})
+"""The fields in which the audit log names keys of the store."""
 
 
 debug = Group("debug", "Collect data that helps to find a fault.")
@@ -111,6 +113,8 @@ def _settings(session: Session) -> dict[str, Any]:
 def _events(session: Session) -> Iterator[object]:
     for reply in session.stream(admin.events(), timeout=10.0):
         for event in reply.events:
+            for name in KEY_FIELDS & event.fields.keys():
+                event.fields[name] = REDACTED
             yield to_dict(event)
 
 
@@ -132,10 +136,13 @@ def _system() -> dict[str, Any]:
         "processors": os.cpu_count(),
     }
     for name, file in {
-        "memory": "meminfo", "load": "loadavg", "limits": "self/limits",
-        "pressure_io": "pressure/io", "pressure_cpu": "pressure/cpu",
+        "memory": "meminfo",
+        "load": "loadavg",
+        "limits": "self/limits",
+        "pressure_io": "pressure/io",
+        "pressure_cpu": "pressure/cpu",
         "pressure_memory": "pressure/memory",
-    }.items():  # fmt: skip
+    }.items():
         try:
             found[name] = Path("/proc", file).read_text(encoding="utf-8").splitlines()
         except OSError:

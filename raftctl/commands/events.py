@@ -18,9 +18,18 @@ if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import Event
 
 KINDS: Final = (
-    "life", "election", "config", "snapshot", "peer", "storage", "limit", "security", "refused",
-    "client", "other",
-)  # fmt: skip
+    "life",
+    "election",
+    "config",
+    "snapshot",
+    "peer",
+    "storage",
+    "limit",
+    "security",
+    "refused",
+    "client",
+    "other",
+)
 STYLES: Final = {"warning": "yellow", "error": "red", "critical": "bold red"}
 
 
@@ -35,8 +44,8 @@ def events(
 ) -> None:
     """Show recent events of the node: elections, membership, peers, disk, limits.
 
-    The node keeps the last 1,000, independent of its log level. With --json or -o ndjson, each is
-    one line of JSON.
+    The node keeps the last 500 of each kind, independent of its log level. With --json or
+    -o ndjson, each is one line of JSON.
     """
     timeout = None if follow else 5.0
     if follow:

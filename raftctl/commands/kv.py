@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import click
 
+from raftctl import stdin
 from raftctl.command import Group, argument, command, option
+from raftctl.commands.kv_txn import TxnParser
 from raftctl.errors import CtlError
 from raftctl.options import BYTES, DURATION, FROM_ONE
-from raftctl.output import format_ms, printable
+from raftctl.output import Rows, format_ms, printable
+from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import admin, kv as wire
 from raftwire.admin import Consistency
 from raftwire.errors import Code
-from raftwire.limits import NUMBER_MAX
+from raftwire.limits import COUNT_MAX, NUMBER_MAX
 from raftwire.message_json import to_dict
 from raftwire.proto import kv_pb2
+from raftwire.proto.admin_pb2 import ProposeReply
 
 kv = Group(
     "kv",
-    """Use the key-value store of a cluster that was started with --state-machine kv.
+    """Use the key-value store, which every cluster has.
 
     Reads are linearizable by default. Each change of the store increases its revision, as in etcd.
     """,
@@ -31,7 +35,8 @@ kv = Group(
 
 _consistency = option(
     "--consistency",
-    "stale: read the node's own state, which may be old; the answer says how old.",
+    "stale: read the node's own state, which may be old; the answer says how old. lease is the "
+    "same as linearizable: raftd --read-mode decides.",
     click.Choice(["linearizable", "lease", "stale"]),
     default="linearizable",
 )
@@ -41,7 +46,9 @@ _max_stale = option(
     DURATION,
 )
 _key_option = option(
-    "--key KEY", "Idempotency key: a repeated command is applied once.", default=""
+    "--idempotency-key, --key KEY",
+    "A command that is repeated with KEY is applied once.",
+    default="",
 )
 
 
@@ -51,11 +58,13 @@ def put(
     key: bytes = argument("KEY", BYTES),
     value: bytes = argument("VALUE|-", BYTES),
     lease: int | None = option("--lease ID", "Delete the key when this lease ends.", FROM_ONE),
+    prev: bool = option("--prev", "Also show the value that was replaced."),
     idempotency: str = _key_option,
 ) -> None:
-    """Set KEY to VALUE; - reads the value from standard input."""
-    _, data = _apply(session, wire.put(key, _value(value), lease=lease or 0), idempotency)
-    _done(session, data)
+    """Set KEY to VALUE; - reads the value from standard input, byte for byte."""
+    command = wire.put(key, _value(value), lease=lease or 0, prev=prev)
+    result, data = _apply(session, command, idempotency)
+    _done(session, data | _pairs(result), result)
 
 
 @command("get", kv)
@@ -67,18 +76,13 @@ def get(
 ) -> None:
     """Print the value of KEY unchanged; exit 4 if the key does not exist."""
     reply, facts = _query(session, wire.get(key), consistency, max_stale)
+    _note_age(session, facts)
     if not reply.kvs:
         message = f"there is no key {printable(key)!r} at revision {reply.revision}."
         raise CtlError("NOT_FOUND", message)
     found = reply.kvs[0]
-
-    def human() -> None:
-        session.out.binary(found.value)
-        if session.out.stdout.isatty() and not found.value.endswith(b"\n"):
-            session.out.line()
-
     data = {"revision": reply.revision, **facts, "kv": to_dict(found)}
-    session.out.result(data, human)
+    session.out.result(data, lambda: session.out.value(found.value))
 
 
 @command("del", kv)
@@ -87,15 +91,35 @@ def delete(
     key: bytes = argument("KEY", BYTES),
     prefix: bool = option("--prefix", "Delete every key that starts with KEY."),
     range_end: bytes | None = option("--to KEY2", "Delete the keys from KEY up to KEY2.", BYTES),
+    prev: bool = option("--prev", "Also show the value that was deleted; for a single key."),
     idempotency: str = _key_option,
 ) -> None:
-    """Delete KEY, a range or a prefix, and print how many keys were deleted."""
+    """Delete KEY, a range or a prefix, and print how many keys were deleted.
+
+    Up to 10,000 keys are deleted at once, in one revision. More are deleted in batches; if the
+    command fails on the way, repeat it.
+    """
+    if prefix and range_end:
+        raise click.UsageError("give either --prefix or --to")
+    if prev and (prefix or range_end):
+        raise click.UsageError("--prev goes with a single key; list a range with kv range")
+    _check_end(session, key, range_end)
+    _check_idempotency_key(session, idempotency)
     if prefix and not key:
         session.confirm("Delete all keys of the store?")
-    command = wire.delete(key, range_end or b"", prefix=prefix)
-    result, data = _apply(session, command, idempotency)
-    human = f"deleted {result.deleted}, revision {result.revision}"
-    session.out.result(data, human)
+    with session.client() as client:
+        result = client.kv.delete(
+            key,
+            range_end or b"",
+            prefix=prefix,
+            prev=prev,
+            idempotency_key=idempotency or None,
+        )
+        assert client.last is not None
+        data = _written(client.last.propose, result) | _pairs(result)
+    batches = f", in {len(result.parts)} batches" if result.parts else ""
+    human = f"deleted {result.deleted}, revision {result.revision}{batches}"
+    session.out.result(data, [human, *_previous(result)])
 
 
 @command("cas", kv)
@@ -127,7 +151,7 @@ def cas(
     )
     result, data = _apply(session, command, idempotency)
     now = wire.current(result)
-    data["current"] = to_dict(now) if now is not None else None
+    data |= {"prev": None, "current": to_dict(now) if now is not None else None}
     if not result.succeeded:
         is_now = "the key does not exist"
         if now is not None:
@@ -137,7 +161,7 @@ def cas(
             f"{printable(key)!r} does not meet the condition: {is_now}.",
             details={"revision": str(result.revision)},
         )
-    _done(session, data)
+    _done(session, data, result)
 
 
 @command("txn", kv)
@@ -163,12 +187,19 @@ def txn(
 
     \b
       raftctl kv txn --if 'version seat = 0' --then 'put seat me' --else 'get seat'
+
+    Quote words with spaces as in a shell. A JSON object or array needs no quotes.
+
+    Without --if, --then and --else, the transaction is read from standard input as etcdctl reads
+    it: conditions, an empty line, the steps if they hold, an empty line, the other steps.
     """  # noqa: D301 - click reads the \b
-    command = wire.txn(
-        [_condition(each) for each in conditions],
-        [_step(each) for each in success],
-        [_step(each) for each in failure],
-    )
+    parser = TxnParser(session.out.warn)
+    if conditions or success or failure:
+        if stdin.has_input():
+            session.out.warn("standard input is not read when --if, --then or --else is given")
+        command = parser.parts(conditions, success, failure)
+    else:
+        command = parser.script("" if sys.stdin.isatty() else stdin.text())
     result, data = _apply(session, command, idempotency)
     data["results"] = [
         {"deleted": part.deleted, "kvs": [to_dict(pair) for pair in part.range.kvs]}
@@ -184,40 +215,6 @@ def txn(
     session.out.result(data, human)
 
 
-_TARGETS = {"create": "create_revision", "mod": "mod_revision"}
-_RELATIONS = {"=": "EQUAL", ">": "GREATER", "<": "LESS", "!=": "NOT_EQUAL"}
-
-
-def _condition(text: str) -> kv_pb2.KvCompare:
-    try:
-        target, key, relation, wanted = shlex.split(text)
-        value = wanted.encode() if target == "value" else int(wanted)
-        fields: dict[str, Any] = {_TARGETS.get(target, target): value}
-        return kv_pb2.KvCompare(key=key.encode(), relation=_RELATIONS[relation], **fields)
-    except (KeyError, TypeError, ValueError):
-        raise click.UsageError(
-            f"--if {text!r} is not a condition; write for example 'version KEY = 0'"
-        ) from None
-
-
-def _step(text: str) -> bytes:
-    try:
-        match shlex.split(text):
-            case ["put", key, value]:
-                return wire.put(key, value)
-            case ["put", key, value, lease]:
-                return wire.put(key, value, lease=int(lease))
-            case ["del", key]:
-                return wire.delete(key)
-            case ["get", key]:
-                return wire.look(key)
-    except ValueError:
-        pass
-    raise click.UsageError(
-        f"{text!r} is not a step; write 'put KEY VALUE [LEASE]', 'del KEY' or 'get KEY'"
-    )
-
-
 @command("range", kv)
 def range_(
     session: Session,
@@ -231,42 +228,57 @@ def range_(
     consistency: Consistency = _consistency,
     max_stale: float | None = _max_stale,
 ) -> None:
-    """List the keys that start with PREFIX, in order; without PREFIX all keys."""
+    """List the keys that start with PREFIX, in order; without PREFIX all keys.
+
+    Many keys are read in pages, each at its own moment; with --rev all are of one revision.
+    """
     out = session.out
-    found: list[kv_pb2.KeyValue] = []
-    count = revision = 0
-    after = b""
-    while True:
-        query = wire.range_(
-            prefix,
-            range_end,
-            limit=limit - len(found) if limit else 0,
-            after=after,
-            keys_only=keys_only,
-            count_only=count_only,
-        )
-        reply, facts = _query(session, query, consistency, max_stale)
-        # That of the first page: a watch from the next one on misses no later change.
-        revision = revision or reply.revision
-        found.extend(reply.kvs)
-        count += reply.count
-        if not reply.more or (limit and len(found) >= limit):
-            break
-        after = reply.next
+    _check_end(session, prefix, range_end)
+    if count_only and (limit or keys_only):
+        out.warn("--count-only counts all keys; --limit and --keys-only are not used")
+        limit = None
+    data: dict[str, Any] = {}
+
+    def pages() -> Iterator[kv_pb2.KvQueryResult]:
+        after, done = b"", 0
+        printing = not count_only and out.format != "json"
+        with Count(out, "keys", printing=printing) as count:
+            while True:
+                query = wire.range_(
+                    prefix,
+                    range_end,
+                    limit=min(limit - done, COUNT_MAX) if limit else 0,
+                    after=after,
+                    keys_only=keys_only,
+                    count_only=count_only,
+                )
+                page, facts = _query(session, query, consistency, max_stale)
+                # That of the first page: a watch from the next one on misses no later change.
+                data.update({"revision": data.get("revision", page.revision), **facts})
+                yield page
+                done += page.count if count_only else len(page.kvs)
+                count.update(done)
+                if not page.more or (limit and done >= limit):
+                    return
+                after = page.next
+
+    pairs = (pair for page in pages() for pair in page.kvs)
     if count_only:
-        out.result({"revision": revision, **facts, "count": count}, str(count))
-        return
-
-    def human() -> None:
-        if keys_only:
-            for pair in found:
-                out.line(printable(pair.key))
-        else:
-            cells = [[printable(p.key), p.mod_revision, printable(p.value)] for p in found]
-            out.table(["KEY", "REVISION", "VALUE"], cells)
-
-    data = {"revision": revision, **facts, "kvs": [to_dict(pair) for pair in found]}
-    out.result(data, human, rows="kvs")
+        total = sum(page.count for page in pages())
+        out.result(data | {"count": total}, str(total))
+    elif out.format == "json":
+        rows = Rows()
+        for page in pages():
+            rows.extend(map(to_dict, page.kvs))
+        out.result(data | {"kvs": rows})
+    elif out.format == "ndjson":
+        out.result({"kvs": map(to_dict, pairs)}, rows="kvs")
+    elif keys_only:
+        out.result({}, (printable(pair.key) for pair in pairs))
+    else:
+        cells = ([printable(p.key), p.mod_revision, printable(p.value)] for p in pairs)
+        out.table(["KEY", "REVISION", "VALUE"], cells)
+    _note_age(session, data)
 
 
 @command("watch", kv)
@@ -278,7 +290,7 @@ def watch(
 ) -> None:
     """Follow changes of KEY, or of all keys, until Ctrl-C.
 
-    Continues behind the last change when the node is started again, or through another socket.
+    Continues after the last change when the node is started again, or through another node.
     """
     out = session.out
     out.end_with_its_reader()
@@ -298,25 +310,61 @@ def compact(session: Session, revision: int = argument("REVISION", FROM_ONE)) ->
 
     The store does this by itself, see --history-entries of raftd(8). Keys and values stay.
     """
-    _, data = _apply(session, wire.compact(revision), admin.new_key())
-    _done(session, data)
+    result, data = _apply(session, wire.compact(revision), admin.new_key())
+    _done(session, data, result)
 
 
 def _value(given: bytes) -> bytes:
     return sys.stdin.buffer.read() if given == b"-" else given
 
 
-def _done(session: Session, data: dict[str, Any]) -> None:
+def _check_end(session: Session, key: bytes, end: bytes | None) -> None:
+    if end == b"":
+        session.out.warn(f"--to is empty, so the range is the one key {printable(key)!r}")
+    elif end is not None and end <= key:
+        session.out.warn(f"the range is empty: {printable(end)!r} is not after {printable(key)!r}")
+
+
+def _check_idempotency_key(session: Session, key: str) -> None:
+    if not key and session.given("idempotency"):
+        session.out.warn("--idempotency-key is empty, so a repeated command is applied again")
+
+
+def _done(session: Session, data: dict[str, Any], result: kv_pb2.KvResult) -> None:
     again = " deduplicated" if data["deduplicated"] else ""
-    session.out.result(data, f"ok revision={data['revision']} index={data['index']}{again}")
+    human = f"ok revision={data['revision']} index={data['index']}{again}"
+    session.out.result(data, [human, *_previous(result)])
+
+
+def _previous(result: kv_pb2.KvResult) -> list[str]:
+    return [f"was {printable(pair.value)}" for pair in result.prev]
+
+
+def _pairs(result: kv_pb2.KvResult) -> dict[str, Any]:
+    """Return the fields that put and del share with cas, which alone has a ``current``."""
+    return {"prev": next(map(to_dict, result.prev), None), "current": None}
+
+
+def _written(reply: ProposeReply, result: kv_pb2.KvResult) -> dict[str, Any]:
+    return to_dict(reply, drop=frozenset({"result"})) | {
+        "revision": result.revision,
+        "succeeded": result.succeeded,
+        "deleted": result.deleted,
+    }
 
 
 def _apply(session: Session, command: bytes, key: str) -> tuple[kv_pb2.KvResult, dict[str, Any]]:
+    _check_idempotency_key(session, key)
     reply = session.call(admin.propose(command, key).for_machine("kv"))
     result = kv_pb2.KvResult.FromString(reply.result)
-    data = to_dict(reply, drop=frozenset({"result"}))
-    data |= {"revision": result.revision, "succeeded": result.succeeded, "deleted": result.deleted}
-    return result, data
+    return result, _written(reply, result)
+
+
+def _note_age(session: Session, facts: Mapping[str, int]) -> None:
+    if "stale_ms" in facts:
+        known = facts["stale_ms"] < NUMBER_MAX
+        age = f"up to {format_ms(facts['stale_ms'])} old" if known else "not known how old"
+        session.out.note(f"as of index {facts['index']}, {age}")
 
 
 def _query(
@@ -331,9 +379,6 @@ def _query(
     facts = {"index": reply.index}
     if consistency == "stale":
         facts["stale_ms"] = reply.stale_ms
-        known = reply.stale_ms < NUMBER_MAX
-        age = f"up to {format_ms(reply.stale_ms)} old" if known else "not known how old"
-        session.out.note(f"as of index {reply.index}, {age}")
     return kv_pb2.KvQueryResult.FromString(reply.result), facts
 
 

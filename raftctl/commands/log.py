@@ -11,7 +11,8 @@ import click
 from raftctl.command import Group, argument, command, option
 from raftctl.errors import CtlError
 from raftctl.options import FROM_ONE, FROM_ZERO, Parsed
-from raftctl.output import Output, Styled, format_bytes, format_ids, printable
+from raftctl.output import Output, Rows, Styled, format_bytes, format_ids, printable
+from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import admin
 from raftwire.admin import Call
@@ -42,7 +43,7 @@ def _range(text: str) -> tuple[int, int]:
 
     0 as its end is the end of the log.
     """
-    found = re.fullmatch(r"([0-9]{0,16})(\.\.)?([0-9]{0,16})", text)
+    found = re.fullmatch(r"([0-9]{0,16})(?:\s*(\.\.)\s*([0-9]{0,16}))?", text.strip())
     if not found or not (found[1] or found[3]):
         raise ValueError(f"{text!r} is not a range of indexes: write 10..20, 10.. or 10")
     low = int(found[1] or 0)
@@ -53,7 +54,7 @@ def _range(text: str) -> tuple[int, int]:
 
 
 def _types(text: str) -> list[str]:
-    types = [part.strip() for part in text.split(",") if part.strip()]
+    types = [part.strip() for part in text.lower().split(",") if part.strip()]
     for type_ in types:
         if type_ not in TYPES:
             raise ValueError(f"{type_!r} is not a type of entry; there are {', '.join(TYPES)}")
@@ -119,13 +120,17 @@ def tail(
     With -f and --json, each entry is one line of JSON.
     """
     first = from_index or 0
-    if follow and last == 0 and not from_index:
+    if from_index and session.given("last"):
+        session.out.warn("--last is not used together with --from")
+    if last == 0 and not from_index:
         first = session.call(admin.log_stat()).applied + 1
     count = 0 if first else last
     if not follow:
-        _print(session, admin.log_read(first, last=count, types=types, applied=True), decode)
+        end = 0 if last or from_index else first
+        _print(session, admin.log_read(first, end, last=count, types=types, applied=True), decode)
         return
     out = session.out
+    _check_decode(out, decode)
     out.end_with_its_reader()
     with session.client() as client:
         # Continues after the last entry when the node restarts, or through another socket.
@@ -150,7 +155,7 @@ def digest(
     total = hashlib.sha256()
     count = first = last = 0
     call = admin.log_read(low, high, types=types, applied=True)
-    for entry in _entries(session, call):
+    for entry in (each for page in _pages(session, call) for each in page.entries):
         head = f"{entry.index} {entry.term} {entry.type} {len(entry.data)}\n"
         total.update(head.encode() + entry.data)
         first, last, count = first or entry.index, entry.index, count + 1
@@ -181,21 +186,35 @@ def stat(session: Session) -> None:
     session.out.result(reply, human)
 
 
+def _check_decode(out: Output, decode: str) -> None:
+    if out.machine and decode != "auto":
+        out.warn("--decode is not used for JSON, which has data_b64, and data if it is UTF-8")
+
+
 def _print(session: Session, call: Call[LogReadReply], decode: str) -> None:
     out = session.out
+    _check_decode(out, decode)
     if out.format == "json":
-        replies = list(session.stream(call, timeout=PAGE_TIMEOUT))
-        data = to_dict(replies[-1]) if replies else {}
-        data["entries"] = [entry_fields(entry) for reply in replies for entry in reply.entries]
-        out.result(data)
+        data, rows = {}, Rows()
+        for reply in _pages(session, call):
+            data = to_dict(reply, drop=frozenset({"entries"}))
+            rows.extend(map(entry_fields, reply.entries))
+        out.result({"entries": rows, **data})
         return
-    for entry in _entries(session, call):
-        out.record(entry_fields(entry), entry_text(out, entry, decode))
+    for reply in _pages(session, call, printing=True):
+        for entry in reply.entries:
+            out.record(entry_fields(entry), entry_text(out, entry, decode))
 
 
-def _entries(session: Session, call: Call[LogReadReply]) -> Iterator[LogEntry]:
-    for reply in session.stream(call, timeout=PAGE_TIMEOUT):
-        yield from reply.entries
+def _pages(
+    session: Session, call: Call[LogReadReply], *, printing: bool = False
+) -> Iterator[LogReadReply]:
+    done = 0
+    with Count(session.out, "entries", printing=printing) as count:
+        for reply in session.stream(call, timeout=PAGE_TIMEOUT):
+            yield reply
+            done += len(reply.entries)
+            count.update(done)
 
 
 def entry_fields(entry: LogEntry) -> dict[str, object]:
@@ -206,6 +225,8 @@ def entry_fields(entry: LogEntry) -> dict[str, object]:
 def entry_text(out: Output, entry: LogEntry, decode: str) -> str:
     if entry.type == "normal":
         text = f"{len(entry.data)}B {_decoded(entry.data, decode)}"
+        if entry.state_machine:
+            text += out.style(f" for={printable(entry.state_machine.encode())}", "dim")
         if entry.key:
             text += out.style(f" key={printable(entry.key.encode())}", "dim")
     else:

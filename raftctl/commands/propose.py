@@ -1,29 +1,39 @@
-"""``raftctl propose``, ``outcome`` and ``read-index``: the replicated log as its clients use it."""
+"""``raftctl propose``, ``query``, ``outcome`` and ``read-index``: the use of a state machine."""
 
 from __future__ import annotations
 
 import binascii
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftctl import stdin
 from raftctl.command import argument, command, option
 from raftctl.errors import CtlError, ExitCode, from_wire
 from raftctl.files import PRESENT_FILE
 from raftctl.options import BYTES, FROM_ONE
-from raftctl.output import format_ms, percentile, printable
+from raftctl.output import Rows, format_ms, printable
+from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.admin import Wait
-from raftwire.errors import Code
+from raftwire.admin import Call, Consistency, Wait
+from raftwire.errors import Code, Outcome
 from raftwire.message_json import to_dict
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import ProposeReply
+
+
+_hex = option("--hex", "The data is hexadecimal.")
+_base64 = option("--base64", "The data is base64.")
+_machine = option(
+    "--state-machine NAME", "The state machine to use.  [default: that of the cluster]", default=""
+)
 
 
 @command("propose")
@@ -35,11 +45,15 @@ def propose(
         "--stdin-lines",
         "Propose each line of standard input; stop at the first that is refused permanently.",
     ),
-    hexadecimal: bool = option("--hex", "DATA is hexadecimal."),
-    base64: bool = option("--base64", "DATA is base64."),
+    text: bool = option(
+        "--text", "With --stdin-lines: drop a byte order mark and carriage returns; accept UTF-16."
+    ),
+    hexadecimal: bool = _hex,
+    base64: bool = _base64,
+    machine: str = _machine,
     key: str = option(
-        "--key KEY",
-        "Idempotency key: a repeated proposal is applied once. Several proposals get the key with "
+        "--idempotency-key, --key KEY",
+        "A proposal that is repeated with KEY is applied once. Several proposals get the key with "
         "/1, /2, ... appended.",
         default="",
     ),
@@ -69,114 +83,170 @@ def propose(
     Returns when it is applied and prints its index and term. Exit code 0: applied. 1 or 5: not
     applied. 6: unknown; propose it again with the same --key, or look with `raftctl log show`.
 
-    A cluster that runs the key-value store is written to with `raftctl kv` instead.
+    The key-value store is written to with `raftctl kv` instead.
     """
     sources = [bool(data), file is not None, stdin_lines]
     if sources.count(True) != 1:
         raise click.UsageError("give DATA, or - for standard input, or --file, or --stdin-lines")
+    if data.count(b"-") > 1:
+        raise click.UsageError("standard input can be read once: give - only once")
+    if text and not stdin_lines:
+        raise click.UsageError("--text goes with --stdin-lines")
+    decode, out = _decoder(hexadecimal, base64), session.out
+    if not key and session.given("key"):
+        out.warn("--idempotency-key is empty, so a repeated proposal is applied again")
     if stdin_lines:
-        items: Iterable[bytes] = _lines()
+        if count > 1:
+            out.warn("--count is not used with --stdin-lines; each line is proposed once")
+        lines = stdin.lines(out.warn, as_text=text or hexadecimal or base64)
+        items: Iterable[bytes] = (decode(line, f"line {n}") for n, line in enumerate(lines, 1))
     else:
-        read = [file.read_bytes()] if file else [_decoded(d, hexadecimal, base64) for d in data]
+        read = [decode(file.read_bytes(), str(file))] if file else []
+        read += [decode(_given(each), "DATA") for each in data]
+        if count == 1 and session.given("count") and any(b"{n}" in each for each in read):
+            out.warn("{n} is only replaced with a --count above 1")
         items = _repeated(read, count)
     if stdin_lines or count > 1 or len(data) > 1:
         if expect_index:
             raise click.UsageError("--expect-index goes with a single proposal")
-        _many(session, items, key, inflight, wait)
+        _many(session, items, key, inflight, wait, machine)
     else:
-        _one(session, next(iter(items)), key, wait, expect_index or 0)
+        call = admin.propose(next(iter(items)), key, wait, expect_index or 0, state_machine=machine)
+        _one(session, call, key)
 
 
-def _one(session: Session, data: bytes, key: str, wait: Wait, expect_index: int) -> None:
+def _one(session: Session, call: Call[ProposeReply], key: str) -> None:
     started = time.perf_counter()
-    call = admin.propose(data, key, wait, expect_index)
     try:
         reply = session.call(call)
     except CtlError as error:
         if error.exit_code == ExitCode.OUTCOME_UNKNOWN:
             error.hint = _unknown_hint(session, key)
         elif error.code == Code.REFUSED:
-            error.hint = error.hint or "if the cluster runs kv, use raftctl kv"
+            error.hint = (
+                error.hint or "for kv, use raftctl kv; for the log, add --state-machine log"
+            )
         raise
     fields = _fields(reply, key, time.perf_counter() - started)
     session.out.result(fields, _text(session, fields))
 
 
-def _many(session: Session, items: Iterable[bytes], key: str, inflight: int, wait: Wait) -> None:
-    out = session.out
-    started = time.perf_counter()
-    results: list[dict[str, Any]] = []
-    times: list[float] = []
-    failures: list[CtlError] = []
+class _Tally:
+    """The results of many proposals, in memory that does not grow with their number."""
+
+    def __init__(self) -> None:
+        self.started = time.perf_counter()
+        self.ok = self.not_applied = self.unknown = 0
+        self.worst: CtlError | None = None  # The first with an unknown outcome, else the first.
+        self._times: Counter[float] = Counter()
+
+    def applied(self, seconds: float) -> None:
+        self.ok += 1
+        self._times[float(f"{seconds:.3g}")] += 1
+
+    def failed(self, error: CtlError) -> None:
+        unknown = error.exit_code == ExitCode.OUTCOME_UNKNOWN
+        if self.worst is None or (unknown and not self.unknown):
+            self.worst = error
+        self.unknown += unknown
+        self.not_applied += not unknown
+
+    def summary(self) -> dict[str, Any]:
+        return {
+            "ok": self.ok,
+            "not_applied": self.not_applied,
+            "unknown": self.unknown,
+            "per_second": round(self.ok / (time.perf_counter() - self.started), 1),
+            "p50_ms": self._percentile_ms(50),
+            "p99_ms": self._percentile_ms(99),
+        }
+
+    def _percentile_ms(self, percent: int) -> float:
+        left = self.ok * percent // 100
+        for seconds, count in sorted(self._times.items()):
+            left -= count
+            if left < 0:
+                return round(1000 * seconds, 2)
+        return 0.0
+
+
+def _many(
+    session: Session, items: Iterable[bytes], key: str, inflight: int, wait: Wait, machine: str
+) -> None:
+    out, tally, results = session.out, _Tally(), Rows()
     hopeless = False
+    unreadable: CtlError | None = None
 
     def keyed() -> Iterator[tuple[bytes, str]]:
-        for n, item in enumerate(items, 1):
-            if hopeless:
-                out.note("stopped: the rest of the input was not proposed")
-                return
-            yield item, f"{key}/{n}" if key else ""
+        nonlocal unreadable
+        try:
+            for n, item in enumerate(items, 1):
+                if hopeless:
+                    out.note("stopped: the rest of the input was not proposed")
+                    return
+                yield item, f"{key}/{n}" if key else ""
+        except CtlError as error:
+            unreadable = error  # Those that are in flight are reported first.
 
-    with session.client() as client:
+    printing = out.format == "ndjson" or bool(session.settings.verbose)
+    with session.client() as client, Count(out, "proposed", printing=printing) as count:
         for answer in client.propose_many(
-            keyed(), inflight=inflight, wait=wait, timeout=session.settings.deadline()
+            keyed(),
+            inflight=inflight,
+            wait=wait,
+            **({"state_machine": machine} if machine else {}),
+            timeout=session.settings.deadline(),
         ):
             session.note_answer()
             fields: dict[str, Any] = {"position": answer.position}
             if answer.error is not None:
                 failure = from_wire(answer.error)
-                failures.append(failure)
+                tally.failed(failure)
                 hopeless |= not failure.retryable or failure.exit_code == ExitCode.UNREACHABLE
                 fields |= {"outcome": failure.outcome, "error": failure.as_dict()}
                 out.note(f"{failure.outcome}: {failure.message} ({failure.code})")
             else:
                 assert answer.reply is not None
-                times.append(answer.took_s)
+                tally.applied(answer.took_s)
+                count.update(tally.ok)
                 fields |= _fields(answer.reply, answer.key, answer.took_s)
                 if session.settings.verbose and not out.machine:
                     out.record(fields, _text(session, fields))
             if out.format == "ndjson":
                 out.record(fields)
             elif out.machine:
-                results.append(fields)
-    seconds = time.perf_counter() - started
-    times.sort()
-    unknown = sum(f.exit_code == ExitCode.OUTCOME_UNKNOWN for f in failures)
-    summary: dict[str, Any] = {
-        "ok": len(times),
-        "not_applied": len(failures) - unknown,
-        "unknown": unknown,
-        "per_second": round(len(times) / seconds, 1) if seconds else 0.0,
-        "p50_ms": round(1000 * percentile(times, 50), 2),
-        "p99_ms": round(1000 * percentile(times, 99), 2),
-    }
-    if out.format == "json" and not failures:
+                results.extend([fields])
+    summary = tally.summary()
+    error = _combined(tally, unreadable)
+    if out.format == "json" and error is None:
         out.result({**summary, "results": results})
     elif not out.machine and not out.quiet:
         out.line(
-            f"{summary['ok']} ok, {summary['not_applied']} not applied, {unknown} unknown, "
+            f"{tally.ok} ok, {tally.not_applied} not applied, {tally.unknown} unknown, "
             f"{summary['per_second']:.0f}/s p50 {summary['p50_ms']} p99 {summary['p99_ms']} ms",
             "bold",
         )
-    if failures:
-        raise _combined(failures, summary, results)
+    if error is not None:
+        error.data = {**summary, "results": results}
+        raise error
 
 
-def _combined(
-    failures: list[CtlError], summary: dict[str, Any], results: list[dict[str, Any]]
-) -> CtlError:
-    """Return one error for many: the first with an unknown outcome, else the first."""
-    worst = next((f for f in failures if f.exit_code == ExitCode.OUTCOME_UNKNOWN), failures[0])
-    error = CtlError(
+def _combined(tally: _Tally, unreadable: CtlError | None) -> CtlError | None:
+    """Return one error for all that went wrong."""
+    worst, failed = tally.worst, tally.not_applied + tally.unknown
+    if unreadable is not None:
+        unreadable.message += f" {tally.ok} proposals before it were applied, none after it."
+        unreadable.outcome = Outcome.NOT_APPLIED
+    if worst is None:
+        return unreadable
+    return CtlError(
         worst.code,
-        f"{len(failures)} of {len(failures) + summary['ok']} proposals failed; one of them: "
-        f"{worst.message}",
+        f"{failed} of {failed + tally.ok} proposals failed; one of them: {worst.message}"
+        + (f"; and {unreadable.message}" if unreadable else ""),
         hint=worst.hint,
         outcome=worst.outcome,
         retryable=worst.retryable,
     )
-    error.data = {**summary, "results": results}
-    return error
 
 
 def _fields(reply: ProposeReply, key: str, took_s: float) -> dict[str, Any]:
@@ -209,28 +279,53 @@ def _repeated(items: list[bytes], count: int) -> Iterator[bytes]:
             yield item.replace(b"{n}", str(n).encode()) if count > 1 else item
 
 
-def _lines() -> Iterator[bytes]:
-    for line in sys.stdin.buffer:
-        yield line.removesuffix(b"\n")
+def _given(data: bytes) -> bytes:
+    return sys.stdin.buffer.read() if data == b"-" else data
 
 
-def _decoded(given: bytes, hexadecimal: bool, base64: bool) -> bytes:
-    data = sys.stdin.buffer.read() if given == b"-" else given
-    try:
-        if hexadecimal:
-            return bytes.fromhex(data.decode("ascii"))
-        if base64:
-            return binascii.a2b_base64(data, strict_mode=True)
-    except (ValueError, binascii.Error) as error:
-        raise click.BadParameter(
-            f"DATA is not {'hex' if hexadecimal else 'base64'}: {error}"
-        ) from error
-    return data
+def _decoder(hexadecimal: bool, base64: bool) -> Callable[[bytes, str], bytes]:
+    """Return a function that decodes data; its second argument names the data in an error."""
+    if hexadecimal and base64:
+        raise click.UsageError("give either --hex or --base64")
+
+    def decode(data: bytes, what: str) -> bytes:
+        if not (hexadecimal or base64):
+            return data
+        try:
+            # xxd and base64 wrap their output, and end it with a newline.
+            digits = "".join(stdin.decoded(data, what).split())
+            if hexadecimal:
+                return bytes.fromhex(digits.lower().removeprefix("0x"))
+            return binascii.a2b_base64(digits, strict_mode=True)
+        except ValueError as error:
+            name = "hex" if hexadecimal else "base64"
+            raise CtlError("USAGE", f"{what} is not {name}: {error}.") from None
+
+    return decode
+
+
+@command("query")
+def query(
+    session: Session,
+    data: bytes = argument("DATA|-", BYTES),
+    hexadecimal: bool = _hex,
+    base64: bool = _base64,
+    machine: str = _machine,
+    stale: bool = option("--stale", "Read the node's own state, which may be old."),
+) -> None:
+    """Ask a state machine, and print its answer unchanged.
+
+    The meaning of DATA is the state machine's own. The read is linearizable.
+    """
+    question = _decoder(hexadecimal, base64)(_given(data), "DATA")
+    consistency: Consistency = "stale" if stale else "linearizable"
+    reply = session.call(admin.query(question, consistency, state_machine=machine))
+    session.out.result(reply, lambda: session.out.value(reply.result))
 
 
 @command("outcome")
 def outcome(session: Session, key: str = argument("KEY")) -> None:
-    """Show whether the proposal with this --key was applied.
+    """Show whether the proposal with this idempotency key was applied.
 
     applied: yes, with its index. refused: the state machine refused it. not_seen: not applied so
     far, but it may still be on its way: propose it again with the same key to be sure. expired: the

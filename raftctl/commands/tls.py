@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 import time
 from pathlib import Path
 
@@ -9,11 +11,13 @@ import click
 
 from raftctl.command import Group, argument, command, option
 from raftctl.commands import tls_authority as ca
+from raftctl.commands.tls_deny import deny
 from raftctl.errors import ExitCode
 from raftctl.files import FOLDER, PRESENT_FILE
 from raftctl.options import NODE_ID, Parsed
-from raftctl.output import Styled
+from raftctl.output import Styled, format_ms, printable
 from raftctl.session import Session
+from raftwire.values import parse_address
 
 
 def _name(text: str) -> str:
@@ -22,9 +26,40 @@ def _name(text: str) -> str:
     return text
 
 
+def _hosts(text: str) -> list[str]:
+    """Return the hosts in a list; a URL or HOST:PORT stands for its host."""
+    found = []
+    for part in re.split(r"[,\s]+", text.strip()):
+        host = re.sub(r"^[A-Za-z]+://|/$", "", part)
+        if host.count(":") == 1 or host.startswith("["):
+            host = re.sub(r":[0-9]+$", "", host).strip("[]")
+        plain = host.removeprefix("*.").replace("{id}", "1")
+        try:
+            parse_address(f"[{plain}]:1" if ":" in plain else f"{plain}:1")
+        except ValueError:
+            raise ValueError(f"{part!r} is neither a host name nor an IP address") from None
+        found.append(host.lower().removesuffix("."))
+    return found
+
+
+def _prefix(text: str) -> bytes:
+    prefix = os.fsencode(text)
+    if not 0 < len(prefix) <= ca.PREFIX_BYTES_MAX:
+        raise ValueError(f"a prefix has 1 to {ca.PREFIX_BYTES_MAX} bytes")
+    return prefix
+
+
+def _days(text: str) -> int:
+    days = re.fullmatch(r"\s*([0-9]{1,5})\s*(?:d|days?)?\s*", text)
+    if days is None or not 1 <= int(days[1]) <= 36500:
+        raise ValueError(f"{text!r} is not a number of days from 1 to 36500")
+    return int(days[1])
+
+
 NAME = Parsed("name", _name)
-DAYS = click.IntRange(1, 36500)
+DAYS = Parsed("days", _days)
 _authority = option("--dir", "Directory of the CA.", FOLDER, default=Path("tls"))
+_renew = option("--renew", "Replace the certificate that is there.")
 
 tls = Group(
     "tls",
@@ -67,24 +102,38 @@ def issue(
     folder: Path = _authority,
     out: Path | None = option("--out", "Directory to write to.  [default: as --dir]", FOLDER),
     days: int = option("--days N", "How long the certificates are valid.", DAYS, default=397),
-    hosts: tuple[str, ...] = option(
+    hosts: tuple[list[str], ...] = option(
         "--host NAME",
-        "A host name or address of the node, which clients of --client-listen compare.",
+        "A host name or address at which clients reach the node; {id} stands for its id.",
+        Parsed("host", _hosts),
         multiple=True,
     ),
-    renew: bool = option("--renew", "Replace what is there."),
+    renew: bool = _renew,
 ) -> None:
     """Make node-ID.crt and node-ID.key for each node.
 
-    A running node loads new files within a minute, or on `raftctl reload`.
+    A renewed certificate keeps its hosts and its number of days, unless others are given. A running
+    node loads new files within a minute, or on `raftctl reload`.
     """
-    made = [
-        ca.issue(folder, (out or folder) / f"node-{id_}", str(id_), days, hosts, renew=renew)
-        for id_ in dict.fromkeys(ids)
-    ]
-    human = [f"{one.path}  {one.name}  good for {days} days" for one in made]
+    stems = {id_: (out or folder) / f"node-{id_}" for id_ in ids}
+    for stem in () if renew else stems.values():
+        ca.require_absent(stem)
+    made = []
+    for id_, stem in stems.items():
+        names = [host.replace("{id}", str(id_)) for listed in hosts for host in listed]
+        former = ca.predecessor(folder, stem, node_id=id_) if renew else None
+        if former is not None and not names:
+            names = former.hosts
+        elif former is not None and (lost := [each for each in former.hosts if each not in names]):
+            session.out.warn(f"clients can no longer reach node {id_} as {', '.join(lost)}")
+        wanted = _lifetime(session, days, former, folder)
+        made.append(ca.issue(folder, stem, str(id_), wanted, list(dict.fromkeys(names))))
+        _check_lifetime(session, made[-1], wanted)
     rows = [one.as_dict() for one in made]
-    session.out.result({"certificates": rows}, human, rows="certificates")
+    session.out.result({"certificates": rows}, map(_summary, made), rows="certificates")
+    if renew:
+        session.out.note("next: copy each pair to its node, then raftctl reload there")
+        return
     session.out.note(
         f"next, on node {ids[0]}: raftd --id {ids[0]} --tls-ca ca.crt --tls-cert node-{ids[0]}.crt "
         f"--tls-key node-{ids[0]}.key ..."
@@ -95,39 +144,81 @@ def issue(
 def issue_client(
     session: Session,
     name: str = argument("NAME", NAME),
-    writes: bool = option("--read-write", "Let the client write; by default it may only read."),
+    read_only: bool = option("--read-only", "The client may only read; this is the default."),
+    writes: bool = option("--read-write", "The client may also write."),
+    administers: bool = option(
+        "--admin", "The client may also change members, take snapshots, see and reload settings."
+    ),
+    prefix: bytes | None = option(
+        "--prefix P",
+        "Limit the client to keys and locks that start with P, and to its own leases.",
+        Parsed("prefix", _prefix),
+    ),
+    all_keys: bool = option("--all-keys", "With --renew: remove the limit to a prefix."),
     folder: Path = _authority,
     out: Path | None = option("--out", "Directory to write to.  [default: as --dir]", FOLDER),
     days: int = option("--days N", "How long the certificate is valid.", DAYS, default=30),
-    renew: bool = option("--renew", "Replace what is there."),
+    renew: bool = _renew,
 ) -> None:
     """Make client-NAME.crt and client-NAME.key for a client of raftd --client-listen.
 
-    They come from a CA of their own, client-ca.crt, which is made with the first one.
+    They come from a CA of their own, client-ca.crt, which is made with the first one. A renewed
+    certificate keeps its role, its prefix and its number of days, unless others are given.
     """
-    stem, owner = (out or folder) / f"client-{name}", f"{'rw' if writes else 'ro'}/{name}"
-    made = ca.issue(folder, stem, owner, days, client=True, renew=renew)
-    session.out.result(made.as_dict(), f"{made.path}  {made.name}  good for {days} days")
-    session.out.note(
-        f"next: every node needs --client-listen HOST:PORT and --client-ca {folder}/client-ca.crt; "
-        f"the client needs {folder}/ca.crt, its certificate and its key"
-    )
+    chosen = {"ro": read_only, "rw": writes, "admin": administers}
+    if read_only and (writes or administers):
+        raise click.UsageError("--read-only contradicts --read-write and --admin")
+    if prefix and all_keys:
+        raise click.UsageError("give either --prefix or --all-keys")
+    stem = (out or folder) / f"client-{name}"
+    if not renew:
+        ca.require_absent(stem)
+    former = ca.predecessor(folder, stem, client=name) if renew else None
+    role = next((each for each in reversed(chosen) if chosen[each]), former and former.role) or "ro"
+    limit = prefix or (former.prefix if former is not None and not all_keys else b"")
+    if role == "admin" and limit:
+        raise click.UsageError(
+            "an administrator cannot be limited to a prefix, since a snapshot holds all keys; "
+            + ("leave out --prefix" if prefix else "add --all-keys")
+        )
+    if prefix and prefix.endswith(b"*"):
+        session.out.warn("the * is part of the prefix; it is no wildcard")
+    elif prefix and prefix[-1:].isalnum():
+        shown = printable(prefix)
+        session.out.warn(f"the prefix also covers {shown}2/...; {shown}/ would not")
+    wanted = _lifetime(session, days, former, folder)
+    made = ca.issue(folder, stem, ca.client_owner(name, role, limit), wanted, client=True)
+    _check_lifetime(session, made, wanted)
+    session.out.result(made.as_dict(), _summary(made))
+    if former is not None and (former.role, former.prefix) != (role, limit):
+        session.out.note(
+            "the earlier certificate keeps its rights until it expires; to end them now: "
+            f"raftctl tls deny {former.serial}"
+        )
+    elif former is None:
+        session.out.note(
+            "next: every node needs --client-listen HOST:PORT and --client-ca "
+            f"{folder}/client-ca.crt; the client needs {folder}/ca.crt, its certificate and its key"
+        )
 
 
-@command("deny", tls)
-def deny(
-    session: Session,
-    clients: tuple[str, ...] = argument("[NAME|SERIAL]..."),
-    allow: bool = option("--allow", "Allow them again."),
-) -> None:
-    """Refuse clients by the name or the serial number of their certificates; list those refused.
+def _lifetime(session: Session, days: int, former: ca.Described | None, folder: Path) -> int:
+    if former is None or session.given("days"):
+        return days
+    return ca.lifetime_days(former, folder) or days
 
-    It is in force on every member within seconds, for open connections too. When a key was stolen,
-    deny the certificate's serial number, and issue a new certificate.
-    """
-    with session.client() as client:
-        denied = list(client.kv.deny(*clients, allow=allow).denied)
-    session.out.result({"denied": denied}, denied or "no client is refused")
+
+def _check_lifetime(session: Session, made: ca.Described, days: int) -> None:
+    if made.days_left < days:
+        session.out.warn(f"{made.path} ends with its CA, on {ca.date(made.not_after)}")
+
+
+def _summary(made: ca.Described) -> str:
+    hosts = f"  hosts {','.join(made.hosts)}" if made.hosts else ""
+    return f"{made.path}  {made.name}  good for {made.days_left} days{hosts}"
+
+
+tls.add(deny)
 
 
 @command("revoke", tls)
@@ -170,19 +261,28 @@ def revoke(
 def show(
     session: Session, files: tuple[Path, ...] = argument("CERT...", PRESENT_FILE)
 ) -> ExitCode | None:
-    """Show owner and expiry of certificates; exit 7 if one has expired."""
-    found = [ca.describe(file) for file in files]
+    """Show owner and expiry of all certificates in the files; exit 7 if one has expired."""
+    found = [one for file in files for one in ca.describe_all(file)]
     now = time.time()
     cells = []
     for one in found:
-        left = int((one.not_after - now) // (24 * 3600))
-        style = "red" if left < 0 else "yellow" if left < 30 else "green"
-        shown = Styled(f"{left} days" if left >= 0 else "expired", style)
         kind = "authority" if one.authority else "node" if one.node_id else "client"
-        cells.append([one.path, one.name, kind, ca.date(one.not_after), shown, one.serial])
+        kind = kind if one.name or one.authority else "unnamed"
+        cells.append(
+            [one.path, one.name or "-", kind, ca.date(one.not_after), _left(one, now), one.serial]
+        )
     headers = ["FILE", "NAME", "KIND", "UNTIL", "LEFT", "SERIAL"]
     rows = [one.as_dict() for one in found]
     session.out.result(
         {"certificates": rows}, lambda: session.out.table(headers, cells), rows="certificates"
     )
     return ExitCode.CHECK_FAILED if any(one.not_after < now for one in found) else None
+
+
+def _left(one: ca.Described, now: float) -> Styled:
+    seconds, day = one.not_after - now, 24 * 3600
+    if seconds < 0 or now < one.not_before:
+        return Styled("expired" if seconds < 0 else "not yet valid", "red")
+    due = seconds < min(30 * day, (one.not_after - one.not_before) / 4)
+    text = f"{int(seconds // day)} days" if seconds >= 2 * day else format_ms(seconds * 1000)
+    return Styled(text, "yellow" if due else "green")

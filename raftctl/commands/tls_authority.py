@@ -6,12 +6,16 @@ import ipaddress
 import re
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote, unquote_to_bytes
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import (
@@ -28,7 +32,13 @@ from raftctl.files import new_file
 CLUSTER: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 """What a cluster may be called in a certificate."""
 
-_URI: Final = re.compile(r"raftd(?:-client)?://([A-Za-z0-9._-]{1,64})/([0-9]{0,16}|r[ow]/.+)")
+_URI: Final = re.compile(
+    r"raftd(?:-client)?://(?P<cluster>[A-Za-z0-9._-]{1,64})/"
+    r"(?:(?P<node>[0-9]{0,16})"
+    r"|(?P<role>ro|rw|admin)/(?P<client>[^?]+)(?:\?prefix=(?P<prefix>.+))?)"
+)
+PREFIX_BYTES_MAX: Final = 256
+_DAY: Final = 24 * 3600
 _BACKDATED: Final = timedelta(minutes=5)
 """Certificates are good from a little before they are made: clocks differ."""
 CRL_DAYS: Final = 397
@@ -45,6 +55,7 @@ class Described:
         name: ``raftd://CLUSTER/ID``, of a CA ``raftd://CLUSTER/``, of a client
             ``raftd-client://CLUSTER/ROLE/NAME``.
         cluster, node_id: From the name; only a node has an id.
+        client, role, prefix: From the name of a client; else empty.
         not_before, not_after: Seconds since 1970.
     """
 
@@ -59,12 +70,20 @@ class Described:
     not_before: float
     not_after: float
     hosts: list[str]
+    client: str
+    role: str
+    prefix: bytes
+
+    @property
+    def days_left(self) -> int:
+        return round((self.not_after - time.time()) / _DAY)
 
     def as_dict(self) -> dict[str, Any]:
         """Return the certificate as ``--json`` shows it."""
         return {
             **vars(self),
             "node_id": self.node_id or None,
+            "prefix": self.prefix.decode("utf-8", "backslashreplace"),
             "not_before": date(self.not_before),
             "not_after": date(self.not_after),
             "not_after_ms": int(self.not_after * 1000),
@@ -87,7 +106,7 @@ def make_authority(folder: Path, cluster: str, days: int, what: str = "ca") -> D
                 hint="choose another --dir, or issue certificates with the one that is there",
             )
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftd {cluster} {what}")])
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftd {cluster[:48]} {what}")])
     names = [x509.UniformResourceIdentifier(f"raftd://{cluster}/")]
     made = (
         _builder(name, name, key, days, names)
@@ -101,6 +120,42 @@ def make_authority(folder: Path, cluster: str, days: int, what: str = "ca") -> D
     return describe(certificate_file)
 
 
+def client_owner(name: str, role: str, prefix: bytes) -> str:
+    """Return the end of the URI that names a client."""
+    return f"{role}/{name}" + (f"?prefix={quote(prefix)}" if prefix else "")
+
+
+def issued(authority: Path) -> list[Described]:
+    """Return all certificates that the CAs in a folder have issued, the newest last."""
+    files = sorted((authority / _ISSUED).glob("*.crt"), key=lambda file: file.stat().st_mtime_ns)
+    return sorted(map(describe, files), key=attrgetter("not_before"))
+
+
+def predecessor(
+    authority: Path, stem: Path, node_id: int = 0, client: str = ""
+) -> Described | None:
+    """Return the certificate that a renewal replaces: the file, or else the last one issued."""
+    if (file := Path(f"{stem}.crt")).exists():
+        with suppress(CtlError):  # A damaged file is a reason to renew.
+            return describe(file)
+    own = [one for one in issued(authority) if (one.node_id, one.client) == (node_id, client)]
+    return own[-1] if own else None
+
+
+def lifetime_days(former: Described, authority: Path) -> int:
+    """Return for how many days a certificate was issued; 0: its CA's end has cut that short."""
+    signer = authority / ("client-ca.crt" if former.client else "ca.crt")
+    if signer.exists() and describe(signer).not_after <= former.not_after:
+        return 0
+    return max(1, round((former.not_after - former.not_before) / _DAY))
+
+
+def require_absent(stem: Path) -> None:
+    for file in (Path(f"{stem}.crt"), Path(f"{stem}.key")):
+        if file.exists():
+            raise CtlError("USAGE", f"{file} exists.", hint="use --renew to replace it")
+
+
 def issue(
     authority: Path,
     stem: Path,
@@ -109,12 +164,11 @@ def issue(
     hosts: Sequence[str] = (),
     *,
     client: bool = False,
-    renew: bool,
 ) -> Described:
     """Write ``STEM.crt`` and ``STEM.key``, signed by the CA in a folder.
 
     Clients have a CA of their own, which is made with their first certificate. ``owner`` ends the
-    name in the certificate: a node's id, or ``ROLE/NAME`` of a client.
+    name in the certificate: a node's id, or the result of `client_owner`.
     """
     cluster, ca = _cluster(authority), "client-ca" if client else "ca"
     if client and not (authority / "client-ca.crt").exists():
@@ -122,11 +176,14 @@ def issue(
     uri = f"raftd{'-client' if client else ''}://{cluster}/{owner}"
     signer, signer_key = _authority(authority, ca)
     certificate_file, key_file = Path(f"{stem}.crt"), Path(f"{stem}.key")
-    if not renew and (certificate_file.exists() or key_file.exists()):
-        message = f"{certificate_file} exists."
-        raise CtlError("USAGE", message, hint="use --renew to replace it")
+    if signer.not_valid_after_utc <= datetime.now(UTC):
+        raise CtlError(
+            "USAGE",
+            f"{authority / ca}.crt has expired, so no certificate from it would be accepted.",
+            hint="make a new CA: see raftctl-tls(1)",
+        )
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, stem.name)])
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, stem.name[:64])])
     names = [x509.UniformResourceIdentifier(uri), *map(_host, hosts)]
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
     if not client:
@@ -164,20 +221,23 @@ def revoke(
     if crl_file.exists():
         former = x509.load_pem_x509_crl(crl_file.read_bytes())
         revoked = {entry.serial_number: entry for entry in former}
-    issued = [describe(file) for file in sorted((authority / _ISSUED).glob("*.crt"))]
+    records = issued(authority)
     for node_id in nodes:
         # The file itself may be older than the record.
         own = authority / f"node-{node_id}.crt"
-        found = [Path(one.path) for one in issued if one.node_id == node_id]
+        found = [Path(one.path) for one in records if one.node_id == node_id]
         found += [own] if own.exists() else []
         if not found:
             raise CtlError("USAGE", f"{authority} has issued no certificate to node {node_id}.")
         files = [*files, *found]
     for file in files:
         certificate = _load(file)
-        if certificate.issuer != signer.subject:
+        try:
+            certificate.verify_directly_issued_by(signer)  # An earlier CA has the same name.
+        except (ValueError, TypeError, InvalidSignature):
             hint = "a client is cut off with `raftctl tls deny`"
-            raise CtlError("USAGE", f"{file} was not issued by the CA of nodes.", hint=hint)
+            message = f"{file} was not issued by the CA of nodes in {authority}."
+            raise CtlError("USAGE", message, hint=hint) from None
         entry = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number)
         revoked[certificate.serial_number] = entry.revocation_date(now).build()
     builder = (
@@ -192,17 +252,26 @@ def revoke(
     _write(crl_file, builder.sign(signer_key, hashes.SHA256()))
     left: dict[int, list[str]] = {}
     concerned = {describe(file).node_id for file in files}
-    for known in issued:
+    for known in records:
         good = int(known.serial, 16) not in revoked and known.not_after > now.timestamp()
-        if known.node_id in concerned and good:
+        if known.node_id and known.node_id in concerned and good:
             left.setdefault(known.node_id, []).append(known.serial)
     return crl_file, [f"{serial:x}" for serial in revoked], left
 
 
 def describe(file: Path) -> Described:
     """Read the first certificate of a file."""
-    certificate = _load(file)
-    name, cluster, node_id, hosts = "", "", 0, []
+    return _described(file, _load(file))
+
+
+def describe_all(file: Path) -> list[Described]:
+    """Read all certificates of a file, such as a chain or a bundle of CAs."""
+    return [_described(file, each) for each in _load_all(file)]
+
+
+def _described(file: Path, certificate: x509.Certificate) -> Described:
+    name, hosts = "", []
+    parts = dict.fromkeys(_URI.groupindex, "")
     authority = False
     for extension in certificate.extensions:
         value = extension.value
@@ -211,8 +280,7 @@ def describe(file: Path) -> Described:
                 if isinstance(each, x509.UniformResourceIdentifier):
                     found = _URI.fullmatch(each.value)
                     if found:
-                        name, cluster = each.value, found[1]
-                        node_id = int(found[2]) if found[2].isdigit() else 0
+                        name, parts = each.value, found.groupdict("")
                 elif isinstance(each, (x509.DNSName, x509.IPAddress)):
                     hosts.append(str(each.value))
         elif isinstance(value, x509.BasicConstraints):
@@ -220,8 +288,8 @@ def describe(file: Path) -> Described:
     return Described(
         path=str(file),
         name=name,
-        cluster=cluster,
-        node_id=node_id,
+        cluster=parts["cluster"],
+        node_id=int(parts["node"] or 0),
         authority=authority,
         issuer=certificate.issuer.rfc4514_string(),
         serial=f"{certificate.serial_number:x}",
@@ -229,10 +297,13 @@ def describe(file: Path) -> Described:
         not_before=certificate.not_valid_before_utc.timestamp(),
         not_after=certificate.not_valid_after_utc.timestamp(),
         hosts=hosts,
+        client=parts["client"],
+        role=parts["role"],
+        prefix=unquote_to_bytes(parts["prefix"]),
     )
 
 
-# --- pieces -----------------------------------------------------------------------------------
+# --- helpers ----------------------------------------------------------------------------------
 
 
 def _builder(
@@ -261,9 +332,16 @@ def _builder(
 
 def _usage(**allowed: bool) -> x509.KeyUsage:
     known = (
-        "digital_signature", "content_commitment", "key_encipherment", "data_encipherment",
-        "key_agreement", "key_cert_sign", "crl_sign", "encipher_only", "decipher_only",
-    )  # fmt: skip
+        "digital_signature",
+        "content_commitment",
+        "key_encipherment",
+        "data_encipherment",
+        "key_agreement",
+        "key_cert_sign",
+        "crl_sign",
+        "encipher_only",
+        "decipher_only",
+    )
     return x509.KeyUsage(**dict.fromkeys(known, False) | allowed)
 
 
@@ -307,10 +385,18 @@ def _host(text: str) -> x509.GeneralName:
 
 
 def _load(file: Path) -> x509.Certificate:
+    return _load_all(file)[0]
+
+
+def _load_all(file: Path) -> list[x509.Certificate]:
+    data = file.read_bytes()
     try:
-        return x509.load_pem_x509_certificate(file.read_bytes())
+        return x509.load_pem_x509_certificates(data)
     except ValueError:
-        raise CtlError("USAGE", f"{file} holds no certificate in PEM.") from None
+        hint = ""
+        if data.startswith(b"0\x82"):
+            hint = f"it may be in DER; convert it: openssl x509 -inform der -in {file}"
+        raise CtlError("USAGE", f"{file} holds no certificate in PEM.", hint=hint) from None
 
 
 def _write(file: Path, made: x509.Certificate | x509.CertificateRevocationList) -> None:

@@ -15,10 +15,10 @@ from raftctl.errors import CtlError
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberAnswer, StatusReply
 from tests.harness import answers
+from tests.harness.commands import leaves
 from tests.harness.ctl import run_ctl
-from tests.repo.test_shipped import COMMANDS
 
-NAMES = [" ".join(path) for path in COMMANDS]
+NAMES = [" ".join(path) for path, _ in leaves()]
 WITHOUT = {"completion", "lock", "schema"}
 
 

@@ -17,7 +17,7 @@ from raftwire import paths
 @pytest.fixture
 def run_dir(short_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(paths, "SYSTEM_RUN_DIR", str(short_dir))
-    monkeypatch.setattr(paths, "_user_run_dirs", lambda: [str(short_dir / "user")])
+    monkeypatch.setattr(paths, "_user_run_dirs", lambda *_: [str(short_dir / "user")])
     return short_dir
 
 
