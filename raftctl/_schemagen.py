@@ -131,6 +131,7 @@ def _scalar(field: FieldDescriptor) -> Schema:
     return {
         FieldDescriptor.CPPTYPE_UINT32: UINT,
         FieldDescriptor.CPPTYPE_UINT64: UINT,
+        FieldDescriptor.CPPTYPE_INT64: {"type": "integer"},
         FieldDescriptor.CPPTYPE_DOUBLE: NUMBER,
         FieldDescriptor.CPPTYPE_BOOL: BOOL,
         FieldDescriptor.CPPTYPE_STRING: BASE64
