@@ -40,9 +40,26 @@ plant(
     "a leader that is elected again goes on with the times of its former term",
     "lease",
     (
-        "raftd.consensus.lease_expiry:LeaseKeeper._update",
-        "ends.clear()\n        self._queue.clear()",
-        "pass",
+        "raftd.consensus.lease_expiry:LeaseKeeper._begin",
+        "else now + ttl * second",
+        "else self._former.get(lease, now + ttl * second)",
+    ),
+    (
+        "raftd.consensus.lease_expiry:LeaseKeeper._begin",
+        "self._term, self._began = term, now",
+        "self._term, self._began = term, now\n"
+        "    self._former = self._ends or getattr(self, '_former', {})",
+    ),
+    needs=_DEPOSED,
+)
+plant(
+    "lease-deadline-survives-a-renewal",
+    "a renewal leaves the recorded deadline, at which the next leader ends the lease",
+    "lease",
+    (
+        "raftd.consensus.lease_expiry:LeaseKeeper.renew",
+        "if lease in deadlines or lease in self._recording:",
+        "if False:",
     ),
     needs=_DEPOSED,
 )

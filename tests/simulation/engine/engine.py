@@ -336,7 +336,7 @@ class EngineNode(DaemonNode):
             history_entries=0,
             history_bytes=0,
             history_age=0,
-            max_cluster_version=0,
+            max_cluster_version=int(settings.holds_version == self.id and self.incarnation == 1),
             insecure_clients=True,
         )
         log = self._log

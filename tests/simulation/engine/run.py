@@ -451,7 +451,7 @@ class Run:
             return
         if node_id := self._pick_node():
             self.ask_remotely(node_id, "renew", int(lease), self.now)
-        self.at(LEASE_MS * self.rng.random() / 2, CALL, partial(self._renew, client, lease))
+        self.at(LEASE_MS * self.rng.random() * 0.7, CALL, partial(self._renew, client, lease))
 
     def ask_remotely(self, node_id: int, *request: Any) -> None:
         """Send a request from another host to a node; a paused node receives it later."""

@@ -81,6 +81,8 @@ class Settings:
     """The share of values of 4 KiB."""
     leases: bool = False
     quota: int = 0
+    holds_version: int = 0
+    """The node that keeps the cluster version at 1 until it is restarted; 0: none does."""
     fills: bool = False
     """Whether the disk of the leader is full at the end: another node must become leader."""
     loses_disks: bool = False
@@ -290,6 +292,7 @@ def draw(seed: int, steps: int = 2000, **fixed: Any) -> Settings:
         s.faults["plan"] = rng.choice((100.0, 400.0))
     # The daemon has no links that work one way only.
     s.deaf = s.check_quorum and fixed.get("mode", s.mode) == "core" and chance() < 0.5
+    s.holds_version = rng.choice((0, 0, 1, 2))
     for name, value in fixed.items():
         if name == "more_faults":
             settings.faults = {**settings.faults, **value}
