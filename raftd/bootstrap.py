@@ -3,10 +3,12 @@
 import hashlib
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from raft.eraftpb import ConfState
 from raftd.config.daemon_config import DaemonConfig
+from raftd.legacy.directory import open_store
 from raftd.member import Member
 from raftd.membership.join import find_group
 from raftd.offline import recover
@@ -56,8 +58,10 @@ async def _open_data(
     machine_named: Callable[[str], StateMachine],
 ) -> LogStore:
     directory = _directory(config)
-    if is_initialized(directory) and (store := _reopen(config, directory, log)) is not None:
-        return store
+    if is_initialized(directory):
+        kv = await open_store(directory, partial(_check_migration, config, machine_named), log)
+        if (store := _reopen(config, kv, log)) is not None:
+            return store
     if config.bootstrap == "never":
         raise StartRefused(
             f"{directory} holds no data, and --bootstrap never makes none: is it the right "
@@ -107,9 +111,24 @@ def _chosen_machine(config: DaemonConfig) -> str | None:
     return config.state_machine if config.origins["state_machine"] != "default" else None
 
 
-def _reopen(config: DaemonConfig, directory: Path, log: Log) -> LogStore | None:
+def _check_migration(
+    config: DaemonConfig, machine_named: Callable[[str], StateMachine], old: LogStore
+) -> None:
+    """Refuse a start that would fail, while the earlier release can still open its data."""
+    if config.max_cluster_version == 1:
+        raise StartRefused(
+            "this is data of release 8f384db, which can only be migrated to cluster version 2;"
+            " nothing was changed; start without --max-cluster-version 1"
+        )
+    expect(old.identity, node_id=config.node_id)
+    if not _is_superseded(config, old):
+        expect(old.identity, state_machine=_chosen_machine(config))
+        machine_named(old.identity.state_machine)
+        check_token(old.kv, config.cluster_token)
+
+
+def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
     """Return the node's data; None if it is to be made again."""
-    kv = RocksStore.open(directory)
     try:
         store = LogStore.open(kv, node_id=config.node_id)
         if _is_superseded(config, store):

@@ -27,6 +27,7 @@ from raftd.consensus.quota import Quota
 from raftd.consensus.ready import Driver
 from raftd.consensus.versions import Versions
 from raftd.failpoints import hit_changes
+from raftd.legacy.replay import Replay
 from raftd.membership.change import Membership
 from raftd.membership.peers import Peers, RequestServer
 from raftd.membership.planned import PlannedChange
@@ -100,7 +101,9 @@ class Member:
             ),
             machines=machines,
         )
-        self._writer = Replica(store, self.applier)
+        self._writer = Replica(
+            store, self.applier, Replay(store, self.applier, raw.apply_conf_entry)
+        )
         self.peers = Peers(config, store, self.applier, incarnation, security, log)
         self.book, self.relays = self.peers.book, self.peers.relays
         self.outbound = self.peers.outbound

@@ -8,11 +8,11 @@ The daemon runs it over RocksDB, the simulator over memory that loses what was n
 this nor what it calls reads a clock or starts a thread.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from raft import InvariantViolation, Ready
-from raft.eraftpb import HardState, SnapshotMetadata
+from raft.eraftpb import Entry, HardState, SnapshotMetadata
 from raftd.failpoints import hit, hit_changes
 from raftd.state_machine.applier import Applied, Applier
 from raftd.storage.kvstore import Batch
@@ -26,10 +26,15 @@ class StagedSnapshot(Protocol):
         """Put into ``batch`` what makes the snapshot the state in force."""
 
 
+ReplayOld = Callable[[Batch, Sequence[Entry]], tuple[list[Applied], Sequence[Entry]]]
+"""Applies the entries of an earlier release, and returns the others too; see ``raftd.legacy``."""
+
+
 class Replica:
     """Writes Readys."""
 
-    def __init__(self, store: LogStore, applier: Applier) -> None:
+    def __init__(self, store: LogStore, applier: Applier, replay: ReplayOld | None = None) -> None:
+        self._replay = replay
         self.store = store
         self.applier = applier
         # The snapshot that was received and checked, until a Ready installs it.
@@ -68,12 +73,19 @@ class Replica:
                 return ()
             batch = store.new_batch()
         applied: Sequence[Applied] = ()
-        if ready.committed_entries:
+        if committed := ready.committed_entries:
             hit("apply")
-            hit_changes("apply", ready.committed_entries)
-            applied = applier.stage(batch, ready.committed_entries)
+            hit_changes("apply", committed)
+            if (applier.inherited or committed[0].sync_log) and self._replay is not None:
+                changes, rest = self._replay(batch, committed)
+                self._write(batch)
+                applier.reload()
+                batch = store.new_batch()
+                applied = changes + applier.stage(batch, rest)
+            else:
+                applied = applier.stage(batch, committed)
             hit("applied")
-            hit_changes("applied", ready.committed_entries)
+            hit_changes("applied", committed)
         if applier.due:
             applier.save(batch)
             self._write(batch)
