@@ -121,7 +121,7 @@ def _check_migration(
             " nothing was changed; start without --max-cluster-version 1"
         )
     expect(old.identity, node_id=config.node_id)
-    if not _is_superseded(config, old):
+    if not is_superseded(config, old):
         expect(old.identity, state_machine=_chosen_machine(config))
         machine_named(old.identity.state_machine)
         check_token(old.kv, config.cluster_token)
@@ -131,7 +131,7 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
     """Return the node's data; None if it is to be made again."""
     try:
         store = LogStore.open(kv, node_id=config.node_id)
-        if _is_superseded(config, store):
+        if is_superseded(config, store):
             kv.side_write(SIDE_INITIALIZING, b"{}\n")
             store.close()
             return None
@@ -149,7 +149,7 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
     return store
 
 
-def _is_superseded(config: DaemonConfig, store: LogStore) -> bool:
+def is_superseded(config: DaemonConfig, store: LogStore) -> bool:
     """Return whether the first start had other settings, and nobody has relied on its data yet.
 
     Else a mistake in --peers would stay when it is corrected.

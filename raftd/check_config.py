@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-from raftd.bootstrap import _is_superseded as is_superseded
+from raftd.bootstrap import is_superseded as is_superseded
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
