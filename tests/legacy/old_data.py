@@ -1,14 +1,20 @@
 """Logs as release 8f384db wrote them, and data directories that its code makes of them."""
 
+import json
 import pickle
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
-from raft.eraftpb import Entry
+from raft.eraftpb import AddLearnerNode, ConfChange, Entry, EntryConfChange
+from raftd.legacy import directory
 from raftd.legacy.messages import Command
+from raftd.storage.identity import Identity, encode_json
+from raftd.storage.rocksdb import RocksStore
 from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
-from raftwire.proto.peer_pb2 import ControlCommand
+from raftwire.proto.kv_pb2 import KvQueryResult, KvWatchEvents
+from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo
 from tests.harness.processes import environment
 
 CLUSTER_ID = bytes(range(16))
@@ -45,6 +51,13 @@ class OldLog:
         data = ControlCommand(**command).SerializeToString()
         self._append(pack_origin(CONTROL, 1, 2**62, self.last), data)
 
+    def add_learner(self, node_id):
+        addresses = MemberInfo(addrs={node_id: f"127.0.0.1:{node_id}"}).SerializeToString()
+        origin = pack_origin(CONTROL, 1, 2**62, self.last)
+        change = ConfChange(change_type=AddLearnerNode, node_id=node_id, context=origin + addresses)
+        self._append(b"", change.SerializeToString())
+        self.entries[-1].entry_type = EntryConfChange
+
     def wait(self, milliseconds):
         """Stamp the clock: SetClock had the field numbers that these have now."""
         self.now_ms += milliseconds
@@ -54,13 +67,15 @@ class OldLog:
         self.entries.append(Entry(index=self.last + 1, term=self.term, context=context, data=data))
 
 
-def random_log(rng, machine, length):
+def random_log(rng, machine, length, move_members=True):
     """Return a log in which each limit of the cluster is reached, changed, and reached again."""
     log = OldLog()
     while log.last < length:
         chance = rng.random()
-        if chance < 0.16:
-            _random_control(rng, log)
+        if chance < 0.01 and move_members:
+            log.add_learner(100 + log.last)
+        elif chance < 0.16:
+            _random_control(rng, log, [2, 9] if move_members else [9])
         elif machine == "kv" and chance < 0.98:
             log.kv(rng.choice(["", f"key{rng.randrange(60)}"]), **_random_command(rng))
         else:
@@ -68,7 +83,7 @@ def random_log(rng, machine, length):
     return log
 
 
-def _random_control(rng, log):
+def _random_control(rng, log, moved):
     limits = {
         "sessions_max": [0, 5, 20, 1000],
         "session_ttl_ms": [0, 3000, 20_000],
@@ -85,7 +100,7 @@ def _random_control(rng, log):
             lambda: log.control(noop={}),
             lambda: log.control(verify_at={"nonce": b"n"}),
             lambda: log.control(expire_sessions={"up_to_index": max(0, log.last - 60)}),
-            lambda: log.control(set_addr={"id": rng.choice([2, 9]), "addr": f"h:{log.last}"}),
+            lambda: log.control(set_addr={"id": rng.choice(moved), "addr": f"h:{log.last}"}),
         ]
     )()
 
@@ -118,11 +133,21 @@ def _random_command(rng):
     )
 
 
+def files(folder):
+    """Return all that is in a folder, with modes and times, to show that nothing was touched."""
+    return {
+        path: (path.stat().st_mode, path.stat().st_mtime_ns, path.is_file() and path.read_bytes())
+        for path in (folder, *folder.rglob("*"))
+    }
+
+
 def old_environment(source):
     return environment() | {"PYTHONPATH": f"{source}:{source / 'common'}"}
 
 
-def write_members(source, folder, machine, log, members, peers=PEERS, cluster_id=CLUSTER_ID):
+def write_members(
+    source, folder, machine, log, members, peers=PEERS, cluster_id=CLUSTER_ID, report=True
+):
     """Have the release in ``source`` write members; see old_writer.py. Return its report."""
     job = {
         "folder": str(folder),
@@ -132,6 +157,7 @@ def write_members(source, folder, machine, log, members, peers=PEERS, cluster_id
         "entries": [entry.SerializeToString() for entry in log.entries],
         "keys": sorted(log.keys - {""}),
         "members": members,
+        "report": report,
     }
     ran = subprocess.run(
         [sys.executable, Path(__file__).with_name("old_writer.py")],
@@ -140,4 +166,28 @@ def write_members(source, folder, machine, log, members, peers=PEERS, cluster_id
         stdout=subprocess.PIPE,
         check=True,
     )
-    return pickle.loads(ran.stdout)
+    return pickle.loads(ran.stdout) if report else None
+
+
+def assert_serves(node, old):
+    """Assert that a node has the pairs and the history that 8f384db had."""
+    expected = [e for page in old["history"] for e in KvWatchEvents.FromString(page).events]
+    with node.client(30) as client:
+        assert list(client.kv.range()) == list(KvQueryResult.FromString(old["state"]).kvs)
+        watch = client.kv.watch(prefix=True, start_revision=old["first"], prev=True, timeout=30)
+        assert [next(watch) for _ in expected] == expected
+
+
+def is_earlier(data_dir):
+    with closing(RocksStore.open_read_only(data_dir)) as kv:
+        return directory.is_earlier(kv)
+
+
+def later_format(data_dir):
+    data_dir.mkdir(mode=0o750)
+    values = json.loads(Identity(bytes(16), 1, "kv").encode())
+    del values["crc32"]
+    (data_dir / "identity.json").write_bytes(encode_json(values | {"format": 3, "new": "field"}))
+    (data_dir / "db").mkdir()
+    (data_dir / "db" / "CURRENT").write_bytes(b"of another engine")
+    return files(data_dir)

@@ -93,6 +93,8 @@ def main():
     entries = [Entry.FromString(entry) for entry in job["entries"]]
     for member in job["members"]:
         write_member(job, entries, member)[0].close()
+    if not job["report"]:
+        return
     last, digests = len(entries) + 1, {}
     store, applier = write_member(job, entries, ("reference", 1, 2, last, last), digests)
     with closing(store):

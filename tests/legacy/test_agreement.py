@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from raft import Config, RawNode
 from raft.eraftpb import Entry
 from raftd.legacy import messages
 from raftd.legacy.directory import open_store_blocking
@@ -31,8 +32,9 @@ class Upgraded:
         self.store = LogStore.open(open_store_blocking(directory, lambda _: None, lambda _: None))
         name = self.store.identity.state_machine
         machine = machine or (Tally() if name == "tally" else create(name))
-        self.applier = Applier(self.store, machine, None)
-        self._replay = Replay(self.store, self.applier, None)
+        raw = RawNode(Config(id=1, applied=self.store.applied.index), self.store)
+        self.applier = Applier(self.store, machine, raw.apply_conf_entry)
+        self._replay = Replay(self.store, self.applier, raw.apply_conf_entry)
 
     def close(self):
         self.store.close()
@@ -72,7 +74,7 @@ class Upgraded:
         families = ColumnFamily.STATE, ColumnFamily.SESSIONS
         applier = self.applier
         found = [dict(self.store.kv.scan(family)) for family in families]
-        return self.store.applied, applier.settings, applier.addresses, found
+        return self.store.applied, applier.settings, applier.addresses, found, self.store.conf_state
 
     def history(self, request):
         position, more = -1, True

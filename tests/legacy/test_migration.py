@@ -1,0 +1,283 @@
+"""Real nodes on data of release 8f384db: kills, full disks, refusals, and whole clusters."""
+
+import asyncio
+import json
+import random
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+import raftd
+from raftctl.ports import free_port
+from raftd import failpoints
+from raftd.bootstrap import cluster_id_of
+from raftd.legacy import directory
+from raftd.storage.identity import LaterFormat
+from raftd.storage.kvstore import ColumnFamily, CorruptionError
+from raftd.storage.rocksdb import RocksStore
+from tests.harness.processes import Cluster, environment, wait_for
+from tests.legacy.machines import Tally
+from tests.legacy.old_data import (
+    OldLog,
+    assert_serves,
+    files,
+    is_earlier,
+    later_format,
+    old_environment,
+    random_log,
+    write_members,
+)
+
+KV = ("--state-machine", "kv")
+
+
+@pytest.fixture(scope="module")
+def lone(old_source, tmp_path_factory):
+    """Return the data of a single node with an unapplied tail, and what 8f384db makes of it."""
+    folder, log = tmp_path_factory.mktemp("lone"), OldLog()
+    log.wait(0)
+    for number in range(300):
+        value = random.Random(number).randbytes(5000 if number % 2 else 50)
+        log.kv(f"key{number}", put={"key": b"k%d" % (number % 200), "value": value})
+    members = [("1", 1, 100, 280, log.last)]
+    return folder / "1", write_members(old_source, folder, "kv", log, members, {1: "127.0.0.1:1"})
+
+
+def old_release_opens(old_source, data_dir):
+    job = json.dumps({"data_dir": str(data_dir)})
+    command = [sys.executable, "-P", "-m", "raftd.offline", "check"]
+    ran = subprocess.run(
+        command,
+        input=job,
+        env=old_environment(old_source),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ran.returncode == 0 or "says format 2" in ran.stdout, ran.stdout + ran.stderr
+    return ran.returncode == 0
+
+
+def die_at(node, place):
+    node.variables = {failpoints.VARIABLE: place}
+    node.start()
+    assert node.wait() == -signal.SIGKILL, node.last_lines()
+    node.variables = {}
+
+
+STEPS = [
+    ("migrate.copy:1", True),
+    ("migrate.copy:4", True),
+    ("migrate.built", True),
+    ("migrate.committed", False),
+    ("migrate.moved:1", False),
+    ("migrate.moved:1", False),
+    ("migrate.moved:1", False),
+    ("migrate.removed", False),
+    ("migrate.replay", False),
+]
+"""Places in the order in which restarts reach them, and whether 8f384db can still be started."""
+
+
+def test_a_migration_survives_a_kill_at_each_step(lone):
+    assert {place.partition(":")[0] for place, _ in STEPS} == failpoints.MIGRATION.keys()
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        for place, _ in STEPS:
+            die_at(node, place)
+        cluster.start()
+        assert_serves(node, lone[1])
+        assert not (node.data_dir / directory.MIGRATION_DIR).exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", range(len(STEPS)))
+def test_after_a_kill_the_old_release_opens_the_data_or_refuses_its_format(lone, old_source, step):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        for place, _ in STEPS[: step + 1]:
+            die_at(node, place)
+        side = json.loads((node.data_dir / "identity.json").read_bytes())
+        assert side["format"] == (1 if STEPS[step][1] else 2)
+        if (node.data_dir / "db").exists():
+            assert old_release_opens(old_source, node.data_dir) == STEPS[step][1]
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
+def test_a_full_disk_leaves_the_old_data(lone, old_source):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        node.data_dir.mkdir()
+
+        def mount(*options):
+            command = ["mount", "-t", "tmpfs", "-o", ",".join(options), "tmpfs", node.data_dir]
+            return subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+        if not mount("size=500m", "mode=0700"):
+            pytest.skip("mounting is not allowed")
+        try:
+            shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
+            RocksStore.open(node.data_dir).close()  # The WAL becomes tables.
+            for free in (100, 300, 900, 2000):
+                used = shutil.disk_usage(node.data_dir).used
+                assert mount("remount", f"size={used + free * 1024}")
+                node.start()
+                assert node.wait() != 0
+                assert "damaged" not in node.last_lines(3)
+                assert not (node.data_dir / directory.MIGRATION_DIR).exists()
+            assert "it is unchanged; the converted copy needs about" in node.last_lines(3)
+            assert mount("remount", "size=500m")
+            assert old_release_opens(old_source, node.data_dir)
+            cluster.start()
+            assert_serves(node, lone[1])
+        finally:
+            node.kill()
+            subprocess.run(["umount", "-l", node.data_dir], check=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        (["--state-machine", "log"], "--state-machine kv"),
+        (["--max-cluster-version", "1"], "without --max-cluster-version"),
+    ],
+)
+def test_a_start_that_is_refused_migrates_nothing(lone, options, words):
+    with Cluster(1, *options) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        node.start()
+        assert node.wait() != 0
+        assert words in node.last_lines(3)
+        assert is_earlier(node.data_dir)
+
+
+def test_damaged_old_data_is_not_migrated(lone, tmp_path):
+    data_dir = shutil.copytree(lone[0], tmp_path / "1")
+    with closing(RocksStore.open(data_dir)) as kv:
+        batch = kv.new_batch()
+        batch.delete(ColumnFamily.STATE, b"\x00v" + (2).to_bytes(8))
+        kv.write(batch)
+    with pytest.raises(CorruptionError, match="value of revision 2 is missing"):
+        directory.open_store_blocking(data_dir, lambda _: None, lambda _: None)
+    assert is_earlier(data_dir)
+    assert not (data_dir / directory.MIGRATION_DIR).exists()
+
+
+def test_the_remains_of_a_migration_do_not_replace_other_data(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.committed")
+        shutil.rmtree(node.data_dir / "db")
+        for file in node.data_dir.glob("*.json"):
+            file.unlink()
+        cluster.start()
+        with node.client(30) as client:
+            client.kv.put("new", "cluster")
+            node.kill()
+            cluster.start()
+            assert [pair.key for pair in client.kv.range()] == [b"new"]
+
+
+def test_a_later_format_is_refused_untouched():
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        before = later_format(node.data_dir)
+        node.start()
+        assert node.wait() != 0
+        assert "says format 3" in node.last_lines(3)
+        assert "damaged" not in node.last_lines()
+        embedded = raftd.Node(1, {1: node.address}, data_dir=node.data_dir, state_machine="kv")
+        with pytest.raises(LaterFormat):
+            asyncio.run(embedded.start())
+        assert files(node.data_dir) == before
+
+
+def test_an_embedded_node_migrates_its_own_machine_and_can_be_cancelled(old_source, tmp_path, rng):
+    log, peers = random_log(rng, "tally", 200, move_members=False), {1: f"127.0.0.1:{free_port()}"}
+    old = write_members(old_source, tmp_path, "tally", log, [("1", 1, 2, 120, log.last)], peers)
+
+    def node():
+        return raftd.Node(1, peers, data_dir=tmp_path / "1", state_machine=Tally())
+
+    async def main():
+        starting = asyncio.create_task(node().start())
+        while not (tmp_path / "1" / directory.MIGRATION_DIR).exists():
+            assert not starting.done()
+            await asyncio.sleep(0)
+        starting.cancel()
+        await asyncio.wait([starting])
+        assert is_earlier(tmp_path / "1")
+        async with node() as running:
+            assert await running.query(b"", timeout=30) == old["state"]
+            assert int((await running.propose(b"x", timeout=30)).split()[2][:-1]) >= old["time_ms"]
+
+    asyncio.run(main())
+
+
+def test_members_at_different_positions_form_one_cluster(old_source, rng):
+    """Nodes 1 and 2 have tails, 3 and 4 need a snapshot, and 5 was never started."""
+    log = random_log(rng, "kv", 300, move_members=False)
+    with Cluster(5, *KV) as cluster:
+        peers = {node.id: node.address for node in cluster.nodes.values()}
+        members = [
+            ("1", 1, 150, 290, log.last),
+            ("2", 2, 2, 200, log.last),
+            ("3", 3, 2, 30, 40),
+            ("4", 4, 2, 100, 120),
+        ]
+        old = write_members(
+            old_source, cluster.folder, "kv", log, members, peers, cluster_id_of(peers, "")
+        )
+        # Without 2 only node 1 can win, and it commits nothing until two others have a snapshot.
+        cluster.start(1, 3, 4)
+        cluster.start(2)
+        cluster.catch_up()
+        with cluster.client(1, timeout=30) as client:
+            client.transfer_leader(2)
+        cluster[5].start("--bootstrap", "new")
+        wait_for("node 5 to answer", lambda: cluster[5].status() is not None)
+        cluster.catch_up()
+        for node in cluster.running():
+            assert_serves(node, old)
+        with cluster.client(timeout=30) as client:
+            assert client.kv.put("new", "value").revision == old["revision"] + 1
+            assert client.verify().ok
+        for node in cluster.running():
+            assert "data differs" not in node.log_path.read_text()
+            assert (node.status().first_index == 2) == (node.id in (2, 5))
+            assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 2
+
+
+_MIGRATE = """
+import resource, sys
+from pathlib import Path
+from raftd.legacy.directory import open_store_blocking
+open_store_blocking(Path(sys.argv[1]), lambda _: None, lambda _: None).close()
+print(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024)
+"""
+
+
+@pytest.mark.long
+def test_memory_does_not_grow_with_the_data(old_source, tmp_path):
+    peak_mb = {}
+    for count in (50_000, 200_000):
+        log, folder = OldLog(), tmp_path / str(count)
+        log.control(set_settings={"history_count": 0, "history_bytes": 0, "sessions_max": count})
+        for number in range(count):
+            value = random.randbytes(20_000 if number % 100 == 0 else 300)
+            log.kv(f"key{number}", put={"key": b"k%d" % (number * 7919 % count), "value": value})
+        members = [("1", 1, 2, log.last, log.last)]
+        write_members(old_source, folder, "kv", log, members, report=False)
+        command = [sys.executable, "-c", _MIGRATE, folder / "1"]
+        peak_mb[count] = int(subprocess.check_output(command, env=environment()))
+    print(peak_mb)
+    assert peak_mb[200_000] < 1.3 * peak_mb[50_000]
