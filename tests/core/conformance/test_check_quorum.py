@@ -7,7 +7,12 @@ from raft.eraftpb import (
     MsgHeartbeat,
     MsgRequestVote,
 )
-from tests.harness.builders import a_leader, a_member, only
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    a_raft,
+    only,
+)
 from tests.harness.network import Network
 
 
@@ -137,3 +142,11 @@ def test_a_leader_behind_a_one_way_link_steps_down() -> None:
     network.tick(times=25)
     assert network[1].role != "Leader"
     network.tick_until(lambda: network[2].leads or network[3].leads)
+
+
+def test_quorums_count_the_leader_itself_as_active() -> None:
+    raft = a_raft()
+    for node_id, progress in raft.prs.iter():
+        progress.recent_active = node_id == 2
+    assert raft.prs.quorum_recently_active(1)
+    assert not raft.prs.quorum_recently_active(1)

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import itertools
 import random
+from typing import Any
 
 import pytest
 
-from raft import ConfigInvalid, InvariantViolation, Raft, StateRole
+from raft import (
+    ConfigInvalid,
+    InvariantViolation,
+    Raft,
+    StateRole,
+)
 from raft.eraftpb import (
     AddNode,
+    MessageType,
     MsgAppend,
+    MsgAppendResponse,
     MsgHeartbeat,
     MsgRequestPreVote,
     MsgRequestVote,
@@ -350,7 +358,7 @@ def test_a_vote_request_is_answered_in_the_term_it_asks_for() -> None:
 
 
 def test_a_candidate_of_an_earlier_term_gets_an_answer_unless_there_is_a_leader() -> None:
-    """Found by the simulator, seeds 300002816 and 300004659.
+    """Otherwise an election can stall for good.
 
     Two nodes campaign at the same rate, one of them ten terms behind. Only that one can be elected,
     by the vote of the other.
@@ -390,3 +398,48 @@ def test_the_soft_state_reports_changes_of_leader_and_role() -> None:
     assert member.readies[-1].ss.leader_id == 3
     member.receive(MsgHeartbeat, 3, term=5)
     assert member.readies[-1].ss is None
+
+
+@pytest.mark.parametrize("msg_type", [MsgAppend, MsgHeartbeat])
+@pytest.mark.parametrize(
+    "member",
+    [
+        pytest.param({"id": 4, "learners": [4]}, id="learner"),
+        pytest.param({"id": 1}, id="voter"),
+        pytest.param(
+            {"id": 1, "voters": [1, 3]}, id="voter without the leader in its configuration"
+        ),
+        pytest.param({"id": 1, "check_quorum": True, "pre_vote": True}, id="voter with PreVote"),
+    ],
+)
+def test_a_leader_of_an_earlier_term_is_answered(
+    member: dict[str, Any], msg_type: MessageType
+) -> None:
+    """Raft figure 2, AppendEntries, rule 1. Found by the simulator, seed 10006839.
+
+    A node can get entries before it has applied the change that made it a member. If its term is
+    later, the leader must learn that from this answer: it gets no vote request from the node.
+    """
+    node = a_member(**member, term=5)
+    log = {"index": 1, "log_term": 1} if msg_type == MsgAppend else {}
+    answer = only(node.receive(msg_type, 2, term=3, **log))
+    assert (answer.msg_type, answer.to, answer.term) == (MsgAppendResponse, 2, 5)
+    assert (answer.index, answer.reject) == (0, False)
+    assert node.raft.leader_id == 0
+
+
+def test_the_heartbeat_interval_starts_with_the_election() -> None:
+    leader = a_leader(heartbeat_tick=3)
+    leader.tick(2)
+    assert of_type(leader.tick(), MsgHeartbeat)
+    leader.tick(2)
+    leader.raft.become_follower(leader.term, 0)
+    leader.lead()
+    assert of_type(leader.tick(2), MsgHeartbeat) == []
+    assert of_type(leader.tick(), MsgHeartbeat)
+
+
+def test_become_follower_sets_term_and_leader() -> None:
+    raft = a_member().raft
+    raft.become_follower(9, 2)
+    assert (raft.term, raft.leader_id) == (9, 2)

@@ -2,12 +2,31 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
-from raft import NO_LIMIT, ConfigInvalid
-from raft.eraftpb import Entry, MsgAppend, MsgAppendResponse
+from raft import (
+    NO_LIMIT,
+    ConfigInvalid,
+    Inflights,
+    Progress,
+    ProgressState,
+)
+from raft.eraftpb import (
+    Entry,
+    MsgAppend,
+    MsgAppendResponse,
+)
 from raft.util import entry_size
-from tests.harness.builders import a_config, a_leader, a_member, of_type, only, to
+from tests.harness.builders import (
+    a_config,
+    a_leader,
+    a_member,
+    of_type,
+    only,
+    to,
+)
 from tests.harness.network import Member
 
 ENTRY = entry_size(Entry(term=2, index=100, data=b"x" * 100))
@@ -182,3 +201,55 @@ def test_a_learner_has_its_own_window() -> None:
     assert sent_entries(leader, 5, node_id=4) == [1, 1]
     leader.acknowledge_all(4)
     assert leader.raft.prs.progress[4].matched == 7
+
+
+def a_leader_probing(node_id: int, **settings: Any) -> tuple[Member, Progress]:
+    """Return a leader that probes the follower `node_id`, which has all entries."""
+    leader = a_leader(**settings)
+    progress = leader.raft.prs.progress[node_id]
+    progress.become_probe()
+    return leader, progress
+
+
+def test_only_one_empty_append_is_sent_to_a_probed_follower() -> None:
+    leader, progress = a_leader_probing(2)
+    leader.raft.send_append(2)
+    leader.raft.send_append(2)
+    assert len(to(of_type(leader.pump(), MsgAppend), 2)) == 1
+    assert progress.is_paused()
+
+
+def test_an_empty_append_does_not_pause_replication() -> None:
+    leader = a_leader()
+    leader.raft.send_append(2)
+    leader.raft.send_append(2)
+    assert len(to(of_type(leader.pump(), MsgAppend), 2)) == 2
+    progress = leader.raft.prs.progress[2]
+    assert (progress.state, progress.paused) == (ProgressState.Replicate, False)
+
+
+def test_a_window_of_one_byte_is_full_with_one_byte() -> None:
+    window = Inflights(10, 1)
+    assert not window.full()
+    window.add(1, 1)
+    assert window.full()
+
+
+def test_a_heartbeat_answer_frees_nothing_in_a_window_that_is_not_full() -> None:
+    leader = a_leader(max_inflight_msgs=4)
+    leader.propose(b"x")
+    window = leader.raft.prs.progress[2].ins
+    assert window.count == 1
+    leader.heard(2)
+    assert window.count == 1
+
+
+def test_an_acknowledgement_at_the_match_index_resumes_sending() -> None:
+    leader = a_leader()
+    progress = leader.raft.prs.progress[2]
+    progress.become_probe()
+    progress.pause()
+    leader.propose(b"x")
+    progress.resume()
+    sent = only(of_type(leader.receive(MsgAppendResponse, 2, index=2), MsgAppend))
+    assert (sent.to, [entry.index for entry in sent.entries]) == (2, [3])

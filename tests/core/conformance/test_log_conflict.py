@@ -4,9 +4,23 @@ from __future__ import annotations
 
 import pytest
 
-from raft.eraftpb import MsgAppend, MsgAppendResponse
-from tests.harness.builders import a_leader, a_member, entries_of, of_type, only
-from tests.harness.network import Network
+from raft import (
+    RaftLog,
+)
+from raft.eraftpb import (
+    Entry,
+    MsgAppend,
+    MsgAppendResponse,
+)
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    a_storage,
+    entries_of,
+    of_type,
+    only,
+)
+from tests.harness.network import Loop, Network
 
 # (the leader's terms, the follower's terms) from index 2 on; the logs agree at index 1.
 DIVERGED = {
@@ -189,3 +203,41 @@ def test_uncommitted_entries_of_a_deposed_leader_are_replaced() -> None:
     network.tick(3, times=2)
     assert network[1].data == [b"kept0", b"kept1", b"kept2"]
     assert network[1].log() == network[2].log() == network[3].log()
+
+
+def test_a_page_limited_in_the_storage_has_no_unstable_entries() -> None:
+    # The large entry does not fit; the small one after it would.
+    storage = a_storage()
+    with storage.wl() as core:
+        core.append([Entry(index=2, term=1), Entry(index=3, term=1, data=b"x" * 100)])
+    log = RaftLog(storage)
+    log.append([Entry(index=4, term=1)])
+    assert [entry.index for entry in log.slice(2, 5, 50)] == [2]
+
+
+def test_only_entries_that_differ_are_written_again() -> None:
+    """The entries before the first different one are on disk, and are not written again."""
+    member = a_member(terms=[1, 1, 1], term=2, commit=2)
+    message = entries_of([1, 2], 3)
+    out = member.receive(MsgAppend, 2, index=2, log_term=1, entries=message, commit=2)
+    assert only(of_type(out, MsgAppendResponse)).index == 4
+    assert member.log() == [(2, 1), (3, 1), (4, 2)]
+    assert [e.index for e in member.readies[-1].entries] == [4]
+
+
+def test_applied_to_0_changes_nothing() -> None:
+    log = RaftLog(a_storage(terms=[1, 1], commit=3))
+    log.committed = 3
+    log.applied_to(3)
+    log.applied_to(0)
+    assert log.applied == 3
+
+
+def test_a_leader_does_not_count_its_write_of_a_replaced_entry() -> None:
+    leader = a_leader(loop=Loop.ASYNC)
+    leader.syncs_at_once = False
+    leader.propose(b"x")
+    leader.raft.on_persist_entries(leader.last_index, leader.term - 1)
+    assert leader.raft.prs.progress[1].matched == leader.last_index - 1
+    leader.raft.on_persist_entries(leader.last_index, leader.term)
+    assert leader.raft.prs.progress[1].matched == leader.last_index

@@ -4,10 +4,30 @@ from __future__ import annotations
 
 import pytest
 
-from raft import ConfChangeError, ConfChangeReason, ConfigInvalid, Exists, ProposalDropped
-from raft.eraftpb import AddLearnerNode, AddNode, MsgAppend, MsgAppendResponse, RemoveNode
+from raft import (
+    ConfChangeError,
+    ConfChangeReason,
+    ConfigInvalid,
+    Exists,
+    ProposalDropped,
+)
+from raft.eraftpb import (
+    AddLearnerNode,
+    AddNode,
+    MsgAppend,
+    MsgAppendResponse,
+    RemoveNode,
+)
 from tests.core.conformance.members import change, refused, shape, shapes
-from tests.harness.builders import a_leader, a_member, change_entry, of_type, only, v1, v2
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    change_entry,
+    of_type,
+    only,
+    v1,
+    v2,
+)
 from tests.harness.network import Loop, Network
 
 
@@ -267,3 +287,34 @@ def test_followers_forget_a_removed_leader() -> None:
     assert member.raft.leader_id == 2
     member.receive(MsgAppend, 2, index=2, log_term=2, commit=2)
     assert member.raft.leader_id == 0
+
+
+def test_followers_keep_their_leader_when_another_node_is_added() -> None:
+    member = a_member()
+    entry = change_entry(v1(AddNode, 4), 2, 2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[entry], commit=2)
+    assert member.raft.prs.voter_ids() == {1, 2, 3, 4}
+    assert (member.raft.leader_id, member.raft.removed_leader) == (2, 0)
+
+
+def test_commit_indexes_are_sent_immediately_while_members_change() -> None:
+    """Otherwise the change and its new majority would wait for the next heartbeat."""
+    leader = a_leader(skip_bcast_commit=True)
+    leader.applies = False
+    leader.propose(b"x")
+    assert of_type(leader.receive(MsgAppendResponse, 2, index=3), MsgAppend) == []
+    leader.applies = True
+    leader.apply_now()
+    leader.propose_change(v1(AddNode, 4))
+    leader.applies = False
+    appends = of_type(leader.receive(MsgAppendResponse, 2, index=4), MsgAppend)
+    assert {m.to for m in appends} == {2, 3}
+    assert {m.commit for m in appends} == {4}
+
+
+def test_a_follower_sends_nothing_to_a_removed_node() -> None:
+    member = a_member(voters=[1, 2, 3, 4])
+    entry = change_entry(v1(RemoveNode, 4), 2, 2)
+    out = member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[entry], commit=2)
+    assert member.raft.prs.voter_ids() == {1, 2, 3}
+    assert {m.msg_type for m in out} == {MsgAppendResponse}

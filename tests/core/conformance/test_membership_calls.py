@@ -4,16 +4,30 @@ from __future__ import annotations
 
 import pytest
 
-from raft import ConfigInvalid, Exists, NotExists, ViolatesContract
+from raft import (
+    ConfigInvalid,
+    Configuration,
+    Exists,
+    NotExists,
+    ProgressSet,
+    ViolatesContract,
+)
 from raft.eraftpb import (
     AddNode,
     BeginMembershipChange,
     ConfChange,
     ConfState,
     FinalizeMembershipChange,
+    MsgAppend,
+    MsgAppendResponse,
 )
 from tests.core.conformance.members import Call, shape
-from tests.harness.builders import a_leader, v1
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    change_entry,
+    v1,
+)
 from tests.harness.network import Network
 
 
@@ -121,3 +135,93 @@ def test_finalize_by_apply_conf_change_without_an_index() -> None:
     assert raft.prs.begin_index == 3
     raft.apply_conf_change(v1(FinalizeMembershipChange))
     assert shape(network[1]) == "(1)"
+
+
+def test_a_new_progress_set_is_empty_and_not_joint() -> None:
+    prs = ProgressSet()
+    assert prs.to_conf_state() == ConfState()
+    assert (prs.config_index, prs.begin_index, prs.successor) == (0, 0, 0)
+    assert (prs.auto_leave, prs.group_commit) == (False, False)
+
+
+def test_a_configuration_is_compared_with_configurations_only() -> None:
+    assert (Configuration([1], []) == object()) is False
+    assert Configuration([1], []) == Configuration([1], [])
+
+
+def test_changes_applied_without_an_index_take_theirs_from_the_log() -> None:
+    changes = [v1(AddNode, 4), v1(AddNode, 5)]
+    member = a_member()
+    member.applies = False
+    entries = [change_entry(one, index, 2) for index, one in enumerate(changes, 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=3)
+    for index, one in enumerate(changes, 2):
+        member.node.apply_conf_change(one)
+        assert member.raft.prs.config_index == index
+    assert member.raft.prs.voter_ids() == {1, 2, 3, 4, 5}
+
+
+def test_a_finalize_called_directly_takes_its_index_from_the_log() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []))
+    leader.applies = False
+    for index in (3, 4):
+        leader.receive(MsgAppendResponse, 2, index=index)
+        entry = leader.raft.raft_log.entries(index)[0]
+        change = ConfChange.FromString(entry.data)
+        if index == 3:
+            leader.raft.begin_membership_change(change)
+            leader.raft.commit_apply(3)
+            leader.pump()
+        else:
+            leader.raft.finalize_membership_change(change)
+    assert leader.raft.prs.config_index == 4
+
+
+def test_the_index_of_a_begin_is_not_taken_from_another_kind_of_change() -> None:
+    begin = v1(BeginMembershipChange, configuration=ConfState(voters=[1, 2, 3, 4]))
+    member = a_member()
+    member.applies = False
+    entries = [change_entry(v1(AddNode, 5), 2, 2), change_entry(begin, 3, 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=3)
+    member.node.apply_conf_change(begin)
+    assert member.raft.prs.config_index == 3
+
+
+def test_begin_membership_change_refuses_other_changes() -> None:
+    leader = a_leader()
+    target = ConfState(voters=[1, 2, 3, 4])
+    change = v1(AddNode, 4, configuration=target, start_index=3)
+    with pytest.raises(ViolatesContract):
+        leader.raft.begin_membership_change(change)
+    assert not leader.raft.is_in_membership_change()
+
+
+def test_the_index_of_a_begin_can_be_an_argument() -> None:
+    leader = a_leader()
+    change = v1(BeginMembershipChange, configuration=ConfState(voters=[1, 2, 3, 4]))
+    leader.raft.begin_membership_change(change, 2)
+    assert leader.raft.prs.begin_index == 2
+
+
+def test_the_index_of_a_finalize_can_be_an_argument() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []), auto_finalize=False)
+    leader.receive(MsgAppendResponse, 2, index=3)
+    leader.raft.finalize_membership_change(v1(FinalizeMembershipChange), 7)
+    assert leader.raft.prs.config_index == 7
+
+
+def test_remove_node_and_add_node_update_the_removed_ids() -> None:
+    raft = a_leader().raft
+    raft.remove_node(3)
+    assert raft.prs.removed == {3}
+    raft.add_node(4)
+    assert raft.prs.removed == {3}
+    raft.add_node(3)
+    assert raft.prs.removed == frozenset()
+
+
+def test_configurations_differ_by_their_voters_too() -> None:
+    assert Configuration([1, 2], [3]) != Configuration([1], [3])
+    assert Configuration([1], [3]) != Configuration([1], [2])

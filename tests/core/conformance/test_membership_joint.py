@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from raft import ConfChangeError, ConfChangeReason, ConfigInvalid, Exists
+from raft import (
+    ConfChangeError,
+    ConfChangeReason,
+    ConfigInvalid,
+    Exists,
+)
 from raft.eraftpb import (
     AddNode,
     BeginMembershipChange,
+    ConfChange,
     ConfState,
     EntryConfChange,
     FinalizeMembershipChange,
@@ -20,7 +26,7 @@ from raft.eraftpb import (
 )
 from tests.core.conformance.members import Call, refused, shape, shapes
 from tests.harness.builders import a_leader, a_member, of_type, v1, v2
-from tests.harness.network import Loop, Network
+from tests.harness.network import Loop, Member, Network
 
 JOINT = ConfState(voters=[1, 4, 5], voters_outgoing=[1, 2, 3], begin_index=1, config_index=1)
 
@@ -186,3 +192,69 @@ def test_a_change_to_the_same_members_is_applied() -> None:
     network.tick(times=2)
     assert shapes(network) == {"(1 2 3)"}
     assert network[1].raft.prs.config_index == 4
+
+
+def a_leader_that_removed(node_id: int) -> Member:
+    """Return a leader of 1, 2 and `node_id` that has just removed the latter."""
+    leader = a_leader(voters=[1, 2, node_id], allow_removed_ids=True)
+    leader.propose_change(v1(RemoveNode, node_id))
+    leader.receive(MsgAppendResponse, 2, index=leader.last_index)
+    assert leader.raft.prs.removed == {node_id}
+    return leader
+
+
+def test_an_id_that_a_joint_change_adds_again_is_not_removed_any_more() -> None:
+    leader = a_leader_that_removed(3)
+    leader.propose_members(([1, 2, 3], []))
+    for _ in range(2):
+        for node_id in (2, 3):
+            leader.receive(MsgAppendResponse, node_id, index=leader.last_index)
+    assert not leader.raft.is_in_membership_change()
+    assert leader.raft.prs.voter_ids() == {1, 2, 3}
+    assert leader.raft.prs.removed == frozenset()
+
+
+def test_a_finalize_does_not_have_the_context_of_an_earlier_term() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []))
+    leader.node.transfer_leader(2)
+    leader.receive(MsgAppendResponse, 3, index=3)
+    assert leader.raft.is_in_membership_change()
+    leader.node.propose_finalize(b"mine")
+    leader.raft.become_follower(leader.term, 0)
+    leader.lead(acknowledged=False)
+    leader.pump()
+    last = leader.raft.raft_log.all_entries()[-1]
+    assert (last.entry_type, last.term) == (EntryConfChange, leader.term)
+    assert ConfChange.FromString(last.data).change_type == FinalizeMembershipChange
+    assert last.context == b""
+
+
+def test_a_new_member_is_probed_when_the_joint_state_begins() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2, 4], []), auto_finalize=False)
+    out = leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.raft.is_in_membership_change()
+    assert 4 in {m.to for m in of_type(out, MsgAppend)}
+
+
+def test_the_joint_state_is_a_pending_change() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []), auto_finalize=False)
+    leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.raft.pending_conf_index <= leader.raft.raft_log.applied
+    assert leader.raft.has_pending_conf()
+
+
+def test_only_a_begin_gets_a_start_index() -> None:
+    leader = a_leader()
+    leader.node.propose_conf_change(b"", v1(AddNode, 4))
+    change = ConfChange.FromString(leader.raft.raft_log.all_entries()[-1].data)
+    assert change.start_index == 0
+
+
+def test_a_begin_without_a_target_is_refused() -> None:
+    leader = a_leader()
+    with pytest.raises((ConfChangeError, ConfigInvalid)):
+        leader.raft.propose_membership_change(v1(BeginMembershipChange))
+    assert leader.last_index == 2

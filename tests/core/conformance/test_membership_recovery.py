@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from raft import RawNode
+import pytest
+
+from raft import (
+    RawNode,
+    _membership,
+)
 from raft.eraftpb import (
     AddLearnerNode,
     AddNode,
     BeginMembershipChange,
     ConfChange,
     ConfState,
+    Entry,
+    HardState,
     MsgAppend,
+    MsgAppendResponse,
     MsgHeartbeat,
     MsgRequestVoteResponse,
     MsgSnapshot,
@@ -20,6 +28,7 @@ from tests.harness.builders import (
     a_leader,
     a_member,
     a_snapshot,
+    a_storage,
     change_entry,
     of_type,
     only,
@@ -148,3 +157,48 @@ def test_a_change_is_one_entry_with_the_given_context() -> None:
     leader.node.propose_membership_change(([1, 2], []), context=b"who")
     entry = only([e for e in leader.raft.raft_log.all_entries() if e.entry_type])
     assert entry.context == b"who"
+
+
+def test_the_earlier_format_of_a_joint_state_has_its_begin_index() -> None:
+    storage = a_storage(terms=[1, 1])
+    with storage.wl() as core:
+        core.set_conf_state(ConfState(voters=[1, 2]), (ConfState(voters=[1, 3]), 3))
+    member = a_member()
+    member.storage = storage
+    member.config.applied = 3
+    storage.wl().set_hardstate(HardState(term=1, commit=3))
+    assert member._start().raft.prs.begin_index == 3
+
+
+def test_applied_changes_are_not_pending_after_a_restart() -> None:
+    storage = a_storage(terms=[1], commit=3)
+    with storage.wl() as core:
+        core.append([change_entry(v1(AddNode, 4), 3, 1), Entry(index=4, term=1)])
+    member = a_member()
+    member.storage, member.config.applied = storage, 3
+    assert member._start().raft.membership_log == []
+    member.config.applied = 2
+    assert [change.index for change in member._start().raft.membership_log] == [3]
+
+
+def test_a_successor_is_part_of_the_stored_configuration() -> None:
+    leader = a_leader()
+    leader.propose_members(([2, 3], []), auto_finalize=False, successor=3)
+    leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.raft.prs.successor == 3
+    assert leader.raft.prs.to_conf_state().successor == 3
+    leader.restart()
+    assert leader.raft.prs.successor == 3
+
+
+def test_changes_on_every_page_of_the_log_are_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_membership, "_SCAN_PAGE_BYTES", 1)
+    storage = a_storage()
+    changes = [change_entry(v1(AddLearnerNode, 4 + at), 2 + at, 1) for at in range(4)]
+    with storage.wl() as core:
+        core.append(changes)
+    member = a_member()
+    member.storage = storage
+    assert [one.index for one in member._start().raft.membership_log] == [2, 3, 4, 5]

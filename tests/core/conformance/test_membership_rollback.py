@@ -4,19 +4,38 @@ from __future__ import annotations
 
 import pytest
 
-from raft import ConfChangeError, ConfChangeReason, NoPendingMembershipChange, _membership
+from raft import (
+    ConfChangeError,
+    ConfChangeReason,
+    Configuration,
+    NoPendingMembershipChange,
+    Progress,
+    ProgressSet,
+    ReadOnlyOption,
+    StateRole,
+    _membership,
+)
 from raft.eraftpb import (
     AddNode,
     BeginMembershipChange,
+    ConfChange,
     ConfState,
     FinalizeMembershipChange,
     MsgAppend,
+    MsgAppendResponse,
     MsgHeartbeat,
     MsgRequestVoteResponse,
     RollbackMembershipChange,
 )
 from tests.core.conformance.members import JOINT, change, joint_network, refused, shapes
-from tests.harness.builders import a_leader, a_member, change_entry, entries_of, v1, v2
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    change_entry,
+    entries_of,
+    v1,
+    v2,
+)
 from tests.harness.network import Member
 
 
@@ -126,3 +145,59 @@ def test_a_finalize_or_rollback_without_a_joint_state_changes_nothing() -> None:
         assert leader.node.apply_conf_change(v1(kind), 9) == before
     with pytest.raises(NoPendingMembershipChange):
         leader.raft.finalize_membership_change(v1(FinalizeMembershipChange))
+
+
+def test_the_old_voters_decide_alone_only_while_joint() -> None:
+    prs = ProgressSet()
+    prs.restore_conf_state(ConfState(voters=[1, 2, 3]), lambda: Progress(1, 8))
+    prs.decide_by_old_alone(True)
+    prs.begin_membership_change(Configuration([3, 4, 5], []), lambda: Progress(1, 8))
+    assert prs.deciding_voters() == {1, 2, 3, 4, 5}
+    prs.decide_by_old_alone(True)
+    assert prs.deciding_voters() == {1, 2, 3}
+
+
+def test_the_marks_for_a_rollback_are_cleared_with_the_joint_state() -> None:
+    prs = ProgressSet()
+    joint = ConfState(
+        voters=[1, 3],
+        voters_outgoing=[1, 2],
+        learners_outgoing=[4],
+        awaiting_promotion_outgoing=[4],
+    )
+    prs.restore_conf_state(joint, lambda: Progress(1, 8))
+    assert prs.awaiting_promotion_outgoing == {4}
+    prs.restore_conf_state(
+        ConfState(voters=[1], voters_outgoing=[2], awaiting_promotion_outgoing=[9]),
+        lambda: Progress(1, 8),
+    )
+    assert prs.awaiting_promotion_outgoing == frozenset()
+    prs.restore_conf_state(joint, lambda: Progress(1, 8))
+    prs.finalize_membership_change()
+    assert prs.awaiting_promotion_outgoing == frozenset()
+
+
+def test_a_campaign_for_rollback_is_refused_during_a_lease() -> None:
+    member = a_member(check_quorum=True, read_only_option=ReadOnlyOption.LeaseBased)
+    begin = v1(
+        BeginMembershipChange, configuration=ConfState(voters=[1, 4, 5]), start_index=2, hold=True
+    )
+    entry = change_entry(begin, 2, 2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[entry], commit=2)
+    assert member.raft.is_in_membership_change()
+    with pytest.raises(ConfChangeError, match="lease"):
+        member.node.campaign_for_rollback()
+    assert member.state is StateRole.Follower
+
+
+def test_no_finalize_is_proposed_after_a_rollback() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []))
+    leader.node.transfer_leader(2)
+    leader.receive(MsgAppendResponse, 3, index=3)
+    assert leader.raft.is_in_membership_change()
+    leader.node.propose_rollback()
+    leader.pump()
+    leader.tick(10)  # The transfer is aborted.
+    kinds = [ConfChange.FromString(e.data).change_type for e in leader.raft.raft_log.entries(3)]
+    assert kinds == [BeginMembershipChange, RollbackMembershipChange]

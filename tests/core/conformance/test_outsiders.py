@@ -6,7 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from raft import StateRole, StepPeerNotFound
+from raft import (
+    StateRole,
+    StepPeerNotFound,
+)
 from raft.eraftpb import (
     AddNode,
     Entry,
@@ -14,12 +17,20 @@ from raft.eraftpb import (
     MsgAppend,
     MsgAppendResponse,
     MsgHeartbeat,
+    MsgHeartbeatResponse,
     MsgPropose,
     MsgRequestVote,
     MsgSnapshot,
 )
 from tests.core.conformance.members import shapes
-from tests.harness.builders import a_leader, a_member, a_snapshot, change_entry, entries_of, v1
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    a_snapshot,
+    change_entry,
+    entries_of,
+    v1,
+)
 from tests.harness.network import Member, Network
 
 OUTSIDER = 9
@@ -140,3 +151,11 @@ def test_acknowledgements_of_an_outsider_are_refused() -> None:
     with pytest.raises(StepPeerNotFound):
         leader.receive(MsgAppendResponse, OUTSIDER, term=7, index=1)
     assert leader.leads
+
+
+def test_the_core_ignores_answers_of_nodes_that_are_no_members() -> None:
+    """`RawNode` refuses them with an error; the core ignores them."""
+    leader = a_leader()
+    for msg_type in (MsgAppendResponse, MsgHeartbeatResponse):
+        leader.raft.step(Message(msg_type=msg_type, to=1, from_=9, term=2, index=2))
+    assert leader.pump() == []

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from raft import (
+    StateRole,
+)
 from raft.eraftpb import (
+    AddNode,
+    MsgAppend,
     MsgHeartbeat,
     MsgRequestPreVote,
     MsgRequestPreVoteResponse,
     MsgRequestVote,
     MsgRequestVoteResponse,
 )
-from tests.harness.builders import a_leader, a_member, of_type, only
+from tests.harness.builders import a_leader, a_member, change_entry, of_type, only, v1
 from tests.harness.network import Network
 
 
@@ -166,3 +171,13 @@ def test_a_leader_ignores_the_commit_index_of_vote_requests() -> None:
     leader.propose(b"x")
     leader.receive(MsgRequestVote, 2, index=1, log_term=1, commit=3, commit_term=2)
     assert leader.committed == 2
+
+
+def test_a_follower_that_learns_of_a_commit_from_a_vote_request_keeps_its_leader() -> None:
+    member = a_member()
+    entry = change_entry(v1(AddNode, 4), 2, 2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[entry])
+    member.applies = False
+    member.receive(MsgRequestVote, 3, index=1, log_term=1, commit=2, commit_term=2)
+    assert member.committed == 2
+    assert (member.state, member.raft.leader_id) == (StateRole.Follower, 2)

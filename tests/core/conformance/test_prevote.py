@@ -6,7 +6,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from raft import ProposalDropped
+from raft import (
+    ProposalDropped,
+    StateRole,
+)
 from raft.eraftpb import (
     MsgHeartbeat,
     MsgRequestPreVote,
@@ -15,7 +18,12 @@ from raft.eraftpb import (
     MsgRequestVoteResponse,
 )
 from raft.errors import DropReason
-from tests.harness.builders import a_leader, a_member, of_type, only
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    of_type,
+    only,
+)
 from tests.harness.network import Network
 
 
@@ -224,3 +232,20 @@ def test_a_pre_candidate_asks_again_after_an_election_timeout() -> None:
     assert len(of_type(member.tick(limit), MsgRequestPreVote)) == 2
     assert member.tick(9) == []
     assert len(of_type(member.tick(11), MsgRequestPreVote)) == 2
+
+
+def test_a_pre_campaign_resets_the_election_timer() -> None:
+    member = a_member(pre_vote=True)
+    member.tick(3)
+    member.campaign()
+    assert (member.state, member.raft.election_elapsed) == (StateRole.PreCandidate, 0)
+
+
+def test_each_pre_campaign_draws_another_timeout() -> None:
+    member = a_member(pre_vote=True)
+    drawn = set()
+    for _ in range(8):
+        member.campaign()
+        assert member.state is StateRole.PreCandidate
+        drawn.add(member.raft.randomized_election_timeout)
+    assert len(drawn) > 1

@@ -4,9 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from raft.eraftpb import AddLearnerNode, MsgAppendResponse
+from raft import (
+    Progress,
+    ProgressSet,
+)
+from raft.eraftpb import (
+    AddLearnerNode,
+    ConfChange,
+    ConfState,
+    MsgAppendResponse,
+)
 from tests.core.conformance.members import change, shape, shapes
-from tests.harness.builders import a_leader, v1
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    v1,
+)
 from tests.harness.network import Loop, Network
 
 
@@ -188,3 +201,76 @@ def test_a_finalized_change_sets_its_own_marks() -> None:
     prs = network[1].raft.prs
     assert prs.awaiting_promotion == {5}
     assert not prs.awaiting_promotion_outgoing
+
+
+def test_a_learner_that_is_probed_is_not_promoted() -> None:
+    leader = a_leader(voters=[1, 2], learners=[3])
+    leader.raft.prs.awaiting_promotion = frozenset((3,))
+    progress = leader.raft.prs.progress[3]
+    progress.become_probe()
+    leader.tick(3)
+    assert leader.last_index == 2
+    progress.become_replicate()
+    leader.tick()
+    assert leader.last_index == 3
+
+
+def test_a_begin_that_promotes_learners_has_its_index() -> None:
+    leader = a_leader(voters=[1, 2], learners=[3, 4])
+    leader.raft.prs.awaiting_promotion = frozenset((3, 4))
+    leader.tick(3)
+    entry = leader.raft.raft_log.all_entries()[-1]
+    change = ConfChange.FromString(entry.data)
+    assert list(change.configuration.voters) == [1, 2, 3, 4]
+    assert change.start_index == entry.index == 3
+
+
+def test_a_learner_that_falls_behind_again_is_not_promoted() -> None:
+    leader = a_leader(voters=[1, 2], learners=[3], catch_up_round_ticks=4)
+    raft = leader.raft
+    raft.prs.awaiting_promotion = frozenset((3,))
+    raft.pending_conf_index = 99  # Another change is pending.
+    leader.tick(2)
+    leader.propose(b"x")
+    leader.receive(MsgAppendResponse, 2, index=3)
+    leader.tick(6)
+    raft.pending_conf_index = 0
+    leader.tick()
+    assert leader.last_index == 3
+
+
+def test_a_promotion_counts_as_uncommitted_bytes() -> None:
+    leader = a_leader(voters=[1, 2], learners=[3], max_uncommitted_size=100)
+    leader.raft.prs.awaiting_promotion = frozenset((3,))
+    leader.tick(3)
+    entry = leader.raft.raft_log.all_entries()[-1]
+    assert leader.raft.uncommitted_size == len(entry.data) > 0
+    leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.raft.uncommitted_size == 0
+
+
+def test_a_promotion_is_a_pending_change() -> None:
+    leader = a_leader(voters=[1, 2], learners=[3])
+    leader.raft.prs.awaiting_promotion = frozenset((3,))
+    assert not leader.raft.has_pending_conf()
+    leader.tick(3)
+    assert leader.last_index == 3
+    assert leader.raft.has_pending_conf()
+
+
+def test_a_promoted_learner_is_a_deciding_voter() -> None:
+    prs = ProgressSet()
+    prs.restore_conf_state(ConfState(voters=[1], learners=[2]), lambda: Progress(1, 8))
+    prs.promote_learner(2)
+    assert prs.deciding_voters() == {1, 2}
+
+
+def test_no_learner_is_promoted_before_the_leader_has_committed_anything() -> None:
+    leader = a_member(voters=[1, 2], learners=[3]).lead(acknowledged=False)
+    leader.raft.prs.awaiting_promotion = frozenset((3,))
+    leader.receive(MsgAppendResponse, 3, index=2)
+    leader.tick(5)
+    assert leader.last_index == 2
+    leader.receive(MsgAppendResponse, 2, index=2)
+    leader.tick()
+    assert leader.last_index == 3

@@ -723,3 +723,50 @@ def test_a_read_request_of_the_node_itself_needs_no_sender() -> None:
     leader.node.step(Message(msg_type=MsgReadIndex, entries=[Entry(data=b"r")]))
     leader.pump()
     assert leader.reads[0].request_ctx == b"r"
+
+
+def test_tick_returns_whether_there_is_something_to_do() -> None:
+    leader = a_leader(heartbeat_tick=2, check_quorum=True)
+    assert not leader.node.raft.tick()
+    assert leader.node.raft.tick()
+    leader.pump()
+    came = False
+    while leader.leads:
+        came = leader.node.raft.tick()
+    assert came
+    follower = a_member()
+    assert not follower.node.raft.tick()
+
+
+def test_a_change_of_term_or_role_alone_causes_a_ready() -> None:
+    member = a_member()
+    member.pump()
+    assert not member.node.has_ready()
+    member.raft.become_follower(9, 0)
+    assert member.node.has_ready()
+    member.pump()
+    member.raft.become_pre_candidate()
+    assert member.node.has_ready()
+
+
+def test_a_commit_index_alone_is_not_in_the_next_ready() -> None:
+    leader = a_leader(voters=[1], learners=[2])
+    leader.node.propose(b"", b"x")
+    rd = leader.node.ready()
+    leader.storage.wl().append(rd.entries)
+    light = leader.node.advance_append(rd)
+    assert light.commit_index == 3
+    leader.node.advance_apply()
+    leader.node.ping()
+    rd = leader.node.ready()
+    assert [m.msg_type for m in rd.messages] == [MsgHeartbeat]
+    assert rd.hs is None
+
+
+def test_a_change_of_leader_alone_causes_a_ready() -> None:
+    member = a_member()
+    member.receive(MsgHeartbeat, 2)
+    assert not member.node.has_ready()
+    member.raft.forget_leader()
+    assert member.node.has_ready()
+    assert member.node.ready().ss is not None

@@ -6,20 +6,36 @@ from typing import Any
 
 import pytest
 
-from raft import ConfigInvalid, DropReason, ProposalDropped, ReadOnlyOption
+from raft import (
+    ConfigInvalid,
+    DropReason,
+    ProposalDropped,
+    ReadOnlyOption,
+)
 from raft.eraftpb import (
     Entry,
     Message,
     MsgAppend,
     MsgAppendResponse,
     MsgHeartbeat,
+    MsgHeartbeatResponse,
     MsgReadIndex,
     MsgReadIndexResp,
     MsgRequestVote,
     MsgTimeoutNow,
     RemoveNode,
 )
-from tests.harness.builders import a_config, a_leader, a_member, entries_of, of_type, only, to, v1
+from raft.read_only import ReadOnly
+from tests.harness.builders import (
+    a_config,
+    a_leader,
+    a_member,
+    entries_of,
+    of_type,
+    only,
+    to,
+    v1,
+)
 from tests.harness.network import Loop, Member, Network
 
 LEASE: dict[str, Any] = {"check_quorum": True, "read_only_option": ReadOnlyOption.LeaseBased}
@@ -433,3 +449,86 @@ def test_a_committed_membership_entry_raises_the_read_index() -> None:
     leader.receive(MsgAppendResponse, 2, index=3)
     leader.heard(2, ask(leader))
     assert answers(leader) == [(3, b"r")]
+
+
+def test_waiting_reads_are_dropped_when_the_leader_steps_down() -> None:
+    leader = a_member().lead(acknowledged=False)
+    leader.node.read_index(b"r")
+    assert leader.raft.read_only.pending_read_count() == 1
+    leader.receive(MsgHeartbeat, 2, term=leader.term + 1)
+    assert leader.raft.read_only.pending_read_count() == 0
+    leader.lead()
+    leader.tick()
+    for m in of_type(leader.tick(), MsgHeartbeat):
+        leader.heard(m.to, m.context)
+    assert leader.reads == []
+
+
+def test_a_read_response_is_not_reused_for_an_append() -> None:
+    """It also has one entry, and may have the index that the next append follows."""
+    leader = a_leader()
+    out = leader.receive(MsgReadIndex, 2, term=0, entries=[Entry(data=b"r")])
+    context = of_type(out, MsgHeartbeat)[0].context
+    leader.node.step(
+        Message(msg_type=MsgHeartbeatResponse, to=1, from_=3, term=2, context=context, commit=2)
+    )
+    assert [m.msg_type for m in leader.raft.msgs] == [MsgReadIndexResp]
+    leader.node.propose(b"", b"x")
+    out = leader.pump()
+    assert only(of_type(out, MsgReadIndexResp)).index == 2
+    assert [(m.to, m.index) for m in of_type(out, MsgAppend)] == [(2, 2), (3, 2)]
+
+
+def test_at_the_start_there_is_no_read_round_and_no_lease() -> None:
+    read_only = ReadOnly(ReadOnlyOption.LeaseBased)
+    assert (read_only.rounds_made, read_only.lease_until, read_only.lease_usable) == (0, 0, True)
+
+
+def test_there_is_no_lease_before_the_first_tick() -> None:
+    leader = a_leader(check_quorum=True, read_only_option=ReadOnlyOption.LeaseBased)
+    leader.node.read_index(b"r")
+    leader.pump()
+    assert leader.reads == []
+
+
+def test_a_single_voter_confirms_its_own_lease() -> None:
+    leader = a_leader(voters=[1], check_quorum=True, read_only_option=ReadOnlyOption.LeaseBased)
+    leader.tick()
+    assert leader.raft.read_only.lease_until > leader.raft.ticks
+
+
+def test_a_context_of_another_length_confirms_no_read() -> None:
+    leader = a_leader()
+    leader.node.read_index(b"r")
+    sent = of_type(leader.pump(), MsgHeartbeat)[0].context
+    leader.heard(2, sent.rstrip(b"\0"))
+    assert leader.reads == []
+    leader.heard(2, sent)
+    assert len(leader.reads) == 1
+
+
+def test_expire_lease_ends_a_lease_at_tick_0() -> None:
+    read_only = ReadOnly(ReadOnlyOption.LeaseBased)
+    read_only.expire_lease()
+    assert read_only.lease_until == 0
+
+
+def test_a_read_confirmed_by_a_quorum_gives_no_lease() -> None:
+    leader = a_leader(check_quorum=True)
+    leader.node.read_index(b"first")
+    context = of_type(leader.pump(), MsgHeartbeat)[0].context
+    assert leader.raft.read_only.rounds_made == 1
+    leader.heard(2, context)
+    assert len(leader.reads) == 1
+    leader.node.read_index(b"second")
+    leader.pump()
+    assert len(leader.reads) == 1
+    assert leader.raft.read_only.rounds_made == 2
+
+
+@pytest.mark.parametrize("term", [0, 1])
+def test_only_a_node_with_a_term_waits_for_a_lease_after_its_start(term: int) -> None:
+    member = a_member(check_quorum=True, read_only_option=ReadOnlyOption.LeaseBased)
+    member.storage.wl().mut_hard_state().term = term
+    member.storage.wl().mut_hard_state().commit = term
+    assert member._start().raft.lease_granted_until == (10 if term else 0)

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from raft import NO_LIMIT, Config, DropReason, MemStorage, ProposalDropped, RawNode
+from raft import (
+    NO_LIMIT,
+    Config,
+    DropReason,
+    MemStorage,
+    ProposalDropped,
+    RawNode,
+)
+from raft._replication import append_own
 from raft.eraftpb import (
     Entry,
     Message,
@@ -14,9 +22,18 @@ from raft.eraftpb import (
     MsgHeartbeatResponse,
     MsgPropose,
     MsgTransferLeader,
+    RemoveNode,
 )
 from raft.util import entry_size
-from tests.harness.builders import a_leader, a_member, entries_of, of_type, only, to
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    entries_of,
+    of_type,
+    only,
+    to,
+    v1,
+)
 from tests.harness.network import Loop, Network
 
 
@@ -523,3 +540,35 @@ def test_group_commit_consistency_is_known_once_the_leaders_entry_is_applied() -
     node.advance_apply()
     assert raft.raft_log.applied == committed
     assert raft.check_group_commit_consistent() is not None
+
+
+def test_a_leader_that_is_no_member_continues_to_persist_entries() -> None:
+    leader = a_leader(step_down_on_removal=False)
+    leader.propose_change(v1(RemoveNode, 1))
+    leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.leads
+    assert 1 not in leader.raft.prs.progress
+    append_own(leader.raft, [Entry()])
+    leader.pump()
+    assert leader.raft.raft_log.persisted == 4
+
+
+def test_a_follower_does_not_update_its_own_progress() -> None:
+    member = a_member()
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries_of([2]))
+    assert member.raft.raft_log.persisted == 2
+    assert member.raft.prs.progress[1].matched == 1
+
+
+def test_peers_with_different_next_indexes_get_different_entries() -> None:
+    """Both messages have one entry, but not the same."""
+    leader = a_leader(max_size_per_msg=0)
+    for _ in range(4):
+        leader.propose(b"x")
+    for node_id, next_idx in ((2, 5), (3, 3)):
+        progress = leader.raft.prs.progress[node_id]
+        progress.become_probe()
+        progress.next_idx = next_idx
+    leader.raft.bcast_append()
+    sent = {m.to: (m.index, m.entries[0].index) for m in of_type(leader.pump(), MsgAppend)}
+    assert sent == {2: (4, 5), 3: (2, 3)}

@@ -8,6 +8,7 @@ from raft import (
     Config,
     InvariantViolation,
     Progress,
+    RaftLog,
     RequestSnapshotDropped,
     SnapshotStatus,
     SnapshotTemporarilyUnavailable,
@@ -32,6 +33,7 @@ from tests.harness.builders import (
     a_leader,
     a_member,
     a_snapshot,
+    a_storage,
     entries_of,
     of_type,
     only,
@@ -538,3 +540,57 @@ def test_an_acknowledgement_at_the_match_index_ends_probing() -> None:
     # The follower's log is empty, as probed: it gets a snapshot.
     progress = probing(leader, 0, 1)
     assert only(leader.receive(MsgAppendResponse, 2, index=0)).msg_type == MsgSnapshot
+
+
+def test_a_snapshot_below_the_requested_index_is_not_installed() -> None:
+    member = a_member(terms=[2, 2, 2], term=2, commit=2)
+    member.receive(MsgHeartbeat, 2, commit=2)
+    member.node.request_snapshot(9)
+    member.pump()
+    member.receive(MsgSnapshot, 2, snapshot=a_snapshot(8, 2))
+    assert (member.last_index, member.raft.pending_request_snapshot) == (4, 9)
+    member.receive(MsgSnapshot, 2, snapshot=a_snapshot(9, 2))
+    assert (member.last_index, member.raft.pending_request_snapshot) == (9, 0)
+
+
+def test_a_snapshot_beyond_the_commit_index_cannot_be_persisted() -> None:
+    log = RaftLog(a_storage(terms=[1, 1, 1]))
+    log.committed, log.persisted = 2, 1
+    with pytest.raises(InvariantViolation):
+        log.maybe_persist_snap(3)
+    assert log.maybe_persist_snap(2)
+
+
+def test_a_snapshot_that_is_not_installed_is_answered_with_the_commit_index() -> None:
+    """Only committed entries are known to agree with the leader's log."""
+    member = a_member(terms=[1, 1, 1], term=2, commit=2)
+    without_this_node = a_snapshot(7, 2, ((2, 3), ()))
+    out = member.receive(MsgSnapshot, 2, snapshot=without_this_node)
+    assert only(of_type(out, MsgAppendResponse)).index == 2
+    assert member.log() == [(2, 1), (3, 1), (4, 1)]
+
+
+def test_a_snapshot_older_than_the_log_is_ignored() -> None:
+    member = a_member(terms=[1, 1, 1, 1], commit=5, applied=5)
+    member.compact(4)
+    out = member.receive(MsgSnapshot, 2, snapshot=a_snapshot(2))
+    assert only(of_type(out, MsgAppendResponse)).index == 5
+    assert (member.committed, member.last_index) == (5, 5)
+
+
+def test_entries_are_acknowledged_before_a_snapshot_is_requested() -> None:
+    member = a_member()
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries_of([2]))
+    assert member.committed == 1
+    member.node.request_snapshot(9)
+    answers = of_type(member.pump(), MsgAppendResponse)
+    assert [(m.reject, m.index) for m in answers] == [(False, 2), (True, 1)]
+
+
+@pytest.mark.parametrize("failed", [False, True])
+def test_the_request_for_a_snapshot_is_cleared_when_the_snapshot_ends(failed: bool) -> None:
+    progress = Progress(5, 8)
+    progress.pending_request_snapshot = 4
+    progress.become_snapshot(4)
+    progress.snapshot_ended(failed=failed)
+    assert progress.pending_request_snapshot == 0

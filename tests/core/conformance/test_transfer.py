@@ -6,8 +6,14 @@ from typing import Any
 
 import pytest
 
-from raft import ConfChangeError, DropReason, ProposalDropped
+from raft import (
+    ConfChangeError,
+    DropReason,
+    ProposalDropped,
+    StateRole,
+)
 from raft.eraftpb import (
+    AddLearnerNode,
     AddNode,
     BeginMembershipChange,
     ConfChange,
@@ -383,3 +389,75 @@ def test_the_leader_votes_for_the_target_of_a_transfer_with_an_equal_log() -> No
     leader.propose(b"")
     assert not only(leader.step(to(votes, 1)[0])).reject
     assert leader.role == "Follower"
+
+
+def test_no_finalize_is_appended_during_a_transfer() -> None:
+    leader = a_leader()
+    leader.propose_members(([1, 2], []), auto_finalize=False)
+    leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.raft.is_in_membership_change()
+    leader.node.transfer_leader(2)
+    leader.node.propose_finalize()
+    leader.pump()
+    assert leader.last_index == 3
+    leader.tick(10)  # The transfer is aborted.
+    assert leader.last_index == 4
+
+
+def test_a_transfer_target_first_applies_all_committed_changes() -> None:
+    """With two changes to apply, it campaigns after the second."""
+    member = a_member()
+    member.applies = False
+    entries = [change_entry(v1(AddNode, 4), 2, 2), change_entry(v1(AddNode, 5), 3, 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=3)
+    member.receive(MsgTimeoutNow, 2)
+    assert member.state is StateRole.Follower
+    first, second = member.unapplied
+    for entry in (first, second):
+        assert member.state is StateRole.Follower
+        member.node.apply_conf_entry(entry)
+        member.node.advance_apply_to(entry.index)
+    assert member.role == "Candidate"
+
+
+def test_a_learner_ignores_timeout_now() -> None:
+    """It does not campaign later, when a change has made it a voter."""
+    member = a_member(voters=[2, 3], learners=[1])
+    member.receive(MsgHeartbeat, 2)
+    member.receive(MsgTimeoutNow, 2)
+    entry = change_entry(v1(AddNode, 1), 2, 1)
+    member.receive(MsgAppend, 2, index=1, log_term=1, entries=[entry], commit=2)
+    assert member.raft.prs.voter_ids() == {1, 2, 3}
+    assert member.state is StateRole.Follower
+
+
+def test_a_change_of_other_members_does_not_end_a_transfer() -> None:
+    leader = a_leader()
+    leader.propose_change(v1(AddNode, 4))
+    leader.node.transfer_leader(2)
+    leader.receive(MsgAppendResponse, 3, index=3)
+    assert leader.raft.prs.voter_ids() == {1, 2, 3, 4}
+    assert leader.raft.lead_transferee == 2
+
+
+def test_a_learner_that_is_still_one_after_applying_drops_timeout_now() -> None:
+    member = a_member(voters=[2, 3], learners=[1])
+    member.applies = False
+    first = change_entry(v1(AddLearnerNode, 9), 2, 1)
+    member.receive(MsgAppend, 2, index=1, log_term=1, entries=[first], commit=2)
+    member.receive(MsgTimeoutNow, 2)
+    member.apply_now()
+    second = change_entry(v1(AddNode, 1), 3, 1)
+    member.receive(MsgAppend, 2, index=2, log_term=1, entries=[second], commit=3)
+    assert member.raft.prs.voter_ids() == {1, 2, 3}
+    assert member.state is StateRole.Follower
+
+
+def test_a_transfer_waits_until_the_target_has_all_entries() -> None:
+    leader = a_leader()
+    for _ in range(2):
+        leader.propose(b"x")
+    leader.node.transfer_leader(2)
+    leader.pump()
+    assert of_type(leader.receive(MsgAppendResponse, 2, index=3), MsgTimeoutNow) == []
+    assert of_type(leader.receive(MsgAppendResponse, 2, index=4), MsgTimeoutNow)

@@ -1,0 +1,84 @@
+"""Changes that remove the leader: its successor, and what its followers do."""
+
+from __future__ import annotations
+
+from raft import (
+    StateRole,
+)
+from raft.eraftpb import (
+    AddNode,
+    MsgAppend,
+    MsgAppendResponse,
+    MsgHeartbeat,
+    MsgTimeoutNow,
+    RemoveNode,
+)
+from tests.harness.builders import (
+    a_leader,
+    a_member,
+    change_entry,
+    of_type,
+    v1,
+)
+
+
+def test_the_removed_leader_is_forgotten_in_the_next_term() -> None:
+    member = a_member()
+    entry = change_entry(v1(RemoveNode, 2), 2, 2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[entry], commit=2)
+    assert member.raft.removed_leader == 2
+    member.receive(MsgHeartbeat, 3, term=3)
+    assert member.raft.removed_leader == 0
+
+
+def test_a_later_change_does_not_clear_the_removed_leader() -> None:
+    member = a_member(voters=[1, 2, 3])
+    entries = [change_entry(v1(RemoveNode, 2), 2, 2), change_entry(v1(AddNode, 4), 3, 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=3)
+    assert (member.raft.leader_id, member.raft.removed_leader) == (0, 2)
+    assert member.raft.prs.voter_ids() == {1, 3, 4}
+    member.receive(MsgTimeoutNow, 2)
+    assert member.state is StateRole.Candidate
+
+
+def test_an_inactive_voter_is_not_chosen_as_successor() -> None:
+    leader = a_leader(voters=[1, 2, 3])
+    leader.propose_members(([2, 3], []), auto_finalize=False)
+    leader.receive(MsgAppendResponse, 2, index=3)
+    progress = leader.raft.prs.progress
+    assert progress[2].matched > progress[3].matched
+    progress[2].recent_active = False
+    assert leader.raft._best_voter([2, 3], may_lag=True) == 3
+
+
+def test_a_removed_leader_sends_timeout_now_and_no_entries() -> None:
+    leader = a_leader()
+    leader.propose_change(v1(RemoveNode, 1))
+    out = leader.receive(MsgAppendResponse, 2, index=3)
+    assert leader.state is StateRole.Follower
+    assert [m.to for m in of_type(out, MsgTimeoutNow)] == [2]
+    assert not any(progress.is_paused() for _, progress in leader.raft.prs.iter())
+
+
+def test_a_removed_leader_that_does_not_step_down_sends_no_timeout_now() -> None:
+    leader = a_leader(step_down_on_removal=False)
+    leader.propose_members(([2, 3], []))
+    leader.receive(MsgAppendResponse, 2, index=3)
+    leader.tick(20)  # The transfer before the Finalize fails.
+    out = []
+    for node_id in (2, 3):
+        out += leader.receive(MsgAppendResponse, node_id, index=4)
+    assert leader.leads
+    assert not leader.raft.is_in_membership_change()
+    assert 1 not in leader.raft.prs.progress
+    assert of_type(out, MsgTimeoutNow) == []
+
+
+def test_a_removed_leader_chooses_an_active_successor() -> None:
+    leader = a_leader()
+    leader.propose_change(v1(RemoveNode, 1))
+    leader.applies = False
+    for node_id in (2, 3):
+        leader.receive(MsgAppendResponse, node_id, index=3)
+    leader.raft.prs.progress[2].recent_active = False
+    assert [m.to for m in of_type(leader.apply_now(), MsgTimeoutNow)] == [3]
