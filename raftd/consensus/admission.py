@@ -28,6 +28,8 @@ _QUICKEST_SECONDS: Final = 5.0
 """The fastest request of the last 5 to 10 seconds counts."""
 _WINDOW_LEAST: Final = 256
 """Least window, however slow the cluster is: several times what one client pipelines."""
+CROWD: Final = _WINDOW_LEAST // 8
+"""From so many waiting requests on, the window is updated in each turn instead of each tick."""
 _EARLY: Final = 0.25
 """Part of the target after which a long queue counts as an overload."""
 _CALM_SECONDS: Final = 1.0
@@ -66,7 +68,7 @@ class Admission:
         """Note how long an answered request took, one of the fastest of its batch."""
         self._quickest = min(self._quickest, seconds)
 
-    def look(self, now: float, answered: int, waiting: int, oldest: float) -> None:
+    def update(self, now: float, answered: int, waiting: int, oldest: float) -> None:
         """Update the window, by how many were ever answered and when the oldest arrived."""
         elapsed = now - self._since
         if elapsed >= _PERIOD:
@@ -96,7 +98,7 @@ class Admission:
             self._quickest_since = now
 
     def refusal(self, waiting: int) -> AdminError:
-        """Return the refusal of requests above the window; the same object until the next `look`.
+        """Return the refusal of requests above the window; the same object until the next `update`.
 
         In an overload most answers are refusals, so they must be cheap.
         """
@@ -125,6 +127,11 @@ class Requests:
         self._counters = context.counters
         self._what = what
         self._admission = Admission(what, context.config.election_timeout)
+        self.crowded = False  # Whether the window must be updated in each turn.
+
+    def _update_window(self, answered: int, waiting: int, oldest: float) -> None:
+        self._admission.update(self._loop.time(), answered, waiting, oldest)
+        self.crowded = waiting >= CROWD or self._admission.window != _NO_LIMIT
 
     @property
     def window(self) -> int:

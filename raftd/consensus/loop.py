@@ -79,7 +79,7 @@ class RaftLoop(NodeContext):
         self._flushing = False
         self._sync_queued = False
         self._flushed_now = False
-        driver.send = self._send
+        driver.send = self._send if armed() == "vote" else network.send
 
         self._inbox: list[tuple[int, Message]] = []
         self._applied_term = 0
@@ -259,6 +259,8 @@ class RaftLoop(NodeContext):
         self._timer = self.loop.call_at(self._next_tick, self._tick)
         self.proposals.expire(now)
         self.reads.expire(now)
+        self.proposals.update_window()
+        self.reads.update_window()
         self.schedule()
 
     def _ticks(self, count: int) -> None:
@@ -301,12 +303,16 @@ class RaftLoop(NodeContext):
         if self.raft.leader_id == self.id and self.raft.term != self._led_term:
             self._led_term = self.raft.term
             self.owner.elected()
-        self.proposals.turn()
-        self.reads.turn()
+        proposals, reads = self.proposals, self.reads
+        proposals.turn()
+        if reads.active:
+            reads.turn()
         self._pump()
-        # Last: no client waits for these.
-        self.proposals.look()
-        self.reads.look()
+        # Last: no client waits for these. With few requests, once in a tick is enough.
+        if proposals.crowded:
+            proposals.update_window()
+        if reads.active:
+            reads.recount()
 
     def _step_inbox(self) -> None:
         inbox, self._inbox = self._inbox, []
@@ -338,7 +344,10 @@ class RaftLoop(NodeContext):
 
     def _pump(self) -> None:
         effects = self._driver.pump()
-        self._carry_out(effects)
+        if effects.applied_index or effects.read_states or effects.soft_state or effects.snapshot:
+            self._carry_out(effects)
+        if effects.more:
+            self.schedule()
         raft_log = self.raft.raft_log
         self.proposals.apply_lag = raft_log.committed - raft_log.applied
         if self._driver.needs_sync and not self._flushing and not self._sync_queued:
@@ -382,7 +391,7 @@ class RaftLoop(NodeContext):
         self._pump()
 
     def _send(self, messages: Sequence[Message]) -> None:
-        if armed() == "vote" and any(
+        if any(
             message.msg_type == MsgRequestVoteResponse and not message.reject
             for message in messages
         ):
@@ -394,25 +403,24 @@ class RaftLoop(NodeContext):
             self._soft_state(effects.soft_state)
         if effects.snapshot is not None:
             snapshot_term = effects.snapshot.metadata.term
-            self.proposals.in_a_snapshot(snapshot_term)
+            self.proposals.fail_covered_by_snapshot(snapshot_term)
             self._applied_term = max(self._applied_term, snapshot_term)
         if effects.applied and self.proposals.answer(effects.applied):
             self._turn_ended()  # Clients first; the rest of the work can wait.
         if effects.applied_term > self._applied_term:
             # After the answers: entries of former leaders come before this term's.
             self._applied_term = effects.applied_term
-            self.proposals.lost_with_their_leader(effects.applied_term)
+            self.proposals.retry_from_old_terms(effects.applied_term)
         if effects.applied_index:
             self.counters.applied_index = effects.applied_index
             self.owner.entries_applied()
-        for read_state in effects.read_states:
-            self.reads.confirmed(read_state)
-        self.reads.answer()
+        if self.reads.active:
+            for read_state in effects.read_states:
+                self.reads.confirmed(read_state)
+            self.reads.answer()
         if effects.applied_index or effects.snapshot or effects.soft_state:
             self._note_conf_state()
             self.wake()
-        if effects.more:
-            self.schedule()
 
     def _soft_state(self, soft_state: SoftState) -> None:
         self.counters.leader_changes += 1

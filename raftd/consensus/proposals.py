@@ -11,7 +11,7 @@ from struct import Struct
 from typing import Final
 
 from raft import DropReason, ProposalDropped
-from raftd.consensus.admission import Requests
+from raftd.consensus.admission import CROWD, Requests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
 from raftd.consensus.pending import (
@@ -185,7 +185,10 @@ class Proposals(Requests):
         machine: str = "",
     ) -> AdminError | None:
         proposals, config = self._proposals, self._config
-        if (full := self._full(len(proposals))) is not None:
+        waiting = len(proposals)
+        if waiting >= CROWD:
+            self.crowded = True
+        if (full := self._full(waiting)) is not None:
             return full
         if proposals.held_bytes + len(data) > config.max_pending_bytes:
             held, most = proposals.held_bytes, config.max_pending_bytes
@@ -258,11 +261,10 @@ class Proposals(Requests):
         if self._proposals.held:
             self._send_proposals()
 
-    def look(self) -> None:
+    def update_window(self) -> None:
         """Update the limit for proposals that wait."""
         proposals = self._proposals
-        self._admission.look(
-            self._loop.time(),
+        self._update_window(
             self._counters.proposals_applied,
             len(proposals),
             proposals.waiting_since(),
@@ -462,7 +464,7 @@ class Proposals(Requests):
         self._admission.took(now - youngest.started)
         return True
 
-    def lost_with_their_leader(self, term: int) -> None:
+    def retry_from_old_terms(self, term: int) -> None:
         """Propose again what was sent to leaders of earlier terms: it will never be applied."""
         lost = self._proposals.of_earlier_terms(term)
         if not lost:
@@ -480,7 +482,7 @@ class Proposals(Requests):
         self._proposals.give_back([proposal for proposal in lost if now < proposal.hold_until])
         self._schedule()
 
-    def in_a_snapshot(self, term: int) -> None:
+    def fail_covered_by_snapshot(self, term: int) -> None:
         """A snapshot of ``term`` was installed: the outcome of earlier proposals is unknown."""
         words = "this node caught up by a snapshot, which does not name the proposals it holds"
         error = AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words)

@@ -14,17 +14,17 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from raft import Error, ReadState
-from raftd.consensus.admission import Requests
+from raftd.consensus.admission import CROWD, Requests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
 from raftd.consensus.pending import HOLD_ELECTIONS, Client, Read, Told
 from raftwire.errors import AdminError, Code
 
 _CONTEXT: Final = Struct(">QQQ")
-"""Node, incarnation and number of the question."""
+"""Node, incarnation and number of the request."""
 
 
-class _Question(NamedTuple):
+class _Round(NamedTuple):
     """A ReadIndex request that waits for its answer."""
 
     sent: float  # Loop time of the first attempt.
@@ -41,9 +41,10 @@ class Reads(Requests):
         self._clock = context.clock
         self._asked = 0
         self._new: list[Read] = []
-        self._sent: dict[bytes, _Question] = {}
-        self._confirmed: list[tuple[int, int, _Question]] = []
+        self._sent: dict[bytes, _Round] = {}
+        self._confirmed: list[tuple[int, int, _Round]] = []
         self._asked_for = 0  # Reads that wait for the leader's answer, as of the last turn.
+        self.active = False  # Whether any read may wait; if not, a turn leaves this object out.
         self._fresh_at = -math.inf
         self.refreshing = False  # Whether a newer `age` was asked for.
 
@@ -55,6 +56,7 @@ class Reads(Requests):
             return full
         now = self._loop.time()
         self._new.append(Read(client, request_id, data, now, now + seconds))
+        self.active = True
         self._context.schedule()
         return None
 
@@ -78,18 +80,23 @@ class Reads(Requests):
         if self._new and self.can_ask():
             self._ask()
 
-    def look(self) -> None:
-        """Update the limit for reads that wait."""
-        waiting, oldest = 0, math.inf
-        if self._sent or self._confirmed:
-            for question in self._questions():
-                waiting += len(question.reads)
-                oldest = min(oldest, question.sent)
+    def recount(self) -> None:
+        """Count the reads that wait, at the end of a turn."""
+        waiting = 0
+        for read_round in self._rounds():
+            waiting += len(read_round.reads)
         self._asked_for = waiting
-        self._admission.look(self._loop.time(), self._counters.reads, waiting, oldest)
+        self.active = bool(self._new or self._sent or self._confirmed)
+        if waiting >= CROWD or self.crowded:
+            self.update_window()
 
-    def _questions(self) -> list[_Question]:
-        return [*self._sent.values(), *(question for _, _, question in self._confirmed)]
+    def update_window(self) -> None:
+        """Update the limit for reads that wait."""
+        oldest = min((read_round.sent for read_round in self._rounds()), default=math.inf)
+        self._update_window(self._counters.reads, self._asked_for, oldest)
+
+    def _rounds(self) -> list[_Round]:
+        return [*self._sent.values(), *(read_round for _, _, read_round in self._confirmed)]
 
     def can_ask(self) -> bool:
         """Return whether a leader is known and connected."""
@@ -103,11 +110,11 @@ class Reads(Requests):
         reads, self._new = self._new, []
         self._asked += 1
         context = _CONTEXT.pack(self._id, self._incarnation, self._asked)
-        self._send(context, _Question(self._loop.time(), self._clock(), reads))
+        self._send(context, _Round(self._loop.time(), self._clock(), reads))
 
-    def _send(self, context: bytes, question: _Question) -> None:
+    def _send(self, context: bytes, read_round: _Round) -> None:
         again_at = self._loop.time() + self._config.election_timeout
-        self._sent[context] = question._replace(again_at=again_at)
+        self._sent[context] = read_round._replace(again_at=again_at)
         try:
             self._raw.read_index(context)
         except Error:
@@ -116,8 +123,8 @@ class Reads(Requests):
 
     def new_leader(self) -> None:
         """There is a new leader: the former one will not answer, so ask the new one."""
-        for question in self._sent.values():
-            self._new += question.reads
+        for read_round in self._sent.values():
+            self._new += read_round.reads
         self._sent.clear()
 
     def confirmed(self, read_state: ReadState) -> None:
@@ -132,30 +139,30 @@ class Reads(Requests):
         applied = self._raft.raft_log.applied
         confirmed = self._confirmed
         while confirmed and confirmed[0][0] <= applied:
-            _, _, question = heapq.heappop(confirmed)
-            self._fresh_at = max(self._fresh_at, question.asked_at)
-            self._counters.reads += len(question.reads)
-            self._admission.took(self._loop.time() - question.sent)
-            for read in question.reads:
+            _, _, read_round = heapq.heappop(confirmed)
+            self._fresh_at = max(self._fresh_at, read_round.asked_at)
+            self._counters.reads += len(read_round.reads)
+            self._admission.took(self._loop.time() - read_round.sent)
+            for read in read_round.reads:
                 read.client.read_ready(read.request_id, applied, read.data)
 
     def expire(self, now: float) -> None:
         """Refuse the reads whose time is over; ask again for those without an answer."""
         if self._new and not self.can_ask():
             self._new = self._refuse_old(self._new, now)
-        for context, question in list(self._sent.items()):
-            if now <= question.again_at:
+        for context, read_round in list(self._sent.items()):
+            if now <= read_round.again_at:
                 continue
             # The request or its answer was lost, or takes long: ask again with the same context, so
             # that a late answer counts. Otherwise no read would succeed over a slow link.
-            reads = self._refuse_old(question.reads, now)
+            reads = self._refuse_old(read_round.reads, now)
             if reads and self.can_ask():
-                self._send(context, question._replace(reads=reads))
+                self._send(context, read_round._replace(reads=reads))
             else:
                 del self._sent[context]
                 self._new += reads
-        for _, _, question in self._confirmed:
-            question.reads[:] = self._refuse_old(question.reads, now, applied_late=True)
+        for _, _, read_round in self._confirmed:
+            read_round.reads[:] = self._refuse_old(read_round.reads, now, applied_late=True)
 
     def _refuse_old(self, reads: list[Read], now: float, applied_late: bool = False) -> list[Read]:
         hold = math.inf if applied_late else HOLD_ELECTIONS * self._config.election_timeout
@@ -178,8 +185,8 @@ class Reads(Requests):
 
     def _refuse_all(self, error: AdminError) -> None:
         reads, self._new = self._new, []
-        for question in self._questions():
-            reads += question.reads
+        for read_round in self._rounds():
+            reads += read_round.reads
         self._sent.clear()
         self._confirmed.clear()
         for read in reads:

@@ -542,6 +542,8 @@ class PeerSession(Session):
             link.speaks()
         if messages := frame.messages:
             peers.node.receive(peer_id, messages)
+            if len(frame.ListFields()) == 1:
+                return True
         if frame.HasField("forward"):
             peers.node.proposals.receive_forward(peer_id, frame.forward)
         member = not peers.node.raft.ignores(peer_id)

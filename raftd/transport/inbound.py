@@ -143,7 +143,8 @@ class Connection(asyncio.Protocol):
             self.close("bad_frame", str(error))
         except RemoteError as error:
             self.close("bad_message", str(error))
-        self._count_unfinished()
+        if self.held or self._decoder.pending_bytes:
+            self._count_unfinished()
 
     def _count_unfinished(self) -> None:
         """Note how much of a frame is here, and since when it is waited for."""

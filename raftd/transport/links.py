@@ -51,6 +51,14 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
     A message that alone exceeds a frame is left out: the core's size limits make that impossible
     for any that it sends.
     """
+    if len(messages) == 1 and len(messages[0].entries) <= limits.ENTRIES_PER_FRAME_MAX:
+        # The usual case, which needs none of the counting below.
+        encoded = messages[0].SerializeToString()
+        head = _MESSAGES_TAG + varint(len(encoded))
+        if (size := len(head) + len(encoded)) < _JOINED_MAX:
+            return [size.to_bytes(4, "big") + head + encoded]
+        if size <= limits.PEER_FRAME_BYTES_MAX:
+            return [size.to_bytes(4, "big"), head, encoded]
     pieces: list[bytes] = []
     parts: list[bytes] = []
     size = count = entries = 0

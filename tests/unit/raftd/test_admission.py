@@ -98,7 +98,7 @@ class SimulatedCluster:
                 self.propose()
             due -= int(due)
             self.proposals.turn()
-            self.proposals.look()
+            self.proposals.update_window()
             self.proposals.expire(self.now)
             self._answer()
 
@@ -267,7 +267,8 @@ class Readers:
             due -= int(due)
             self.reads.expire(self.now)
             self.reads.turn()
-            self.reads.look()
+            self.reads.recount()
+            self.reads.update_window()
             self._budget = min(self._budget + self.capacity * STEP, self.capacity * STEP)
             while self._asked and self._budget > 0 and self.now - self._asked[0][0] >= self.latency:
                 before = len(self.took)
@@ -303,14 +304,14 @@ def test_a_leader_that_answers_late_is_still_heard() -> None:
 def test_refusals_are_created_once_for_each_window() -> None:
     # Under overload most answers are refusals, so they are created and encoded once.
     admission = Admission("proposals", TIMEOUT)
-    admission.look(10.0, 0, 5_000, 9.0)
+    admission.update(10.0, 0, 5_000, 9.0)
     assert admission.window == 256
     assert admission.refusal(5_000) is admission.refusal(5_001)
-    admission.look(10.1, 50, 5_000, 9.0)
+    admission.update(10.1, 50, 5_000, 9.0)
     assert admission.refusal(5_000).details["value"] == "5000"
-    admission.look(11.05, 50, 0, math.inf)
+    admission.update(11.05, 50, 0, math.inf)
     assert admission.window == 256
-    admission.look(12.2, 50, 0, math.inf)
+    admission.update(12.2, 50, 0, math.inf)
     assert admission.window > 10**9
 
 

@@ -85,7 +85,7 @@ def test_a_proposal_lost_with_its_term_is_not_repeated_unchecked(next_leader):
     leader.proposals.turn()
     leader.log[9:] = [b"of another leader"]
     leader.raft.term, leader.raft.leader_id = 4, next_leader
-    leader.proposals.lost_with_their_leader(4)
+    leader.proposals.retry_from_old_terms(4)
     leader.proposals.turn()
     assert (leader.log[10:], leader.sent) == ([], [])
     assert leader.refusals() == [Code.NOT_LEADER] * 2
