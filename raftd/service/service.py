@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from raft import Error
+from raft import Error, InvariantViolation
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
     Awaited,
@@ -28,7 +28,9 @@ from raftd.service.answers import Answers, NamedQuery
 from raftd.service.authorize import Access
 from raftd.service.budget import Account, Rounds
 from raftd.service.handler import Caller, Handler, handlers_of, seconds_of
-from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
+from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
+from raftd.state_machine.interface import MachineError
+from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import Request, Response, error_from_message, parse_response
@@ -37,6 +39,7 @@ from raftwire.peer import ControlCommand, PeerFrame, Relay
 from raftwire.proto import admin_pb2 as pb
 from raftwire.proto.peer_pb2 import RelayReply
 
+_FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
 _SUBMITTED: Final = Outcome.SUBMITTED.number
 
 
@@ -165,10 +168,13 @@ class Service:
     def contain(self, error: Exception) -> None:
         """Report an unexpected error of one request, which ends no other.
 
-        The handler of the event loop stops the node if the error means that its data is damaged.
+        The node stops if the error means that its data is damaged.
         """
         context = {"message": "a request of a client failed", "exception": error}
         self.member.loop.call_exception_handler(context)
+        # Not left to that handler: an embedded node shares it with its program.
+        if isinstance(error, _FATAL) and not isinstance(error, StoreClosed):
+            self.member.consensus.fail(error)
 
     async def _answer(self, caller: Caller, request: Request, body: str) -> None:
         if body not in self.handlers:
