@@ -360,6 +360,7 @@ class Inbound:
         self._accepted: set[Connection] = set()
         self._excluded: dict[int, tuple[float, float]] = {}
         """By node: until when it is refused, and for how long that was."""
+        self._blocked: frozenset[int] = frozenset()
         self._sweeper: asyncio.TimerHandle | None = None
         self.refused: Counter[str] = Counter()
 
@@ -451,8 +452,16 @@ class Inbound:
         until, _ = self._excluded.get(node_id, (0.0, 0.0))
         return max(0.0, until - asyncio.get_running_loop().time())
 
+    def block(self, node_ids: frozenset[int]) -> None:
+        """Take nothing more from these nodes until the next call: a partition, for tests."""
+        self._blocked = node_ids
+        for connection in [one for one in self._accepted if one.node_id in node_ids]:
+            connection.abort()
+
     def full(self, node_id: int) -> str:
         """Return why a node may open no more connections; empty: it may."""
+        if node_id in self._blocked:
+            return f"node {node_id} is cut off by a test"
         if len(self._accepted) >= limits.PEER_CONNECTIONS_MAX:
             return f"{limits.PEER_CONNECTIONS_MAX} peer connections are open already"
         if sum(one.node_id == node_id for one in self._accepted) >= limits.CONNECTIONS_OF_PEER_MAX:
