@@ -75,7 +75,7 @@ class Target:
     def hello(self, **changes: object) -> Hello:
         """Return a hello that is good but for ``changes``."""
         fields: dict[str, object] = {
-            "magic": MAGIC, "protocol_min": 1, "protocol_max": 1, "cluster_id": self.cluster_id,
+            "magic": MAGIC, "protocol_min": 1, "protocol_max": 2, "cluster_id": self.cluster_id,
             "node_id": self.attacker, "to_node_id": self.id, "incarnation": 7, "kind": Hello.RAFT,
         }  # fmt: skip
         return Hello(**{**fields, **changes})  # type: ignore[arg-type]
@@ -221,7 +221,7 @@ FIRST: dict[str, tuple[Bytes, str]] = {
     "its own id": (lambda t: encode_frame(t.hello(node_id=t.id).SerializeToString()), "same_id"),
     "id 0": (hello(node_id=0), "invalid_request"),
     "to another node": (hello(to_node_id=77), "wrong_node"),
-    "a newer protocol": (hello(protocol_min=2, protocol_max=9), "unsupported_version"),
+    "a newer protocol": (hello(protocol_min=3, protocol_max=9), "unsupported_version"),
     "another state machine": (hello(state_machine="kv"), "state_machine_mismatch"),
 }
 

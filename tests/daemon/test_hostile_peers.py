@@ -49,7 +49,7 @@ class Enemy:
     def hello(self) -> bytes:
         return encode_frame(
             Hello(
-                magic=MAGIC, protocol_min=1, protocol_max=1, cluster_id=self.cluster_id,
+                magic=MAGIC, protocol_min=1, protocol_max=2, cluster_id=self.cluster_id,
                 node_id=self.node_id, to_node_id=self.to, incarnation=1, kind=Hello.RAFT,
             ).SerializeToString()
         )  # fmt: skip

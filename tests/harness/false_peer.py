@@ -87,7 +87,7 @@ class FalsePeer:
         """
         sock = sock or self.connection
         hello = Hello(
-            magic=MAGIC, protocol_min=1, protocol_max=1, cluster_id=self._cluster_id,
+            magic=MAGIC, protocol_min=1, protocol_max=2, cluster_id=self._cluster_id,
             node_id=self.node_id, to_node_id=self.target.id, incarnation=77, kind=kind,
             advertise=self.address,
         )  # fmt: skip

@@ -61,7 +61,7 @@ plant(
         "if lease in deadlines or lease in self._recording:",
         "if False:",
     ),
-    needs=_DEPOSED,
+    needs={**_DEPOSED, "holds_version": 0, "faults": {"transfer": 60.0}},
 )
 plant(
     "lease-ended-by-a-former-leader",

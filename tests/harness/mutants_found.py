@@ -66,6 +66,7 @@ plant(
     "entries are stored without the commit index of an earlier LightReady",
     "search",
     ("raft.raw_node:RawNode.ready", " or (writes and log.committed > self._stored_commit)", ""),
+    ("raft.core:Raft._load", "self._repair_hard_state()", "pass"),
 )
 _LIGHT = {"mode": "core", "styles": ("append",), "flush_ms": (1.0, 10.0)}
 plant(

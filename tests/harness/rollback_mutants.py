@@ -104,6 +104,7 @@ D = plant(
         "rd.hard_state = raft.hard_state()",
         "rd.hard_state = pb.HardState(term=raft.term, vote=raft.vote, commit=log.applied)",
     ),
+    ("raft.core:Raft._load", "self._repair_hard_state()", "pass"),
     needs=_SMALL,
 )
 E = plant(

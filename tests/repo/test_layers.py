@@ -63,7 +63,10 @@ REAL: Final = (
 CONNECTIONS: Final = tuple(
     f"raftwire.{name}"
     for name in [
-        "_endpoints",
+        "endpoints",
+        "_attempts",
+        "_base",
+        "_waits",
         "_route",
         "_channel",
         "_tls",
@@ -124,7 +127,7 @@ RULES = {
             *CONNECTIONS,
         ),
         # Keys are random, and the package imports its clients for type checkers.
-        save=("secrets.token_hex", "raftwire.client", "raftwire.aio"),
+        save=("secrets.token_hex", "raftwire.client", "raftwire.aio", "raftwire.lock"),
     ),
     "the blocking client has no event loop": Rule(
         ("raftwire",),
