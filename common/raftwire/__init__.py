@@ -17,20 +17,23 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from raftwire._socket import InProcess
     from raftwire.aio import AsyncClient
+    from raftwire.async_lock import AsyncLock
     from raftwire.client import Client
+    from raftwire.endpoints import InProcess
     from raftwire.errors import (
         AdminError,
         Code,
         FrameError,
         LocalError,
+        LockLost,
         Outcome,
         RemoteError,
         WireError,
     )
+    from raftwire.kv import Fence
     from raftwire.kv_methods import AsyncKv, Kv
-    from raftwire.lock import AsyncLock, Lock, LockLost
+    from raftwire.lock import Lock
 
 __all__ = [
     "AdminError",
@@ -39,6 +42,7 @@ __all__ = [
     "AsyncLock",
     "Client",
     "Code",
+    "Fence",
     "FrameError",
     "InProcess",
     "Kv",
@@ -53,12 +57,12 @@ __all__ = [
 _HOMES = {
     "AsyncClient": "raftwire.aio",
     "AsyncKv": "raftwire.kv_methods",
-    "AsyncLock": "raftwire.lock",
+    "AsyncLock": "raftwire.async_lock",
     "Client": "raftwire.client",
-    "InProcess": "raftwire._socket",
+    "Fence": "raftwire.kv",
+    "InProcess": "raftwire.endpoints",
     "Kv": "raftwire.kv_methods",
     "Lock": "raftwire.lock",
-    "LockLost": "raftwire.lock",
 }
 
 

@@ -8,7 +8,10 @@ lost is never sent twice; its outcome is reported as unknown.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from functools import lru_cache
+from math import inf
+from time import monotonic
+from typing import Any, Final, NamedTuple, TypeVar
 
 from raftwire.admin import Call, Response
 from raftwire.errors import AdminError, Code, ExitCode, Outcome, RemoteError, facts_of
@@ -22,75 +25,169 @@ _RECONNECT_S: Final = 0.05
 GRACE_S: Final = 0.25
 """How much longer than the deadline told to the node a client waits for the node's own verdict."""
 
-ELSEWHERE: Final = frozenset({Code.NOT_LEADER, Code.NO_LEADER, Code.NOT_MEMBER, Code.SHUTTING_DOWN})
+POLL_STEP_S: Final = 1.0
+"""How often a ``Poll`` is asked for the time that it has left."""
+
+ELSEWHERE: Final = frozenset(
+    {Code.NOT_LEADER, Code.NO_LEADER, Code.NO_QUORUM, Code.NOT_MEMBER, Code.SHUTTING_DOWN}
+)
 """Answers after which another member is the better one to ask."""
+
+_HOPELESS: Final = 1000
+"""Counted as so many failures: an endpoint whose refusal will not pass is tried last."""
+
+_VERDICT_S: Final = 3.5
+"""With the default settings, a node without a leader has refused a write by then. Leaving it
+earlier would turn an outcome that is about to be definite into an unknown one."""
+
+
+class Patience(NamedTuple):
+    """When a request leaves a silent node for another one. All in seconds."""
+
+    #: Silence after which the node is pinged.
+    ping_after: float
+    #: How long the answer to the ping may take.
+    answer_within: float
+    #: A node that answers the ping but has no leader is left after this wait.
+    leaderless_after: float
+    #: The ping is a linearizable read.
+    reads: bool = False
+
+    @property
+    def step(self) -> float:
+        """The time between two checks."""
+        return self.ping_after / 2
+
+
+STREAM_PATIENCE: Final = Patience(2.0, 2.0, 0.0, reads=True)
+
+
+@lru_cache(maxsize=64)
+def patience_of(timeout: float, rounds: int, leaderless_after: float | None) -> Patience:
+    """Return the patience of a call. It doubles with each round: all members may just be slow."""
+    ping_after = min(max(timeout / 8, 0.15), 0.5) * 2 ** min(rounds, 10)
+    if leaderless_after is None:
+        leaderless_after = max(_VERDICT_S, timeout / 2) if timeout < 20 else 10.0
+    return Patience(ping_after, 2 * ping_after, leaderless_after)
+
+
+def connect_seconds(left: float, attempts: Attempts | None) -> float:
+    """Return how long one endpoint may take to connect and greet, of the seconds that are left."""
+    rounds = min(attempts.rounds, 10) if attempts else 0
+    return min(max(left / 3, 0.5), 1.5) * 2.0**rounds
 
 
 class Attempts:
-    """The attempts to get one call answered, up to a deadline on the caller's monotonic clock."""
+    """The attempts to get one call answered, up to a deadline on the caller's monotonic clock.
+
+    Args:
+        call, deadline: What is attempted, and until when.
+        sockets: The number of endpoints that can answer.
+        spare: Further connections that may reach another member through a load balancer.
+        retries: As ``raftwire.Client``.
+    """
 
     def __init__(
-        self, call: Call[Any], deadline: float, *, sockets: int, retries: bool = True
+        self,
+        call: Call[Any],
+        deadline: float,
+        *,
+        sockets: int,
+        spare: int = 0,
+        retries: bool = True,
     ) -> None:
         self.deadline = deadline
+        #: How often each endpoint has failed this call.
+        self.failures: dict[str, int] = {}
+        #: An earlier attempt may have been applied, whatever the later ones say.
+        self.unknown = False
         self._call = call
         self._retries = retries
-        self._others = sockets > 1
+        self._sockets = sockets
+        self._spare = spare
         self._backoff = _BACKOFF_FIRST_S
-        # One more than there are sockets: the first may be a connection that died while idle.
-        self._connects_left = sockets
-        # What is known of each socket that could not be asked.
+        self._blamed = 0
+        # Connections that failed since the last answer of a node.
+        self._connects = 0
+        # What is known of each endpoint that could not be asked.
         self._unreached: dict[str, AdminError] = {}
-        # An earlier attempt may have been applied, whatever the later ones say.
-        self._unknown = False
+
+    @property
+    def rounds(self) -> int:
+        """How often all members have been tried."""
+        return self._blamed // max(self._sockets, 2 if self._spare else 1)
+
+    def blame(self, endpoint: str, error: AdminError) -> None:
+        """Note that the next attempt should use another connection."""
+        self._blamed += 1
+        weight = 1 if error.retryable or error.code in ELSEWHERE else _HOPELESS
+        self.failures[endpoint] = self.failures.get(endpoint, 0) + weight
 
     def after(self, error: AdminError, now: float) -> float:
         """Return how long to wait before the next attempt, seconds; raise if there is none."""
-        call = self._call
         unknown = error.outcome is Outcome.UNKNOWN
-        self._unknown = self._unknown or (unknown and call.writes)
+        self.unknown = self.unknown or (unknown and self._call.writes)
         if "socket" in error.details:
             self._unreached[error.details["socket"]] = error
-            again = error.code == Code.CONNECT or self._others
-            if again and not unknown and self._connects_left > 0:
+            if not unknown and now < self.deadline and self._may_connect(error):
                 # Nothing was asked yet, so asking another member is not a retry.
-                self._connects_left -= 1
+                self._connects += 1
                 return 0.0
-        if not (self._retries and error.retryable and self._may_repeat(error)):
-            raise self._final(error)
+        else:
+            self._connects = 0
+        if not (self._retries and self._may_repeat(error)):
+            raise self.final(error)
         delay = max(self._backoff, error.retry_after_ms / 1000)
         self._backoff = min(self._backoff * 2, _BACKOFF_MAX_S)
         if now + delay >= self.deadline:
-            raise self._final(error)
+            raise self.final(error)
         return delay
 
+    def _may_connect(self, error: AdminError) -> bool:
+        # One more than there are endpoints: the first may be a connection that died while idle.
+        if error.code == Code.CONNECT:
+            return self._connects < self._sockets + self._spare
+        return self._sockets > 1 and self._connects < self._sockets
+
     def _may_repeat(self, error: AdminError) -> bool:
-        call = self._call
+        call, others = self._call, self._sockets + self._spare > 1
+        if error.code == Code.NOT_MEMBER:
+            # The node was removed, or has not been added yet.
+            untried = self._blamed < self._sockets + self._spare
+            return others and untried and error.outcome is Outcome.NOT_APPLIED
+        if not error.retryable:
+            return False
         if error.code == Code.CONNECT:
             # Only for a write with a key it is worth waiting until a daemon starts again.
-            return call.writes and call.repeatable
+            return error.details.get("errno") == "ETIMEDOUT" or (call.writes and call.repeatable)
         if call.repeatable:
             return True
-        if error.code == Code.NOT_LEADER and not self._others:
+        if error.code == Code.NOT_LEADER and not others:
             # It was not to be forwarded, and there is no other member to ask.
             return False
         refused = facts_of(error.code).exit_code in (ExitCode.NO_LEADER, ExitCode.OVERLOADED)
         return refused and error.outcome is Outcome.NOT_APPLIED
 
-    def _final(self, error: AdminError) -> AdminError:
+    def final(self, error: AdminError) -> AdminError:
+        """Return the error of all attempts together."""
         if "socket" in error.details and len(self._unreached) > 1:
+            # A refused certificate says more than a member that is down.
+            lasting = (one for one in self._unreached.values() if not one.retryable)
+            cause = error if error.outcome is Outcome.UNKNOWN else next(lasting, error)
             error = AdminError(
-                error.code,
+                cause.code,
                 "; ".join(one.message for one in self._unreached.values()),
-                hint=error.hint,
+                hint=cause.hint,
                 outcome=error.outcome,
+                retryable=error.retryable,
                 details={"sockets": " ".join(self._unreached)},
             )
-        if not self._unknown or error.outcome is Outcome.UNKNOWN:
+        if not self.unknown or error.outcome is Outcome.UNKNOWN:
             return error
         return AdminError(
-            Code.TIMEOUT_UNKNOWN,
+            Code.CANCELLED if error.code == Code.CANCELLED else Code.TIMEOUT_UNKNOWN,
             f"the outcome of an earlier attempt is unknown; the last one failed: {error.message}",
+            outcome=Outcome.UNKNOWN,
             details={**error.details, "last_code": error.code},
         )
 
@@ -99,32 +196,60 @@ class Reading:
     """The connections of one stream: when the next one is opened, and whether there is one.
 
     At its start a stream is asked for again like any request. Later, when its connection ends,
-    another one continues behind the last answer, if that is found within ``patience`` seconds.
+    another one continues after the last answer, if that is found within ``patience`` seconds.
+
+    Args:
+        begin: Makes the attempts to open the stream.
+        resumable: Another connection can continue it.
+        has_choice: Another connection may reach another member.
+        patience: See above.
+        timeout: The longest wait for the next item, over all connections; None: without limit.
     """
 
-    def __init__(self, begin: Callable[[], Attempts], *, resumable: bool, patience: float) -> None:
+    def __init__(
+        self,
+        begin: Callable[[], Attempts],
+        *,
+        resumable: bool,
+        has_choice: bool,
+        patience: float,
+        timeout: float | None,
+    ) -> None:
+        self.attempts = begin()
+        self.timeout = timeout
+        #: When the wait for the next item ends.
+        self.deadline = inf
+        #: When the last connection was opened.
+        self.tried_at = 0.0
         self._begin = begin
-        self._attempts = begin()
         self._resumable = resumable
+        self._ends = {Code.CONNECT, Code.SHUTTING_DOWN, *(ELSEWHERE if has_choice else ())}
         self._patience = patience
         self._answered = self._lost = False
-        self.tried_at = 0.0
-        """When the last connection was opened."""
+        self.delivered()
 
     def answered(self) -> None:
+        """Note that the present connection works."""
         self._answered, self._lost = True, False
+
+    def delivered(self) -> None:
+        """Note that the reader has got an item, and waits for the next."""
+        if self.timeout is not None:
+            self.deadline = monotonic() + self.timeout + GRACE_S
 
     def after(self, error: AdminError, now: float) -> float:
         """Return how long to wait before the next connection, seconds; raise if there is none."""
+        if now >= self.deadline:
+            raise error
         if self._answered:
-            ended = error.code in (Code.CONNECT, Code.SHUTTING_DOWN)
+            ended = error.code in self._ends
             if not self._resumable or not (ended or self._lost):
                 raise error
             if not self._lost or now - self.tried_at > self._patience:
-                self._lost, self._attempts = True, self._begin()
-            if ended and now + _RECONNECT_S < self._attempts.deadline:
+                self._lost, self.attempts = True, self._begin()
+            if ended and now + _RECONNECT_S < self.attempts.deadline:
                 return _RECONNECT_S
-        return self._attempts.after(error, now)
+        return min(self.attempts.after(error, now), self.deadline - now)
 
 
 def read_answer(call: Call[T], response: Response) -> T:
@@ -147,7 +272,27 @@ def timed_out(call: Call[Any], timeout_s: float) -> AdminError:
 
 def not_taken(path: str) -> AdminError:
     """Return the error of a request that could not be sent as a whole; it has no effect."""
-    return AdminError(Code.TIMEOUT, f"{path} did not take the whole request in time")
+    message = f"{path} did not take the whole request in time"
+    return AdminError(Code.TIMEOUT, message, details={"socket": path})
+
+
+def not_greeted(endpoint: str) -> AdminError:
+    """Return the error of a connection on which the client's greeting was not answered."""
+    return AdminError(
+        Code.CONNECT,
+        f"{endpoint} does not answer: the node is suspended, overloaded or cut off, or this is "
+        "another service",
+        hint="check the address; see `raftctl doctor` on the node's host",
+        details={"socket": endpoint, "errno": "ETIMEDOUT"},
+    )
+
+
+def abandoned(call: Call[Any], why: AdminError) -> AdminError:
+    """Return the error of a request that was sent, and leaves its node without an answer."""
+    if not call.writes:
+        return why
+    message = f"{why.message}: the request may or may not have been applied"
+    return AdminError(Code.CONNECTION_LOST_UNKNOWN, message, details=why.details)
 
 
 def wrong_answer(call: Call[Any], error: RemoteError) -> AdminError:

@@ -1,108 +1,61 @@
-"""What both clients do before a request leaves: choose and check a socket, and encode."""
+"""Makes the sockets of both clients, and says why one could not be connected."""
 
 from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
-from functools import partial
-from time import monotonic
-from typing import Any, Final, Self
+from typing import Any, Final
 
-from raftwire import admin
-from raftwire._attempts import Attempts, Reading
-from raftwire.admin import Call, Stream
 from raftwire.credentials import credentials_of, trusted_owner
-from raftwire.errors import AdminError, Code, LocalError
-from raftwire.frame import encode_frame
-from raftwire.limits import REQUEST_TIMEOUT_MS, SOCKET_PATH_BYTES_MAX
-
-SocketPath = str | os.PathLike[str]
+from raftwire.endpoints import InProcess, Url, is_url
+from raftwire.errors import AdminError, Code
+from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
 RECEIVE_BYTES: Final = 256 * 1024
 
+_UNPROVEN_CONNECT_S: Final = 0.3
+"""How long to wait for an advertised address that never worked: it may be behind a firewall."""
 
-class InProcess(str):
-    """An endpoint in this process, taken wherever a socket's path is.
+_KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+"""Ends connections to a vanished host that the client itself does not ping."""
 
-    Args:
-        name: Stands for it in error messages.
-        connect: Returns a socket whose other end a node serves, or raises OSError or AdminError.
-            It is called from any thread and must not wait.
-    """
-
-    connect: Callable[[], socket.socket]
-
-    def __new__(cls, name: str, connect: Callable[[], socket.socket]) -> Self:
-        """Make an endpoint that equals its name."""
-        endpoint = super().__new__(cls, name)
-        endpoint.connect = connect
-        return endpoint
+Address = tuple[socket.AddressFamily, Any]
 
 
-class Sockets:
-    """The sockets of a client, and its settings: see ``raftwire.Client``."""
+def resolve(url: Url, flags: int = 0) -> list[Address]:
+    """Return the addresses of a host; this may block."""
+    found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM, flags=flags)
+    return [(family, address) for family, _, _, _, address in found]
 
-    def __init__(
-        self,
-        *sockets: SocketPath | Sequence[SocketPath],
-        timeout: float = REQUEST_TIMEOUT_MS / 1000,
-        no_forward: bool = False,
-        retries: bool = True,
-    ) -> None:
-        self.sockets: list[str] = []
-        for item in sockets:
-            paths = [item] if isinstance(item, str | os.PathLike) else item
-            self.sockets.extend(os.fspath(path) for path in paths)
-        if not self.sockets:
-            raise LocalError("a client needs at least one socket path")
-        self.timeout = timeout
-        self.no_forward = no_forward
-        self.retries = retries
-        self.last: admin.Response | None = None
-        self._at = 0
-        self._start()
 
-    def _start(self) -> None:
-        """Begin without a connection."""
+def numeric_addresses(url: Url) -> list[Address]:
+    """Return the address of a host that is given as a number; none for a name."""
+    if ":" in url.host or url.host.replace(".", "").isdigit():
+        return resolve(url, socket.AI_NUMERICHOST)
+    return []
 
-    @property
-    def _path(self) -> str:
-        return self.sockets[self._at]
 
-    def _turn(self) -> None:
-        """Let the next connection go to the next socket."""
-        self._at = (self._at + 1) % len(self.sockets)
+def tcp_socket(family: socket.AddressFamily) -> socket.socket:
+    """Return an unconnected socket that does not block."""
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock.setblocking(False)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEPALIVE.items():
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    return sock
 
-    def _attempts(self, call: Call[Any], deadline: float | None = None) -> Attempts:
-        """Return the attempts to get a call answered; by default within the client's time."""
-        if deadline is None:
-            deadline = monotonic() + self.timeout
-        return Attempts(call, deadline, sockets=len(self.sockets), retries=self.retries)
 
-    def _reading(self, stream: Stream[Any]) -> Reading:
-        begin = partial(self._attempts, stream.call)
-        return Reading(begin, resumable=stream.resumable, patience=self.timeout)
-
-    def _timeout(self, stream: Stream[Any]) -> float | None:
-        """Return how long to wait for each answer, seconds; None: without limit."""
-        timeout = stream.call.timeout
-        return self.timeout if timeout is None and not stream.endless else timeout
-
-    def _encode(self, call: Call[Any], request_id: int, seconds: float | None) -> bytes:
-        """Return a request as a frame; ``seconds``: how long to wait for an answer."""
-        request = call.request
-        request.id = request_id
-        request.deadline_ms = 0 if seconds is None else max(1, int(seconds * 1000))
-        request.protocol = admin.PROTOCOL_MAX
-        request.no_forward = self.no_forward
-        return encode_frame(request.SerializeToString())
+def connect_limit(seconds: float, addresses: int, *, unproven: bool) -> float:
+    """Return how long to wait for the first of a host's addresses that are left to try."""
+    return max(0.001, min(seconds / addresses, _UNPROVEN_CONNECT_S if unproven else 60.0))
 
 
 def connect(path: str) -> socket.socket:
-    """Return a connected socket that does not block, or raise an AdminError. It never waits."""
+    """Return a connected local socket that does not block, or raise an AdminError at once."""
     try:
         if isinstance(path, InProcess):
             sock = path.connect()
@@ -150,10 +103,14 @@ def check_server(path: str, sock: socket.socket) -> None:
 def cannot_connect(path: str, error: OSError) -> AdminError:
     """Return the error of a socket that could not be connected to, with what that means."""
     code, hint = Code.CONNECT, None
+    if is_url(path):
+        return _cannot_reach(path, error)
     if error.errno in (EACCES, EPERM):
         code, why = Code.PERMISSION, "no permission to connect"
     elif error.errno == ENOENT:
         why = "no such socket: raftd does not run here"
+        if "/" not in path and path.rpartition(":")[2].isdigit() and ":" in path:
+            hint = f"for a client port, write https://{path}"
     elif error.errno == ECONNREFUSED:
         why = "no process listens: raftd has ended without removing its socket"
         hint = "start raftd again, or remove the file"
@@ -164,3 +121,19 @@ def cannot_connect(path: str, error: OSError) -> AdminError:
         why = f"cannot connect: {error.strerror or error}"
     details = {"socket": path, "errno": errorcode.get(error.errno or 0, "")}
     return AdminError(code, f"{path}: {why}", hint=hint, details=details)
+
+
+def _cannot_reach(url: str, error: OSError) -> AdminError:
+    name = errorcode.get(error.errno or 0, "")
+    hint = "check the address, and the network between here and there"
+    if isinstance(error, socket.gaierror):
+        name, why = "", f"the host name does not resolve: {error.strerror}"
+    elif isinstance(error, TimeoutError):
+        name, why = "ETIMEDOUT", "the host does not answer: it is down, or packets are dropped"
+    elif error.errno == ECONNREFUSED:
+        why = "connection refused: nothing listens on this port"
+        hint = "is raftd running, and is this the port of its --client-listen?"
+    else:
+        why = f"cannot connect: {error.strerror or error}"
+    details = {"socket": url, "errno": name}
+    return AdminError(Code.CONNECT, f"{url}: {why}", hint=hint, details=details)

@@ -8,7 +8,7 @@ return its result. The daemon uses ``parse_request``, ``error_response`` and the
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from typing import Any, Final, Generic, Literal, NamedTuple, Self, TypedDict, TypeVar, Unpack, cast
 
 from raftwire.encoding import parse
@@ -93,20 +93,20 @@ class Call(NamedTuple, Generic[T]):
 
 
 class Stream(ABC, Generic[T]):
-    """A question with many answers: what to ask next, and what an answer holds. Sans-I/O.
+    """A request with many answers: what to ask next, and what an answer holds. Sans-I/O.
 
     Args:
         call: The first request. Its ``timeout`` is for each answer.
 
     Attributes:
-        call: The request that continues behind the answers that were taken.
+        call: The request that continues after the answers that were taken.
         revision: Of the key-value store, up to which it has been read.
     """
 
     #: Each request has one answer, and the next request asks for what follows. Otherwise one
     #: request has many answers.
     paged = False
-    #: When a connection ends, another one continues behind the last answer.
+    #: When a connection ends, another one continues after the last answer.
     resumable = True
     #: There may be no next answer for any time.
     endless = False
@@ -128,6 +128,29 @@ class Whole(Stream[Any], Generic[T]):
     @abstractmethod
     def result(self) -> T:
         """Return the result, once all answers have been taken."""
+
+
+class Pause(NamedTuple):
+    """A step that waits."""
+
+    seconds: float
+
+
+class Poll(NamedTuple):
+    """A step that follows a quiet stream for a while, on a connection that it may share.
+
+    Its result is the first answer that is wanted, or None when the time is up. It is tried once.
+    """
+
+    call: Call[Any]
+    wanted: Callable[[Any], object]
+    #: Returns the seconds left. It is asked at least once a second, so it may use another clock.
+    left: Callable[[], float]
+
+
+Steps = Generator[Call[Any] | Whole[Any] | Pause | Poll, Any, T]
+"""An operation of several requests. The client carries out each step that is yielded, and sends
+its result into the generator, or throws its AdminError."""
 
 
 class Proposed(NamedTuple):
@@ -287,7 +310,7 @@ def log_read(
 ) -> Call[pb.LogReadReply]:
     """Yield the log entries of ``[from_index, to_index)``.
 
-    When its connection ends, another one continues behind the last entry, through any socket; only
+    When its connection ends, another one continues after the last entry, through any socket; only
     with ``uncommitted`` it does not, as those entries may be replaced.
 
     Args:
@@ -478,9 +501,12 @@ def snapshot_list(*, timeout: float | None = None) -> Call[pb.SnapshotListReply]
     return _read(pb.SnapshotListReply, timeout, snapshot_list=pb.SnapshotListRequest())
 
 
-def snapshot_save(*, timeout: float | None = None) -> Call[pb.SnapshotSaveReply]:
-    """Read a new snapshot, as a stream."""
-    return _read(pb.SnapshotSaveReply, timeout, snapshot_save=pb.SnapshotSaveRequest())
+def snapshot_save(
+    *, allow_stale: bool = False, timeout: float | None = None
+) -> Call[pb.SnapshotSaveReply]:
+    """Read a new snapshot, as a stream; with ``allow_stale`` also one that may not be current."""
+    body = pb.SnapshotSaveRequest(allow_stale=allow_stale)
+    return _read(pb.SnapshotSaveReply, timeout, snapshot_save=body)
 
 
 def compact(

@@ -4,46 +4,46 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable, Iterator
-from contextlib import aclosing, suppress
-from functools import cached_property
-from itertools import islice
-from math import inf
-from os import getpid, read
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from contextlib import aclosing, closing
+from functools import cached_property, partial
+from itertools import count, islice
+from os import getpid
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from raftwire import admin
 from raftwire._attempts import (
-    ELSEWHERE,
     GRACE_S,
+    POLL_STEP_S,
     Attempts,
-    connection_lost,
-    not_taken,
-    read_answer,
+    Patience,
+    Reading,
+    abandoned,
     timed_out,
-    wrong_answer,
 )
-from raftwire._socket import RECEIVE_BYTES, Sockets, connect
-from raftwire.admin import Call, Proposed, Response, Stream, Wait, Whole
-from raftwire.errors import AdminError, Code, LocalError, RemoteError
-from raftwire.frame import FrameDecoder
-from raftwire.limits import ADMIN_RESPONSE_BYTES_MAX
+from raftwire._base import BaseClient
+from raftwire._link import Link, settle, wait_on
+from raftwire._route import Scope, scope_of
+from raftwire._waits import Waits, cancelled
+from raftwire.admin import Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait, Whole
+from raftwire.errors import AdminError, Code, LocalError, Outcome
+from raftwire.limits import ADMIN_TASKS_MAX
 from raftwire.methods import Asyncio, Requests
 from raftwire.streams import Answers, AsyncItems
 
 if TYPE_CHECKING:
+    from raftwire.async_lock import AsyncLock
     from raftwire.kv import KeyValue
     from raftwire.kv_methods import AsyncKv
-    from raftwire.lock import AsyncLock
 
 T = TypeVar("T")
 
-_WRITE_FRAMES: Final = 64
-"""Requests in one write at most: the node works on these while the program makes the next ones."""
+_POLLS_PER_LINK_MAX: Final = ADMIN_TASKS_MAX // 4
+"""Locks that watch their keys over one connection; the node must still take their renewals."""
 
 
-class AsyncClient(Sockets, Requests, Asyncio):
+class AsyncClient(BaseClient, Requests, Asyncio):
     """An asyncio client of one or several nodes of a cluster.
 
         async with AsyncClient("/run/raftd/1.sock") as client:
@@ -56,6 +56,7 @@ class AsyncClient(Sockets, Requests, Asyncio):
 
     Args:
         sockets, timeout, no_forward, retries: As ``raftwire.Client``.
+        cacert, cert, key, ssl_context, cluster_id, discover: As ``raftwire.Client``.
 
     Attributes:
         last: The last answer's envelope: node, leader, term, cluster_id, as_of_ms.
@@ -63,17 +64,9 @@ class AsyncClient(Sockets, Requests, Asyncio):
     """
 
     def _start(self) -> None:
-        self._link: _Link | None = None
+        # By endpoint and number. Only a client with very many locks has a number above 0.
+        self._links: dict[tuple[str, int], Link] = {}
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
-        # One request connects, the others wait for it.
-        self._dialing = asyncio.Lock()
-
-    @classmethod
-    def like(cls, other: Sockets) -> Self:
-        """Return a client with the sockets and settings of another one."""
-        return cls(
-            other.sockets, timeout=other.timeout, no_forward=other.no_forward, retries=other.retries
-        )
 
     @cached_property
     def kv(self) -> AsyncKv:
@@ -87,25 +80,25 @@ class AsyncClient(Sockets, Requests, Asyncio):
         name: str,
         value: bytes | str = b"",
         *,
-        ttl: int = 10,
+        ttl: float = 10,
         timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncLock:
-        """Return a lock that one client at a time holds; use it in an ``async with`` statement.
+        """Return a lock that one client at a time holds; see ``raftwire.AsyncLock``.
 
-        See ``raftwire.Client.lock``. If the lock is lost, the block is cancelled.
+        Use it in an ``async with`` statement, or await ``acquire()``.
         """
-        from raftwire.lock import AsyncLock
+        from raftwire.async_lock import AsyncLock
 
-        return AsyncLock(self.kv, name, value, ttl=ttl, timeout=timeout)
+        return AsyncLock(self.kv, name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
 
     elect = lock
 
-    async def holder(self, name: str) -> KeyValue | None:
+    async def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
         """Return the holder of a lock; see ``raftwire.Client.holder``."""
-        from raftwire.kv import lock_claims
+        from raftwire._claim import holder
 
-        pairs = [pair async for pair in self.kv.range(name + "/")]
-        return next(iter(lock_claims(pairs, name)), None)
+        return await self.call(holder(name, timeout))
 
     async def __aenter__(self) -> Self:
         return self
@@ -114,154 +107,244 @@ class AsyncClient(Sockets, Requests, Asyncio):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the connection. The client may be used again; it then connects again."""
+        """Close the connections; calls that wait in other tasks fail with CANCELLED.
+
+        Locks that are held stay held. The client may be used again; it then connects again.
+        """
         self._own()
-        link, self._link = self._link, None
-        if link is not None:
+        self._end_waits()
+        links, self._links = self._links, {}
+        for link in links.values():
             link.close()
-            # The transport closes in the next turn of the loop.
-            await asyncio.sleep(0)
+        # Transports close in the next turn of the loop.
+        await asyncio.sleep(0)
 
     def _own(self) -> None:
-        """Leave alone the connection of another process, or of an event loop that has ended."""
+        """Leave alone the connections of another process, or of an event loop that has ended."""
         owner, before = (getpid(), asyncio.get_running_loop()), self._owner
         if owner != before:
             if before is not None and before[0] == owner[0] and before[1].is_running():
                 raise LocalError("another running event loop uses this client: make one for each")
-            self._link, self._owner, self._dialing = None, owner, asyncio.Lock()
+            self._links, self._owner = {}, owner
+            if before is not None:
+                self._waits = Waits()
 
-    async def call(self, call: Call[T] | Whole[T], timeout: float | None = None) -> T:
+    # ---- one request -----------------------------------------------------------------------------
+
+    async def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
         """Send a request, made by a function of ``raftwire.admin``, and return its result."""
-        if isinstance(call, Whole):
-            async for _ in self.read(call):
+        self._own()
+        return await self._perform(call, self._waits, timeout)
+
+    def _perform(
+        self, work: Call[T] | Whole[T] | Steps[T], waits: Waits, timeout: float | None = None
+    ) -> Coroutine[Any, Any, T]:
+        if isinstance(work, Call):
+            return self._call(work, waits, timeout)
+        if isinstance(work, Whole):
+            return self._whole(work, waits)
+        return self._run(work, waits, timeout)
+
+    async def _whole(self, whole: Whole[T], waits: Waits) -> T:
+        async with aclosing(self._items(whole, waits)) as items:
+            async for _ in items:
                 pass
-            return call.result()
+        return whole.result()
+
+    async def _run(self, steps: Steps[T], waits: Waits, timeout: float | None) -> T:
+        self._own()
+        result: Any = None
+        failure: AdminError | None = None
+        with closing(steps):
+            while True:
+                try:
+                    step = steps.send(result) if failure is None else steps.throw(failure)
+                except StopIteration as end:
+                    value: T = end.value
+                    return value
+                result = failure = None
+                try:
+                    if isinstance(step, Pause):
+                        await _sleep(step.seconds, waits)
+                    elif isinstance(step, Poll):
+                        result = await self._poll(step, waits)
+                    else:
+                        result = await self._perform(step, waits, timeout)
+                except AdminError as error:
+                    failure = error
+
+    async def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
-        deadline = monotonic() + timeout
+        now, scope = monotonic(), scope_of(call)
+        deadline = now + timeout
         attempts: Attempts | None = None
-        self._own()
         while True:
-            link = self._link
+            endpoint = self._route.pick(scope, attempts.failures if attempts else None)
+            link = self._link_to(endpoint, now)
+            channel = link.channel
+            link.users += 1
             try:
-                if link is None or link.closed:
-                    link = await self._connect()
-                return await self._ask(link, call, deadline, timeout)
+                waits.check()
+                if not (link.writable and channel.prepare(call, now)):
+                    connect_by = self._connect_by(deadline + GRACE_S, attempts)
+                    await link.prepare(call, connect_by, deadline, waits)
+                    now = monotonic()
+                request_id = channel.send(call.request, deadline - now, no_forward=self.no_forward)
+                link.flush_soon()
+                patience = self._patience(call, scope, timeout, attempts)
+                response = await _receive(
+                    link, call, request_id, deadline + GRACE_S, patience, now, waits
+                )
+                if response is None:
+                    raise timed_out(call, timeout)
+                result: T = self._result(call, response, channel)
             except AdminError as error:
-                if attempts is None:
-                    attempts = self._attempts(call, deadline)
+                attempts = attempts or self._attempts(call, deadline)
+                if waits.ended:
+                    unknown = attempts.unknown or error.outcome is Outcome.UNKNOWN
+                    raise cancelled(unknown=unknown) from None
+                if self._blames(error, scope):
+                    self._leave(link)
+                    attempts.blame(endpoint, error)
                 delay = attempts.after(error, monotonic())
-                if error.code in ELSEWHERE and link is not None and len(self.sockets) > 1:
-                    # Other requests may still wait for their answers there.
-                    link.retire()
-                    if self._link is link:
-                        self._link = None
-                        self._turn()
-            await asyncio.sleep(delay)
-
-    async def _ask(self, link: _Link, call: Call[T], deadline: float, timeout: float) -> T:
-        if not link.writable.is_set():
+            else:
+                return result
+            finally:
+                link.release()
             try:
-                async with asyncio.timeout(max(deadline - monotonic(), 0.001)):
-                    await link.writable.wait()
-            except TimeoutError:
-                raise not_taken(link.path) from None
-        if link.closed:
-            raise link.lost(call, sent=False)
-        request_id = link.last_id = link.last_id + 1
-        frame = self._encode(call, request_id, deadline - monotonic())
-        waiter = link.send(request_id, frame, deadline + GRACE_S)
+                await _sleep(delay, waits)
+            except AdminError as error:
+                raise attempts.final(error) from None
+            now = monotonic()
+
+    async def _poll(self, poll: Poll, waits: Waits) -> Any:
+        call, endpoint, since = poll.call, self._route.pick(Scope.LEADER), monotonic()
+        links = (self._link_to(endpoint, since, number) for number in count())
+        link = next(link for link in links if link.users < _POLLS_PER_LINK_MAX)
+        channel, patience, request_id = link.channel, self._stream_patience(), 0
+        link.users += 1
         try:
-            response = await waiter
-        except TimeoutError:
-            raise timed_out(call, timeout) from None
+            deadline = since + max(poll.left(), GRACE_S)
+            await link.prepare(call, self._connect_by(deadline, None), deadline, waits)
+            request_id = link.subscribe(call.request, None)
+            while (left := poll.left()) > 0:
+                until = monotonic() + min(left, POLL_STEP_S)
+                response = await _receive(link, call, request_id, until, patience, since, waits)
+                if response and poll.wanted(answer := self._result(call, response, channel)):
+                    return answer
+        except AdminError as error:
+            waits.check()
+            if self._blames(error, Scope.LEADER):
+                self._leave(link)
+            raise
         finally:
-            link.forget(request_id)
-        if response is None:
-            raise link.lost(call)
-        self.last = response
-        return read_answer(call, response)
+            link.unsubscribe(request_id)
+            link.release()
+        return None
 
-    async def _connect(self) -> _Link:
-        async with self._dialing:
-            if self._link is not None:
-                if not self._link.closed:
-                    return self._link
-                self._link = None
-                self._turn()
-            path = self._path
-            loop = asyncio.get_running_loop()
-            try:
-                sock = connect(path)
-            except AdminError:
-                self._turn()
-                raise
-            _, link = await loop.create_unix_connection(lambda: _Link(loop, path), sock=sock)
-            self._link = link
-            return link
+    # ---- connections -----------------------------------------------------------------------------
+
+    def _link_to(self, endpoint: str, now: float, number: int = 0) -> Link:
+        """Return the shared connection to an endpoint; it may not be connected yet."""
+        link = self._links.get((endpoint, number))
+        if link is not None:
+            if link.channel.is_reusable(now) and not link.retired:
+                return link
+            link.retire()
+        link = self._links[endpoint, number] = self._new_link(endpoint)
+        return link
+
+    def _new_link(self, endpoint: str, *, exclusive: bool = False) -> Link:
+        unproven = self._route.is_unproven(endpoint)
+        return Link(self._channel(endpoint), unproven=unproven, exclusive=exclusive)
+
+    def _leave(self, link: Link) -> None:
+        """Prefer other endpoints; through a load balancer, a new connection."""
+        if not link.retired:
+            self._route.failed(link.channel.endpoint)
+            # Other requests may still wait for their answers there.
+            link.retire()
+
+    # ---- streams ---------------------------------------------------------------------------------
 
     def stream(self, call: Call[T], timeout: float | None = None) -> AsyncItems[T]:
         """Send a request with many answers; see ``raftwire.Client.stream``."""
         return self.read(Answers(call._replace(timeout=timeout)))
 
-    async def _answers(self, call: Call[T], timeout: float | None) -> AsyncGenerator[T]:
-        # A plain socket: a transport drops what has arrived when a write fails.
-        path, loop = self._path, asyncio.get_running_loop()
-        sock = connect(path)
-        decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
-        inbox: deque[Response] = deque()
-        try:
-            with suppress(ConnectionError):  # The node says why it has closed the connection.
-                async with asyncio.timeout(self.timeout):
-                    await loop.sock_sendall(sock, self._encode(call, 1, timeout))
-            more = True
-            while more:
-                while not inbox:
-                    await asyncio.sleep(0)  # Other tasks run even if there is always more to read.
-                    async with asyncio.timeout(None if timeout is None else timeout + GRACE_S):
-                        data = await loop.sock_recv(sock, RECEIVE_BYTES)
-                    if not data:
-                        raise connection_lost(call, path)
-                    inbox.extend(map(admin.parse_response, decoder.feed(data)))
-                self.last = response = inbox.popleft()
-                more = response.more
-                yield read_answer(call, response)
-        except TimeoutError:
-            raise timed_out(call, timeout or self.timeout) from None
-        except OSError:
-            raise connection_lost(call, path) from None
-        except RemoteError as error:
-            raise wrong_answer(call, error) from None
-        finally:
-            sock.close()
-
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
         """Return an iterator of what a stream holds; what makes streams is in ``methods``."""
-        return AsyncItems(stream, self._items(stream))
+        waits = Waits()
+        return AsyncItems(stream, self._until_closed(stream, waits), waits)
 
-    async def _items(self, stream: Stream[T]) -> AsyncGenerator[T]:
-        timeout = self._timeout(stream)
+    async def _until_closed(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
+        """Yield the items; closing the iterator ends them, closing the client is an error."""
+        self._own()
+        client_waits = self._waits
+        waits.attach(client_waits)
+        try:
+            async with aclosing(self._items(stream, waits)) as items:
+                async for item in items:
+                    yield item
+        except AdminError:
+            if client_waits.ended or not waits.ended:
+                raise
+        finally:
+            waits.detach()
+
+    async def _items(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
         if stream.paged:
             while not stream.done:
-                for item in stream.take(await self.call(stream.call, timeout)):
+                for item in stream.take(await self._call(stream.call, waits, None)):
                     yield item
             return
-        reading = self._reading(stream)
+        reading, scope = self._reading(stream), scope_of(stream.call)
         while True:
-            reading.tried_at = monotonic()
+            endpoint = self._route.pick(scope, reading.attempts.failures)
+            link = self._new_link(endpoint, exclusive=True)
             try:
-                async with aclosing(self._answers(stream.call, timeout)) as answers:
-                    async for answer in answers:
-                        reading.answered()
-                        for item in stream.take(answer):
-                            yield item
-                        if stream.done:
-                            break
-                return
+                async with aclosing(self._items_of(link, stream, reading, waits)) as items:
+                    async for item in items:
+                        yield item
             except AdminError as error:
+                waits.check()
+                if self._blames(error, scope):
+                    self._route.failed(endpoint)
+                    reading.attempts.blame(endpoint, error)
                 delay = reading.after(error, monotonic())
-                self._turn()
-            await asyncio.sleep(delay)
+            else:
+                return
+            finally:
+                link.close()
+            await _sleep(delay, waits)
+
+    async def _items_of(
+        self, link: Link, stream: Stream[T], reading: Reading, waits: Waits
+    ) -> AsyncGenerator[T]:
+        """Yield the items that one connection brings."""
+        call, patience = stream.call, self._stream_patience(resumable=stream.resumable)
+        reading.tried_at = monotonic()
+        begin_by = min(reading.tried_at + self.timeout, reading.deadline)
+        await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
+        request_id = link.subscribe(call.request, reading.timeout, no_forward=self.no_forward)
+        more = True
+        while more and not stream.done:
+            deadline = reading.deadline
+            response = await _receive(
+                link, call, request_id, deadline, patience, monotonic(), waits
+            )
+            if response is None:
+                raise timed_out(call, reading.timeout or 0.0)
+            more, answer = response.more, self._result(call, response, link.channel)
+            reading.answered()
+            delivered = not stream.endless
+            for item in stream.take(answer):
+                delivered = True
+                yield item
+            if delivered:
+                reading.delivered()
+            elif monotonic() >= deadline:
+                raise timed_out(call, reading.timeout or 0.0)
 
     async def propose_many(
         self,
@@ -269,30 +352,21 @@ class AsyncClient(Sockets, Requests, Asyncio):
         *,
         inflight: int = 64,
         wait: Wait = "applied",
+        state_machine: str = "",
         timeout: float | None = None,
     ) -> AsyncGenerator[Proposed]:
         """Propose many commands, several at the same time; yield the result of each, in order.
 
         See ``raftwire.Client.propose_many``.
         """
-        async with aclosing(self._batches(items, inflight, wait, timeout)) as batches:
-            async for batch in batches:
-                for result in batch:
-                    yield result
-
-    async def _batches(
-        self,
-        items: Iterable[bytes | tuple[bytes, str]],
-        inflight: int,
-        wait: Wait,
-        timeout: float | None,
-    ) -> AsyncGenerator[list[Proposed]]:
-        """Yield the results of ``propose_many``, as many as there are at a time."""
+        self._own()
+        waits = self._waits
 
         async def propose(position: int, data: bytes, key: str) -> Proposed:
             began_at = monotonic()
             try:
-                reply, error = await self.propose(data, key, wait, timeout=timeout), None
+                call = admin.propose(data, key, wait, state_machine=state_machine)
+                reply, error = await self._call(call, waits, timeout), None
             except AdminError as failure:
                 reply, error = None, failure
             except LocalError as failure:
@@ -303,163 +377,64 @@ class AsyncClient(Sockets, Requests, Asyncio):
         pending: deque[asyncio.Task[Proposed]] = deque()
         try:
             while True:
-                for position, item in islice(source, max(1, inflight) - len(pending)):
+                free = 0 if waits.ended else max(1, inflight) - len(pending)
+                for position, item in islice(source, free):
                     data, key = item if isinstance(item, tuple) else (item, "")
                     pending.append(asyncio.create_task(propose(position, data, key)))
                 if not pending:
+                    waits.check()
                     return
-                batch = [await pending.popleft()]
+                yield await pending.popleft()
                 while pending and pending[0].done():
-                    batch.append(pending.popleft().result())
-                yield batch
+                    yield pending.popleft().result()
         finally:
             for task in pending:
                 task.cancel()
 
 
-def propose_many(
-    settings: Sockets,
-    items: Iterable[bytes | tuple[bytes, str]],
-    inflight: int,
-    wait: Wait,
-    timeout: float | None,
-) -> Iterator[Proposed]:
-    """Do ``propose_many`` for the blocking client; the event loop runs between two results."""
-    loop = asyncio.new_event_loop()
-    client = AsyncClient.like(settings)
-    batches = client._batches(items, inflight, wait, timeout)
-    try:
-        while batch := loop.run_until_complete(anext(batches, [])):
-            settings.last = client.last
-            yield from batch
-    finally:
-        loop.run_until_complete(batches.aclose())
-        loop.run_until_complete(client.aclose())
-        loop.close()
-
-
-class _Link(asyncio.Protocol):
-    """One connection: frames out, answers to the requests that wait for them."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, path: str) -> None:
-        self.loop = loop
-        self.path = path
-        self.last_id = 0
-        self.closed = False
-        self.writable = asyncio.Event()
-        self.writable.set()
-        self._retired = False
-        self._refusal: AdminError | None = None
-        self._failure: RemoteError | None = None
-        self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
-        self._transport: asyncio.Transport | None = None
-        # By request id, with their deadlines; the result None says that the connection ended.
-        self._waiters: dict[int, tuple[asyncio.Future[Response | None], float]] = {}
-        # One timer for all, set to the earliest deadline.
-        self._timer: asyncio.TimerHandle | None = None
-        self._wakes_at = inf
-        # Frames of this turn of the loop; they leave together at its end.
-        self._outbound: list[bytes] = []
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not every event loop's transports are subclasses of asyncio's: uvloop's are not.
-        self._transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
+async def _receive(
+    link: Link,
+    call: Call[Any],
+    request_id: int,
+    deadline: float,
+    patience: Patience | None,
+    since: float,
+    waits: Waits,
+) -> Response | None:
+    """Return the next answer to a request; None at the deadline."""
+    inbox = link.inboxes.get(request_id)
+    if inbox:
+        return inbox.popleft()
+    if not (link.channel.closed or waits.ended):
+        answer = link.expect(request_id, deadline, patience, since)
+        wake = partial(settle, answer)
+        waits.wakers.add(wake)
         try:
-            for frame in self._decoder.feed(data):
-                response = admin.parse_response(frame)
-                found = self._waiters.pop(response.id, None)
-                if found is not None:
-                    if not found[0].done():
-                        found[0].set_result(response)
-                elif response.id == 0:
-                    self._refusal = admin.error_from_response(response)
-                    self.connection_lost(None)
-                    return
-        except RemoteError as error:
-            self._failure = error
-            self.connection_lost(None)
+            found = await answer
+        finally:
+            waits.wakers.discard(wake)
+            link.forget(request_id)
+        if isinstance(found, AdminError):
+            raise abandoned(call, found)
+        if found is not None:
+            return found
+        if inbox:
+            return inbox.popleft()
+    if waits.ended:
+        raise cancelled(unknown=call.writes)
+    if link.channel.closed:
+        raise link.channel.lost(call, sent=True)
+    return None
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        if exc is not None and self._transport is not None:
-            # After a write has failed the transport reads no more, but answers may have arrived.
-            with suppress(OSError):
-                descriptor = self._transport.get_extra_info("socket").fileno()
-                while not self.closed and (data := read(descriptor, RECEIVE_BYTES)):
-                    self.data_received(data)
-        self.close()
-        self.resume_writing()
-        for waiter, _ in self._waiters.values():
-            if not waiter.done():
-                waiter.set_result(None)
-        self._waiters.clear()
 
-    def pause_writing(self) -> None:
-        self.writable.clear()
+async def _sleep(seconds: float, waits: Waits) -> None:
+    await wait_on(asyncio.get_running_loop().create_future(), seconds, waits)
 
-    def resume_writing(self) -> None:
-        self.writable.set()
 
-    def lost(self, call: Call[Any], *, sent: bool = True) -> AdminError:
-        """Return the error of a request that waited when the connection ended."""
-        if self._failure is not None and sent:
-            return wrong_answer(call, self._failure)
-        return connection_lost(call, self.path, sent=sent, refusal=self._refusal)
+def __getattr__(name: str) -> Any:
+    """Load ``AsyncKv``, which the first release had here, only when it is asked for."""
+    if name != "AsyncKv":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from raftwire.kv_methods import AsyncKv
 
-    def send(
-        self, request_id: int, frame: bytes, deadline: float
-    ) -> asyncio.Future[Response | None]:
-        """Send a request; return what will be its answer, or a TimeoutError."""
-        waiter: asyncio.Future[Response | None] = self.loop.create_future()
-        self._waiters[request_id] = waiter, deadline
-        if deadline < self._wakes_at:
-            self._wake_at(deadline)
-        if not self._outbound:
-            self.loop.call_soon(self._flush)
-        self._outbound.append(frame)
-        if len(self._outbound) >= _WRITE_FRAMES:
-            self._flush()
-        return waiter
-
-    def _wake_at(self, deadline: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._wakes_at = deadline
-        self._timer = self.loop.call_later(deadline - monotonic(), self._expire)
-
-    def _expire(self) -> None:
-        """End the wait for answers that are late."""
-        now, self._wakes_at = monotonic(), inf
-        for waiter, deadline in self._waiters.values():
-            if deadline > now:
-                self._wakes_at = min(self._wakes_at, deadline)
-            elif not waiter.done():
-                waiter.set_exception(TimeoutError())
-        if self._wakes_at < inf:
-            self._wake_at(self._wakes_at)
-
-    def forget(self, request_id: int) -> None:
-        """Let an answer be dropped when it comes."""
-        self._waiters.pop(request_id, None)
-        if self._retired and not self._waiters:
-            self.close()
-
-    def retire(self) -> None:
-        """Close the connection once no request waits for an answer."""
-        self._retired = True
-        if not self._waiters:
-            self.close()
-
-    def _flush(self) -> None:
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(b"".join(self._outbound))
-        self._outbound.clear()
-
-    def close(self) -> None:
-        """Close the connection; requests that wait fail in the loop's next turn."""
-        self.closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._transport is not None:
-            self._transport.close()
+    return AsyncKv

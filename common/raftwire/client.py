@@ -2,28 +2,20 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, suppress
 from functools import cached_property
 from os import getpid
-from time import monotonic, sleep
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from raftwire import admin
-from raftwire._attempts import (
-    ELSEWHERE,
-    GRACE_S,
-    connection_lost,
-    not_taken,
-    read_answer,
-    timed_out,
-    wrong_answer,
-)
-from raftwire._socket import RECEIVE_BYTES, Sockets, connect
-from raftwire.admin import Call, Proposed, Response, Stream, Wait, Whole
-from raftwire.errors import AdminError, RemoteError
-from raftwire.frame import FrameDecoder
-from raftwire.limits import ADMIN_RESPONSE_BYTES_MAX
+from raftwire._attempts import GRACE_S, POLL_STEP_S, Attempts, Reading, timed_out
+from raftwire._base import BaseClient
+from raftwire._connection import Connection
+from raftwire._route import Scope, scope_of
+from raftwire._waits import Waits, cancelled
+from raftwire.admin import Call, Pause, Poll, Proposed, Steps, Stream, Wait, Whole
+from raftwire.errors import AdminError, Outcome
 from raftwire.methods import Blocking, Requests
 from raftwire.streams import Answers, Items
 
@@ -35,7 +27,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Client(Sockets, Requests, Blocking):
+class Client(BaseClient, Requests, Blocking):
     """A blocking client of one or several nodes of a cluster.
 
         with Client("/run/raftd/1.sock", "/run/raftd/2.sock") as client:
@@ -44,24 +36,35 @@ class Client(Sockets, Requests, Blocking):
 
     Every method takes ``timeout``, in seconds, for all attempts together. All failures are raised
     as ``AdminError``; its ``outcome`` is UNKNOWN only if a write may have been applied although no
-    answer came back. Threads may share a client, and it may be used after ``fork()``.
+    answer came back. Threads and greenlets may share a client, and it may be used after ``fork()``.
 
     Args:
-        sockets: Admin sockets of members. Any will do: requests are forwarded to the leader. When
-            one does not answer the next is tried.
+        sockets: Endpoints of members: paths of admin sockets, or URLs of client ports such as
+            ``https://a:2379``. Any member will do. When one does not answer the next is tried.
         timeout: How long a request may take if the call does not say, seconds.
         no_forward: Have nodes refuse with NOT_LEADER instead of asking the leader.
         retries: Send again, until the time is up, what a node refused because it had no leader or
             too much to do; and after a lost answer, reads and proposals with a key.
+        cacert: The file of the CA that signed the nodes' certificates; None: the system's CAs.
+        cert, key: The files of this client's certificate and its key. All three files are read
+            again when they change.
+        ssl_context: Instead of the three files. Its ALPN protocols are replaced.
+        cluster_id: Refuse endpoints of any other cluster. With URLs the default is the cluster
+            that answers first.
+        discover: With URLs, also use the addresses that members advertise, and prefer the leader.
 
     Attributes:
+        sockets: The given endpoints.
         last: The last answer's envelope: node, leader, term, cluster_id, as_of_ms.
         kv: The commands of the key-value state machine.
+
+    Raises:
+        LocalError: A URL is malformed, or a certificate file cannot be used.
     """
 
     def _start(self) -> None:
-        # Connections that no request uses now: one, or as many as threads have asked at once.
-        self._idle: list[_Connection] = []
+        # By endpoint, the connections that no request uses now: at most one for each thread.
+        self._idle: dict[str, list[Connection]] = {}
 
     @cached_property
     def kv(self) -> Kv:
@@ -75,32 +78,29 @@ class Client(Sockets, Requests, Blocking):
         name: str,
         value: bytes | str = b"",
         *,
-        ttl: int = 10,
+        ttl: float = 10,
         timeout: float | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Lock:
-        """Return a lock that one client at a time holds; use it in a ``with`` statement.
+        """Return a lock that one client at a time holds; see ``raftwire.Lock``.
 
-        If its holder dies, it ends within ``ttl`` seconds; if it is lost, ``on_lost`` is called.
-        The cluster must run ``kv``. ``elect`` is the same for an election: the holder leads, and
-        the others see its ``value``. See also ``raftwire.lock``.
+        Use it in a ``with`` statement, or call ``acquire()``. ``elect`` is the same for an
+        election: the holder leads, and the others see its ``value``.
         """
-        from raftwire.aio import AsyncClient
         from raftwire.lock import Lock
 
-        client = AsyncClient.like(self)
-        return Lock(client, client.lock(name, value, ttl=ttl, timeout=timeout), on_lost)
+        return Lock(self, name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
 
     elect = lock
 
-    def holder(self, name: str) -> KeyValue | None:
+    def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
         """Return the holder of a lock as a key, whose ``value`` it gave; None: free.
 
         ``create_revision`` is the fencing token.
         """
-        from raftwire.kv import lock_claims
+        from raftwire._claim import holder
 
-        return next(iter(lock_claims(self.kv.range(name + "/"), name)), None)
+        return self.call(holder(name, timeout))
 
     def __enter__(self) -> Self:
         return self
@@ -109,58 +109,211 @@ class Client(Sockets, Requests, Blocking):
         self.close()
 
     def close(self) -> None:
-        """Close the connection. The client may be used again; it then connects again."""
-        while self._idle:
-            self._idle.pop().close()
+        """Close the connections; calls that wait in other threads fail with CANCELLED.
 
-    def call(self, call: Call[T] | Whole[T], timeout: float | None = None) -> T:
+        Locks that are held stay held. The client may be used again; it then connects again.
+        """
+        self._end_waits()
+        self._drop_all_idle()
+
+    # ---- one request -----------------------------------------------------------------------------
+
+    def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
         """Send a request, made by a function of ``raftwire.admin``, and return its result."""
-        if isinstance(call, Whole):
-            for _ in self.read(call):
+        return self._perform(call, self._waits, timeout)
+
+    def _perform(
+        self, work: Call[T] | Whole[T] | Steps[T], waits: Waits, timeout: float | None = None
+    ) -> T:
+        result: T
+        if isinstance(work, Call):
+            result = self._call(work, waits, timeout)
+        elif isinstance(work, Whole):
+            for _ in self._items(work, waits):
                 pass
-            return call.result()
-        if timeout is None:
-            timeout = self.timeout if call.timeout is None else call.timeout
-        attempts = self._attempts(call, monotonic() + timeout)
+            result = work.result()
+        else:
+            with closing(work):
+                result = self._run(work, waits, timeout)
+        return result
+
+    def _run(self, steps: Steps[T], waits: Waits, timeout: float | None) -> T:
+        result: Any = None
+        failure: AdminError | None = None
         while True:
             try:
-                return self._ask(call, attempts.deadline, timeout)
+                step = steps.send(result) if failure is None else steps.throw(failure)
+            except StopIteration as end:
+                value: T = end.value
+                return value
+            result = failure = None
+            try:
+                if isinstance(step, Pause):
+                    waits.sleep(step.seconds)
+                elif isinstance(step, Poll):
+                    result = self._poll(step, waits)
+                else:
+                    result = self._perform(step, waits, timeout)
             except AdminError as error:
+                failure = error
+
+    def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
+        if timeout is None:
+            timeout = self.timeout if call.timeout is None else call.timeout
+        deadline, scope = monotonic() + timeout, scope_of(call)
+        attempts: Attempts | None = None
+        while True:
+            endpoint = self._route.pick(scope, attempts.failures if attempts else None)
+            try:
+                return self._ask(endpoint, call, scope, waits, deadline, timeout, attempts)
+            except AdminError as error:
+                attempts = attempts or self._attempts(call, deadline)
+                if waits.ended:
+                    unknown = attempts.unknown or error.outcome is Outcome.UNKNOWN
+                    raise cancelled(unknown=unknown) from None
+                if self._blames(error, scope):
+                    self._leave(endpoint)
+                    attempts.blame(endpoint, error)
                 delay = attempts.after(error, monotonic())
-                if error.code in ELSEWHERE:
-                    self._turn()
-            sleep(delay)
+            try:
+                waits.sleep(delay)
+            except AdminError as error:
+                raise attempts.final(error) from None
 
-    def _ask(self, call: Call[T], deadline: float, timeout: float) -> T:
-        connection = self._take()
+    def _ask(
+        self,
+        endpoint: str,
+        call: Call[T],
+        scope: Scope,
+        waits: Waits,
+        deadline: float,
+        timeout: float,
+        attempts: Attempts | None,
+    ) -> T:
+        """Make one attempt."""
+        patience = self._patience(call, scope, timeout, attempts)
+        connection = self._take(endpoint, call, waits, deadline + GRACE_S, attempts)
+        channel, now = connection.channel, monotonic()
         try:
-            connection.last_id += 1
-            frame = self._encode(call, connection.last_id, deadline - monotonic())
-            connection.send(frame, deadline + GRACE_S)
-            response = connection.receive(call, deadline + GRACE_S)
-        except BaseException as error:
+            request_id = channel.send(call.request, deadline - now, no_forward=self.no_forward)
+            sent = connection.flush(deadline + GRACE_S)
+            response = connection.receive(
+                call, request_id, deadline + GRACE_S, patience, now, sent=sent
+            )
+            if response is None:
+                self._route.failed(endpoint)
+                raise timed_out(call, timeout)
+        except BaseException:
             # Half a frame is sent, or an answer may come that nothing waits for.
-            connection.close()
-            self._turn()
-            if isinstance(error, TimeoutError):
-                raise timed_out(call, timeout) from None
+            self._discard(connection, waits)
             raise
-        self._idle.append(connection)
-        self.last = response
-        return read_answer(call, response)
+        self._give_back(connection, waits)
+        result: T = self._result(call, response, channel)
+        return result
 
-    def _take(self) -> _Connection:
-        """Return a connection that no other request uses and that this process has made."""
-        while self._idle:
-            connection = self._idle.pop()
-            if connection.path == self._path and connection.pid == getpid():
-                return connection
-            connection.close()
+    def _poll(self, poll: Poll, waits: Waits) -> Any:
+        call, endpoint = poll.call, self._route.pick(Scope.LEADER)
+        patience = self._stream_patience()
         try:
-            return _Connection(self._path)
-        except AdminError:
-            self._turn()
+            deadline = monotonic() + max(poll.left(), GRACE_S)
+            connection = self._take(endpoint, call, waits, deadline, None)
+            try:
+                channel, since, found = connection.channel, monotonic(), None
+                request_id = channel.send(call.request, None)
+                connection.flush(deadline)
+                while found is None and (left := poll.left()) > 0:
+                    until = monotonic() + min(left, POLL_STEP_S)
+                    response = connection.receive(call, request_id, until, patience, since)
+                    if response is not None:
+                        answer = self._result(call, response, channel)
+                        found = answer if poll.wanted(answer) else None
+                channel.cancel(request_id)
+                connection.flush(monotonic() + GRACE_S)
+            except BaseException:
+                self._discard(connection, waits)
+                raise
+        except AdminError as error:
+            waits.check()
+            if self._blames(error, Scope.LEADER):
+                self._leave(endpoint)
             raise
+        self._give_back(connection, waits)
+        return found
+
+    # ---- connections -----------------------------------------------------------------------------
+
+    def _take(
+        self,
+        endpoint: str,
+        call: Call[Any],
+        waits: Waits,
+        deadline: float,
+        attempts: Attempts | None,
+        *,
+        new: bool = False,
+    ) -> Connection:
+        """Return a connection that only this request uses, and that is ready for it."""
+        idle = None if new else self._reuse(endpoint, call)
+        connection = idle or Connection(self._channel(endpoint))
+        waits.wakers.add(connection.interrupt)
+        try:
+            waits.check()
+            if idle is None or not connection.channel.prepare(call, monotonic()):
+                connect_by = self._connect_by(deadline, attempts)
+                if idle is None:
+                    connection.open(connect_by, waits, unproven=self._route.is_unproven(endpoint))
+                    waits.check()
+                connection.prepare(call, connect_by)
+        except BaseException:
+            self._discard(connection, waits)
+            raise
+        return connection
+
+    def _reuse(self, endpoint: str, call: Call[Any]) -> Connection | None:
+        idle = self._idle.get(endpoint, [])
+        while True:
+            try:
+                connection = idle.pop()
+            except IndexError:
+                return None
+            if connection.pid == getpid():
+                if connection.channel.url is not None and call.writes:
+                    # TCP takes a write also after the node has closed the connection, and the
+                    # outcome would be unknown.
+                    connection.read(0.0)
+                if connection.channel.is_reusable(monotonic()):
+                    return connection
+            connection.close()
+
+    def _give_back(self, connection: Connection, waits: Waits) -> None:
+        waits.wakers.discard(connection.interrupt)
+        endpoint = connection.channel.endpoint
+        if waits.ended:
+            connection.close()
+        else:
+            self._idle.setdefault(endpoint, []).append(connection)
+
+    @staticmethod
+    def _discard(connection: Connection, waits: Waits) -> None:
+        waits.wakers.discard(connection.interrupt)
+        connection.close()
+
+    def _leave(self, endpoint: str) -> None:
+        """Prefer other endpoints; through a load balancer, a new connection."""
+        self._route.failed(endpoint)
+        self._drop_idle(endpoint)
+
+    def _drop_all_idle(self) -> None:
+        for endpoint in list(self._idle):
+            self._drop_idle(endpoint)
+
+    def _drop_idle(self, endpoint: str) -> None:
+        idle = self._idle.pop(endpoint, [])
+        with suppress(IndexError):  # Another thread may take one at the same time.
+            while True:
+                idle.pop().close()
+
+    # ---- streams ---------------------------------------------------------------------------------
 
     def stream(self, call: Call[T], timeout: float | None = None) -> Items[T]:
         """Send a request with many answers, on a connection of its own; yield their results.
@@ -170,46 +323,72 @@ class Client(Sockets, Requests, Blocking):
         """
         return self.read(Answers(call._replace(timeout=timeout)))
 
-    def _answers(self, call: Call[T], timeout: float | None) -> Iterator[T]:
-        begin_until = monotonic() + self.timeout
-        connection = _Connection(self._path)
-        try:
-            connection.send(self._encode(call, connection.last_id, timeout), begin_until)
-            more = True
-            while more:
-                deadline = None if timeout is None else monotonic() + timeout + GRACE_S
-                self.last = response = connection.receive(call, deadline)
-                more = response.more
-                yield read_answer(call, response)
-        except TimeoutError:
-            raise timed_out(call, timeout or self.timeout) from None
-        finally:
-            connection.close()
-
     def read(self, stream: Stream[T]) -> Items[T]:
         """Return an iterator of what a stream holds; what makes streams is in ``methods``."""
-        return Items(stream, self._items(stream))
+        waits = Waits()
+        return Items(stream, self._until_closed(stream, waits), waits)
 
-    def _items(self, stream: Stream[T]) -> Generator[T]:
-        timeout = self._timeout(stream)
+    def _until_closed(self, stream: Stream[T], waits: Waits) -> Generator[T]:
+        """Yield the items; closing the iterator ends them, closing the client is an error."""
+        client_waits = self._waits
+        waits.attach(client_waits)
+        try:
+            yield from self._items(stream, waits)
+        except AdminError:
+            if client_waits.ended or not waits.ended:
+                raise
+        finally:
+            waits.detach()
+
+    def _items(self, stream: Stream[T], waits: Waits) -> Generator[T]:
         if stream.paged:
             while not stream.done:
-                yield from stream.take(self.call(stream.call, timeout))
+                yield from stream.take(self._call(stream.call, waits, None))
             return
-        reading = self._reading(stream)
+        reading, scope = self._reading(stream), scope_of(stream.call)
         while True:
-            reading.tried_at = monotonic()
+            endpoint = self._route.pick(scope, reading.attempts.failures)
             try:
-                for answer in self._answers(stream.call, timeout):
-                    reading.answered()
-                    yield from stream.take(answer)
-                    if stream.done:
-                        break
-                return
+                yield from self._items_of(endpoint, stream, reading, waits)
             except AdminError as error:
+                waits.check()
+                if self._blames(error, scope):
+                    self._leave(endpoint)
+                    reading.attempts.blame(endpoint, error)
                 delay = reading.after(error, monotonic())
-                self._turn()
-            sleep(delay)
+            else:
+                return
+            waits.sleep(delay)
+
+    def _items_of(
+        self, endpoint: str, stream: Stream[T], reading: Reading, waits: Waits
+    ) -> Generator[T]:
+        """Yield the items that one connection brings."""
+        call, patience = stream.call, self._stream_patience(resumable=stream.resumable)
+        reading.tried_at = monotonic()
+        begin_by = min(reading.tried_at + self.timeout, reading.deadline)
+        connection = self._take(endpoint, call, waits, begin_by, reading.attempts, new=True)
+        try:
+            channel, more = connection.channel, True
+            request_id = channel.send(call.request, reading.timeout, no_forward=self.no_forward)
+            connection.flush(begin_by)
+            while more and not stream.done:
+                deadline = reading.deadline
+                response = connection.receive(call, request_id, deadline, patience, monotonic())
+                if response is None:
+                    raise timed_out(call, reading.timeout or 0.0)
+                more, answer = response.more, self._result(call, response, channel)
+                reading.answered()
+                delivered = not stream.endless
+                for item in stream.take(answer):
+                    delivered = True
+                    yield item
+                if delivered:
+                    reading.delivered()
+                elif monotonic() >= deadline:
+                    raise timed_out(call, reading.timeout or 0.0)
+        finally:
+            self._discard(connection, waits)
 
     def propose_many(
         self,
@@ -217,83 +396,29 @@ class Client(Sockets, Requests, Blocking):
         *,
         inflight: int = 64,
         wait: Wait = "applied",
+        state_machine: str = "",
         timeout: float | None = None,
     ) -> Iterator[Proposed]:
         """Propose many commands, several at the same time; yield the result of each, in order.
 
-        A failure is yielded, not raised, and the others continue. Proposals that are under way at
-        the same time may be applied in another order than given. Where an event loop runs, use
-        ``AsyncClient`` instead.
+        A failure is yielded, not raised, and the others continue. Proposals that are in flight at
+        the same time may be applied in another order than given.
 
         Args:
             items: Commands, or pairs of command and key.
             inflight: How many may be unanswered, at least 1.
-            wait, timeout: As ``propose``, for each.
+            wait, state_machine, timeout: As ``propose``, for each.
         """
-        from raftwire.aio import propose_many
+        from raftwire._pipeline import Pipeline
 
-        return propose_many(self, items, inflight, wait, timeout)
-
-
-class _Connection:
-    """One connected socket: a frame out, its answers in."""
-
-    def __init__(self, path: str) -> None:
-        self.path = path
-        self.pid = getpid()  # After a fork the child must not use it.
-        self.last_id = 1
-        self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
-        self._inbox: deque[Response] = deque()
-        self._sent = False
-        self._sock = connect(path)
-
-    def close(self) -> None:
-        self._sock.close()
-
-    def send(self, frame: bytes, deadline: float) -> None:
-        """Hand a frame to the kernel; one that is cut off has no effect."""
-        self._sent = False
-        view = memoryview(frame)
-        try:
-            while view:
-                self._sock.settimeout(_left(deadline))
-                view = view[self._sock.send(view) :]
-            self._sent = True
-        except TimeoutError:
-            raise not_taken(self.path) from None
-        except OSError:
-            # The node has closed it. What it said before that is still to be read.
-            return
-
-    def receive(self, call: Call[Any], deadline: float | None) -> Response:
-        """Return the next answer to the last request; a TimeoutError ends the wait."""
-        while True:
-            while self._inbox:
-                response = self._inbox.popleft()
-                if response.id == self.last_id:
-                    return response
-                if response.id == 0:
-                    refusal = admin.error_from_response(response)
-                    raise connection_lost(call, self.path, sent=self._sent, refusal=refusal)
-            if self.pid != getpid():
-                raise connection_lost(call, self.path)
-            try:
-                self._sock.settimeout(None if deadline is None else _left(deadline))
-                data = self._sock.recv(RECEIVE_BYTES)
-            except TimeoutError:
-                raise
-            except OSError:
-                data = b""
-            if not data:
-                raise connection_lost(call, self.path, sent=self._sent)
-            try:
-                self._inbox.extend(map(admin.parse_response, self._decoder.feed(data)))
-            except RemoteError as error:
-                raise wrong_answer(call, error) from None
+        pipeline = Pipeline(self, self._waits, self.timeout if timeout is None else timeout)
+        yield from pipeline.run(items, inflight, wait, state_machine)
 
 
-def _left(deadline: float) -> float:
-    left = deadline - monotonic()
-    if left <= 0:
-        raise TimeoutError
-    return left
+def __getattr__(name: str) -> Any:
+    """Load ``Kv``, which the first release had here, only when it is asked for."""
+    if name != "Kv":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from raftwire.kv_methods import Kv
+
+    return Kv

@@ -7,6 +7,7 @@
     │   ├── MessageError      a frame that does not parse, or says what may not be said
     │   └── HelloRefused      the two sides do not belong together (code, message, hint)
     └── AdminError            a request was answered with an error, or could not be answered
+    LockLost                  a lock is held no longer
 
 A code is one of ``Code``, which says of each what it means for a write, whether trying again may
 help, and the default advice.
@@ -53,6 +54,23 @@ class HelloRefused(RemoteError):
         self.code = as_code(code)
         self.message = message
         self.hint = hint
+
+
+class LockLost(Exception):
+    """A lock is held no longer, or may not be.
+
+    Attributes:
+        name: Of the lock.
+        reason: How it was lost.
+    """
+
+    def __init__(self, name: str, reason: str = "its lease could not be renewed in time") -> None:
+        super().__init__(name, reason)
+        self.name = name
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"the lock {self.name!r} was lost: {self.reason}; another client may hold it now"
 
 
 class ExitCode(IntEnum):

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter
+from typing import NamedTuple
 
+from raftwire.compat import both_forms
 from raftwire.encoding import parse
-from raftwire.errors import LocalError
+from raftwire.errors import LocalError, LockLost
 from raftwire.proto import kv_pb2 as pb
 
 KeyValue = pb.KeyValue
@@ -18,8 +20,39 @@ KvCompare = pb.KvCompare
 KvResult = pb.KvResult
 KvQueryResult = pb.KvQueryResult
 KvWatchEvent = pb.KvWatchEvent
+KvCommand = pb.KvCommand
+KvQuery = pb.KvQuery
+KvWatch = pb.KvWatch
+KvWatchEvents = pb.KvWatchEvents
+KvDeleteRange = pb.KvDeleteRange
+KvGet = pb.KvGet
+KvPut = pb.KvPut
+KvRange = pb.KvRange
 
 _NOT_KV = "the answer is not the key-value state machine's: see `state_machine` in the status"
+
+
+class Fence(NamedTuple):
+    """What shows that a lock is still held: ``Lock.fence``, which another process can use, too.
+
+    Attributes:
+        key: The holder's key.
+        token: The revision that created it.
+    """
+
+    key: bytes
+    token: int
+
+    @property
+    def compare(self) -> list[KvCompare]:
+        """The comparisons of a transaction that hold for as long as the lock does."""
+        lease = self.key.rpartition(b"/")[2]
+        if self.token < 1 or not lease or lease.strip(b"0123456789abcdef") or len(lease) > 16:
+            raise LocalError(f"{self.key!r} and {self.token} are not the key and token of a lock")
+        return [
+            KvCompare(key=self.key, create_revision=self.token),
+            KvCompare(key=self.key, lease=int(lease, 16)),
+        ]
 
 
 def _raw(text: bytes | str) -> bytes:
@@ -91,12 +124,17 @@ def current(result: KvResult) -> KeyValue | None:
     return None
 
 
+def claim_key(name: str, lease: int) -> bytes:
+    """Return the key with which the owner of a lease asks for a lock; etcdctl uses the same."""
+    return f"{name}/{lease:x}".encode()
+
+
 def lock_claims(pairs: Iterable[KeyValue], name: str) -> list[KeyValue]:
     """Return the claims among the keys below a lock's name, the holder's first.
 
     Other keys may be there too, such as those of the lock ``name/other``.
     """
-    claims = (pair for pair in pairs if pair.key == f"{name}/{pair.lease:x}".encode())
+    claims = (pair for pair in pairs if pair.lease and pair.key == claim_key(name, pair.lease))
     return sorted(claims, key=attrgetter("create_revision"))
 
 
@@ -109,6 +147,21 @@ def txn(
         for command in commands:
             branch.add().MergeFromString(command)
     return pb.KvCommand(txn=request).SerializeToString()
+
+
+def fenced(command: bytes, fence: Fence) -> bytes:
+    """Carry out a command only if a lock is still held; read the answer with ``unfenced``."""
+    return txn(fence.compare, [command])
+
+
+def unfenced(result: KvResult, fence: Fence) -> KvResult:
+    """Return the result of the command inside ``fenced``, or raise LockLost."""
+    if not result.succeeded:
+        name = fence.key.rpartition(b"/")[0].decode(errors="replace")
+        raise LockLost(name, "its key is gone, so the write was not applied")
+    inner = result.parts[0]
+    inner.revision = result.revision
+    return inner
 
 
 def look(key: bytes | str, end: bytes | str = b"", *, prefix: bool = False) -> bytes:
@@ -142,10 +195,21 @@ def leases(lease: int = 0, after: int = 0) -> bytes:
     return pb.KvQuery(leases=pb.KvLeases(id=lease, after=after)).SerializeToString()
 
 
-def get(key: bytes | str) -> bytes:
-    """Read one key."""
+def claims(name: str, *, up_to: int = 0, descending: bool = False, limit: int = 0) -> bytes:
+    """Read the claims of a lock by create revision; with ``up_to``, none created after it."""
+    query = pb.KvQuery()
+    ask = query.claims
+    ask.name, ask.max_create_revision = name.encode(), up_to
+    ask.descending, ask.limit = descending, limit
+    return query.SerializeToString()
+
+
+def get(key: bytes | str, *, rev: int = 0) -> bytes:
+    """Read one key; with ``rev``, as it was at that revision."""
     query = pb.KvQuery()
     query.get.key = _raw(key)
+    if rev:
+        query.get.revision = rev
     return query.SerializeToString()
 
 
@@ -157,6 +221,7 @@ def range_(
     after: bytes = b"",
     keys_only: bool = False,
     count_only: bool = False,
+    rev: int = 0,
 ) -> bytes:
     """Read the keys in ``[key, end)``, or without ``end`` those that start with ``key``."""
     request = pb.KvRange(
@@ -168,6 +233,8 @@ def range_(
         keys_only=keys_only,
         count_only=count_only,
     )
+    if rev:
+        request.revision = rev
     return pb.KvQuery(range=request).SerializeToString()
 
 
@@ -189,16 +256,21 @@ def watch(
     ).SerializeToString()
 
 
-def read_result(data: bytes) -> KvResult:
+def parse_result(data: bytes) -> KvResult:
     """Read a command's answer; a MessageError says that the cluster runs another state machine."""
     return parse(KvResult, data, _NOT_KV)
 
 
+def read_result(data: bytes) -> KvResult:
+    """Read a command's answer as ``parse_result`` does, with ``prev.value`` and ``current``."""
+    return both_forms(parse_result(data))
+
+
 def read_query(data: bytes) -> KvQueryResult:
-    """Read a query's answer; errors as for ``read_result``."""
+    """Read a query's answer; errors as for ``parse_result``."""
     return parse(KvQueryResult, data, _NOT_KV)
 
 
 def read_events(data: bytes) -> pb.KvWatchEvents:
-    """Read a watch's answer; errors as for ``read_result``."""
+    """Read a watch's answer; errors as for ``parse_result``."""
     return parse(pb.KvWatchEvents, data, _NOT_KV)

@@ -2,35 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from math import ceil, isfinite
 from typing import Any
 
 from raftwire import admin, kv
-from raftwire.admin import Call, Consistency, Stream, Whole
+from raftwire._kv_calls import Fenced, check_revision, read, write
+from raftwire._kv_delete import delete_any_size
+from raftwire.admin import Call, Consistency, Steps, Stream, Whole
+from raftwire.errors import LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
-from raftwire.limits import NUMBER_MAX
+from raftwire.limits import COUNT_MAX, LEASES_PER_REQUEST_MAX, NUMBER_MAX
 from raftwire.methods import Asyncio, Blocking, Method, StreamMethod
 from raftwire.proto.admin_pb2 import QueryReply
 from raftwire.proto.kv_pb2 import KvQuery, KvWatch, KvWatchEvents
 
+__all__ = ["AsyncKv", "Kv", "Text", "read", "write"]
+
 Text = bytes | str
 
 
-def write(command: bytes, key: str | None, timeout: float | None = None) -> Call[KvResult]:
-    """Have ``kv`` carry out a command; ``key`` makes it safe to repeat."""
-    call = admin.propose(command, key, timeout=timeout)
-    return call.for_machine("kv").returning(lambda reply: kv.read_result(reply.result))
+def whole_seconds(ttl: object) -> int:
+    """Return the time of a lease for ``ttl`` seconds: rounded up, so that it never ends early."""
+    if not isinstance(ttl, int | float) or not isfinite(ttl):
+        raise LocalError(f"a ttl is a number of seconds, not {ttl!r}")
+    if ttl < 0:
+        raise LocalError(f"a ttl is more than 0 seconds, not {ttl}")
+    return min(ceil(ttl), NUMBER_MAX)
 
 
-def read(
-    query: bytes,
-    consistency: Consistency = "linearizable",
-    timeout: float | None = None,
-    max_stale_ms: int = 0,
-) -> Call[KvQueryResult]:
-    """Ask ``kv``."""
-    call = admin.query(query, consistency, max_stale_ms, timeout=timeout)
-    return call.for_machine("kv").returning(lambda reply: kv.read_query(reply.result))
+def new_lease_id() -> int:
+    """Return a random id for a lease."""
+    return int(admin.new_key(), 16) % NUMBER_MAX + 1
 
 
 def _put(
@@ -39,6 +42,7 @@ def _put(
     *,
     prev: bool = False,
     lease: int = 0,
+    fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
@@ -46,7 +50,8 @@ def _put(
 
     With ``lease`` the key is deleted when that lease ends; without, it stays.
     """
-    return write(kv.put(key, value, prev=prev, lease=lease), idempotency_key, timeout)
+    command = kv.put(key, value, prev=prev, lease=lease)
+    return write(command, idempotency_key, timeout, fence=fence, both_forms=prev)
 
 
 def _delete(
@@ -55,25 +60,59 @@ def _delete(
     *,
     prefix: bool = False,
     prev: bool = False,
+    atomic: bool = False,
+    progress: Callable[[int], object] | None = None,
+    fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
-) -> Call[KvResult]:
+) -> Call[KvResult] | Steps[KvResult]:
     """Remove a key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``.
 
-    ``deleted`` of the result is their number; with ``prev`` it also holds the pairs.
+    ``deleted`` of the result is their number. Up to 10,000 keys are removed atomically. More are
+    removed in batches, in the order of the keys: readers see the steps, and a key that is put
+    meanwhile may stay. Then ``parts`` of the result has an item for each batch.
+
+    Args:
+        key, end, prefix: What to remove.
+        prev: The result holds the pairs. This implies ``atomic``.
+        atomic: Refuse a range that is too large for one command.
+        progress: Called after each batch with the number of keys removed so far.
+        timeout: For each batch, seconds.
+
+    Raises:
+        AdminError: If it fails between batches, ``outcome`` is UNKNOWN and ``details["deleted"]``
+            counts the keys that are known to be gone. Call it again to remove the rest.
     """
-    return write(kv.delete(key, end, prefix=prefix, prev=prev), idempotency_key, timeout)
+    if prev or atomic or not (end or prefix):
+        command = kv.delete(key, end, prefix=prefix, prev=prev)
+        return write(command, idempotency_key, timeout, fence=fence, both_forms=prev)
+    return delete_any_size(key, end, prefix, progress, fence, idempotency_key, timeout)
 
 
 def _delete_range(
     key: Text,
     end: Text | None = None,
     *,
+    atomic: bool = False,
+    progress: Callable[[int], object] | None = None,
+    fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
-) -> Call[KvResult]:
-    """Remove the keys in ``[key, end)``, or without ``end`` those that start with ``key``."""
-    return write(kv.delete_range(key, end), idempotency_key, timeout)
+) -> Call[KvResult] | Steps[KvResult]:
+    """Remove the keys in ``[key, end)``, or without ``end`` those that start with ``key``.
+
+    See ``delete`` for large ranges.
+    """
+    return _delete(
+        key,
+        end or b"",
+        prefix=end is None,
+        atomic=atomic,
+        progress=progress,
+        fence=fence,
+        idempotency_key=idempotency_key,
+        timeout=timeout,
+    )
 
 
 def _cas(
@@ -84,10 +123,13 @@ def _cas(
     expect_revision: int | None = None,
     expect_absent: bool = False,
     expect_present: bool = False,
+    fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
     """Set a key (or remove it, ``value=None``) if it is as expected; see ``succeeded``.
+
+    ``raftwire.kv.current(result)`` is the pair afterwards.
 
     Args:
         key, value: What to write.
@@ -106,7 +148,7 @@ def _cas(
         expect_absent=expect_absent,
         expect_present=expect_present,
     )
-    return write(command, idempotency_key, timeout)
+    return write(command, idempotency_key, timeout, fence=fence, both_forms=True)
 
 
 def _txn(
@@ -114,6 +156,7 @@ def _txn(
     success: Iterable[bytes] = (),
     failure: Iterable[bytes] = (),
     *,
+    fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
@@ -126,23 +169,27 @@ def _txn(
         success, failure: Commands made by ``raftwire.kv``: ``put()``, ``delete()``, ``look()``.
         idempotency_key: Makes it safe to repeat.
     """
-    return write(kv.txn(compare, success, failure), idempotency_key, timeout)
+    return write(kv.txn(compare, success, failure), idempotency_key, timeout, fence=fence)
 
 
-def _grant(ttl: int, *, timeout: float | None = None) -> Call[int]:
+def _grant(ttl: float, *, timeout: float | None = None) -> Call[int]:
     """Make a lease and return its id. It ends ``ttl`` seconds after it was last renewed.
 
-    It may end later, after an election for example, but not earlier.
+    It may end later, but not earlier. A fraction is rounded up to whole seconds.
     """
-    lease = int(admin.new_key(), 16) % NUMBER_MAX + 1
-    return write(kv.lease_grant(lease, ttl), admin.new_key(), timeout).returning(
-        lambda reply: lease
-    )
+    lease = new_lease_id()
+    call = write(kv.lease_grant(lease, whole_seconds(ttl)), admin.new_key(), timeout)
+    return call.returning(lambda reply: lease)
 
 
-def _revoke(lease: int, *, timeout: float | None = None) -> Call[KvResult]:
-    """End a lease and delete its keys; repeat it while the result has ``more``."""
-    return write(kv.lease_revoke(lease), admin.new_key(), timeout)
+def _revoke(lease: int, *, timeout: float | None = None) -> Steps[KvResult]:
+    """End a lease and delete its keys, 10,000 at a time; ``deleted`` is their number."""
+    deleted = 0
+    while True:
+        result: KvResult = yield write(kv.lease_revoke(lease), admin.new_key(), timeout)
+        result.deleted = deleted = deleted + result.deleted
+        if not result.more:
+            return result
 
 
 def _compact(revision: int, *, timeout: float | None = None) -> Call[KvResult]:
@@ -158,27 +205,50 @@ def _deny(*names: str, allow: bool = False, timeout: float | None = None) -> Cal
     return write(kv.deny(names, allow=allow), admin.new_key(), timeout)
 
 
-def _renew(*leases: int, timeout: float | None = None) -> Call[dict[int, float]]:
+def _renew(*leases: int, timeout: float | None = None) -> Steps[dict[int, float]]:
     """Give leases their full time again; return the seconds of each, 0 if it has ended."""
-    call = admin.leases(leases, renew=True, timeout=timeout)
-    return call.for_machine("kv").returning(
-        lambda reply: {each.id: each.left_ms / 1000 for each in reply.leases}
-    )
+    times: dict[int, float] = {}
+    for start in range(0, len(leases), LEASES_PER_REQUEST_MAX):
+        some = leases[start : start + LEASES_PER_REQUEST_MAX]
+        reply = yield admin.leases(some, renew=True, timeout=timeout).for_machine("kv")
+        times |= {each.id: each.left_ms / 1000 for each in reply.leases}
+    return times
 
 
 def _get(
     key: Text,
     *,
+    rev: int = 0,
     consistency: Consistency = "linearizable",
     max_stale_ms: int = 0,
     timeout: float | None = None,
-) -> Call[KeyValue | None]:
-    """Return a key's pair; None if there is no such key.
+) -> Call[KeyValue | None] | Steps[KeyValue | None]:
+    """Return a key's pair; None if there is no such key. With ``rev``: as it was at that revision.
 
     To watch the key from this moment on, read it by ``range`` instead, which knows the revision.
+
+    Raises:
+        AdminError: REFUSED: ``rev`` is no longer kept, or lies in the future.
     """
+    if rev:
+        return _get_at(read(kv.get(key, rev=_revision(rev)), consistency, timeout, max_stale_ms))
     call = admin.query(kv.get(key), consistency, max_stale_ms, timeout=timeout)
     return call.for_machine("kv").returning(_only_pair)
+
+
+def _get_at(call: Call[KvQueryResult]) -> Steps[KeyValue | None]:
+    while True:
+        # The node searches a bounded part of the history for each answer.
+        result: KvQueryResult = yield call
+        check_revision(result)
+        if result.kvs or not result.more:
+            return result.kvs[0] if result.kvs else None
+
+
+def _revision(rev: int) -> int:
+    if not 0 <= rev <= NUMBER_MAX:
+        raise LocalError(f"a revision is 1 to 2^53-1, or 0 for the newest, not {rev}")
+    return rev
 
 
 def _only_pair(reply: QueryReply) -> KeyValue | None:
@@ -191,38 +261,46 @@ def _range(
     end: Text | None = None,
     *,
     limit: int = 0,
+    page: int = 0,
     keys_only: bool = False,
+    rev: int = 0,
     consistency: Consistency = "linearizable",
     timeout: float | None = None,
-) -> Call[KvQueryResult]:
+) -> Stream[KeyValue]:
     """Yield the pairs of ``[key, end)``, or without ``end`` of the keys starting with ``key``.
 
-    Many pairs are read in pages, each at its own moment. The iterator's ``revision`` is that of the
-    store at the first of them: a watch from ``revision + 1`` on misses no later change.
+    Many pairs are read in pages, each at its own moment unless ``rev`` is given. The iterator's
+    ``revision`` is that of the first page: a watch from ``revision + 1`` on misses no later change.
 
     Args:
         key, end: The range; by default the whole store.
         limit: At most so many; 0: all.
+        page: Pairs asked for at a time; 0: as many as the node gives.
         keys_only: Without values.
+        rev: Read all pages as they were at this revision; 0: the newest.
         consistency: Of each page.
         timeout: For each page, seconds.
     """
-    request = kv.range_(key, end, limit=limit, keys_only=keys_only)
-    return read(request, consistency, timeout)
+    if limit < 0 or page < 0:
+        raise LocalError(f"limit and page are 0 or more, not {min(limit, page)}")
+    request = kv.range_(key, end, keys_only=keys_only, rev=_revision(rev))
+    return _Range(read(request, consistency, timeout), limit, page, rev)
 
 
 def _count(
     key: Text = b"",
     end: Text | None = None,
     *,
+    rev: int = 0,
     consistency: Consistency = "linearizable",
     timeout: float | None = None,
 ) -> Whole[int]:
     """Return how many keys there are in a range (as ``range`` takes it).
 
-    Those of a very large range are counted in parts, each at its own moment.
+    Those of a large range are counted in parts, each at its own moment unless ``rev`` is given.
     """
-    return _Count(read(kv.range_(key, end, count_only=True), consistency, timeout))
+    request = kv.range_(key, end, count_only=True, rev=_revision(rev))
+    return _Count(read(request, consistency, timeout), rev)
 
 
 def _watch(
@@ -236,7 +314,7 @@ def _watch(
 ) -> Call[KvWatchEvents]:
     """Yield the changes of one key, of ``[key, end)``, or with ``prefix`` of all it starts.
 
-    When its connection ends, another one continues behind the last change, through any socket, and
+    When its connection ends, another one continues after the last change, through any member, and
     misses none. The iterator's ``revision`` is the one up to which all changes were seen.
 
     Args:
@@ -259,30 +337,38 @@ class _Range(Stream[KeyValue]):
 
     paged = True
 
-    def __init__(self, call: Call[KvQueryResult]) -> None:
+    def __init__(self, call: Call[KvQueryResult], limit: int, page: int, rev: int) -> None:
         super().__init__(call)
         self._query = KvQuery.FromString(call.request.query.data)
+        self._left, self._page, self._rev = limit, page, rev
+        self._ask_after(b"")
+
+    def _ask_after(self, key: bytes) -> None:
+        ask = self._query.range
+        ask.after = key
+        ask.limit = min(self._left or self._page, self._page or self._left, COUNT_MAX)
+        self.call.request.query.data = self._query.SerializeToString()
 
     def take(self, reply: KvQueryResult) -> Iterable[KeyValue]:
         """Return the pairs of a page."""
+        if self._rev:
+            check_revision(reply)
         # A stale page may be older than the one before it. Seen from the oldest, none is too new.
-        self.revision = min(self.revision or reply.revision, reply.revision)
-        ask = self._query.range
-        ask.after = reply.next
+        self.revision = self._rev or min(self.revision or reply.revision, reply.revision)
         self.done = not reply.more
-        if ask.limit:
-            ask.limit -= min(ask.limit, len(reply.kvs))
-            self.done = self.done or not ask.limit
-        self.call.request.query.data = self._query.SerializeToString()
+        if self._left:
+            self._left -= min(self._left, len(reply.kvs))
+            self.done = self.done or not self._left
+        self._ask_after(reply.next or self._query.range.after)
         return reply.kvs
 
 
 class _Count(Whole[int]):
     """The number of keys in a range."""
 
-    def __init__(self, call: Call[KvQueryResult]) -> None:
+    def __init__(self, call: Call[KvQueryResult], rev: int) -> None:
         super().__init__(call)
-        self._pages = _Range(call)
+        self._pages = _Range(call, 0, 0, rev)
         self._count = 0
 
     paged = True
@@ -320,8 +406,10 @@ class _Watch(Stream[KvWatchEvent]):
 class _Commands:
     """The commands of the key-value state machine.
 
-    Keys and values are text (sent as UTF-8) or bytes. Each write takes ``idempotency_key``, which
-    makes it safe to repeat: it is then repeated until it is answered or the time is up.
+    Keys and values are text (sent as UTF-8) or bytes. ``put``, ``delete``, ``delete_range``,
+    ``cas`` and ``txn`` take two more arguments. With ``idempotency_key`` the write is repeated
+    until it is answered or the time is up, and applied once. With ``fence=lock`` it is applied only
+    if that lock is still held, and raises ``LockLost`` otherwise.
     """
 
     put = Method(_put)
@@ -335,9 +423,9 @@ class _Commands:
     renew = Method(_renew)
     compact = Method(_compact)
     deny = Method(_deny)
-    range = StreamMethod(_range, _Range)
+    range = StreamMethod(_range, lambda pages: pages, KeyValue)
     count = Method(_count)
-    watch = StreamMethod(_watch, _Watch)
+    watch = StreamMethod(_watch, _Watch, KvWatchEvent)
 
 
 class Kv(_Commands, Blocking):

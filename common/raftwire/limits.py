@@ -82,6 +82,11 @@ REQUEST_TIMEOUT_MS_MAX: Final = 3_600_000
 #: Longest path of a Unix socket, bytes. Systems other than Linux have four bytes less.
 SOCKET_PATH_BYTES_MAX: Final = 107 if sys.platform == "linux" else 103
 
+# ---- client port ---------------------------------------------------------------------------------
+
+#: The name by which a TLS client asks for the admin protocol (ALPN).
+ALPN_PROTOCOL: Final = "raftwire"
+
 # ---- ids -----------------------------------------------------------------------------------------
 
 #: Largest id, index and term: the largest integer that JSON in every language holds exactly.

@@ -8,17 +8,31 @@ an iterator in the one and an asynchronous iterator in the other. Type checkers 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from types import MethodType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+from types import FunctionType, MethodType, UnionType
+from typing import (
+    Any,
+    Generic,
+    ParamSpec,
+    TypeVar,
+    Union,
+    Unpack,
+    get_args,
+    get_origin,
+    get_type_hints,
+    overload,
+)
 
 from raftwire import admin
-from raftwire.admin import Call, MemberOptions, Stream, Whole
-from raftwire.proto.admin_pb2 import MemberChangeReply, SnapshotInfo, WatchReply
+from raftwire.admin import Call, MemberOptions, Steps, Stream, Whole
+from raftwire.proto.admin_pb2 import (
+    Event,
+    LogEntry,
+    LogReadReply,
+    MemberChangeReply,
+    SnapshotInfo,
+    WatchReply,
+)
 from raftwire.streams import Answers, AsyncItems, Events, Items, LogEntries, LogPages, Snapshot
-
-if TYPE_CHECKING:
-    from inspect import Signature
-
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -31,7 +45,7 @@ class Blocking:
     def __init__(self, client: Blocking) -> None:
         self._client = client
 
-    def call(self, call: Call[T] | Whole[T], timeout: float | None = None) -> T:
+    def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
         """Send a request and return its result."""
         return self._client.call(call, timeout)
 
@@ -47,7 +61,7 @@ class Asyncio:
         self._client = client
 
     def call(
-        self, call: Call[T] | Whole[T], timeout: float | None = None
+        self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None
     ) -> Coroutine[Any, Any, T]:
         """Send a request and return its result."""
         return self._client.call(call, timeout)
@@ -58,68 +72,115 @@ class Asyncio:
 
 
 class _Method(Generic[P]):
-    """A method made of a function that builds a request."""
+    """A method made of a function that builds a request.
+
+    At its first use it becomes an ordinary function for each kind of client, so that ``inspect``,
+    ``typing`` and ``unittest.mock`` see what they expect.
+    """
 
     def __init__(self, build: Callable[P, Any]) -> None:
         self._build = build
+        self._functions: dict[bool, Callable[..., Any]] = {}
         self.__doc__ = build.__doc__
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self.__name__ = name
-        self.__qualname__ = f"{owner.__qualname__}.{name}"
-        self.__module__ = owner.__module__
+        self._name = name
+        if self._build.__name__.startswith("_"):
+            self._build.__qualname__ = name  # A TypeError about its arguments has this name.
 
-    @property
-    def __signature__(self) -> Signature:
-        """For ``help()`` and ``inspect.signature()``."""
-        from inspect import Parameter, Signature, signature
+    def _bind(self, client: object, owner: type) -> Any:
+        is_async = issubclass(owner, Asyncio)
+        function = self._functions.get(is_async)
+        if function is None:
+            function = self._functions[is_async] = self._describe(owner, is_async)
+        return function if client is None else MethodType(function, client)
 
+    def _describe(self, owner: type, is_async: bool) -> Callable[..., Any]:
+        from inspect import Parameter, signature
+
+        hints = get_type_hints(self._build)
+        function, hints["return"] = self._define(hints["return"], is_async)
+        assert isinstance(function, FunctionType)
+        function.__name__, function.__qualname__ = self._name, f"{owner.__name__}.{self._name}"
+        function.__module__, function.__doc__ = owner.__module__, self.__doc__
+        function.__annotations__ = hints
+        built = signature(self._build)
         own = Parameter("self", Parameter.POSITIONAL_OR_KEYWORD)
-        return Signature([own, *signature(self._build).parameters.values()])
+        function.__dict__["__signature__"] = built.replace(
+            parameters=[own, *built.parameters.values()], return_annotation=hints["return"]
+        )
+        return function
+
+    def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
+        """Return the function and its return type; ``built`` is the type of the request."""
+        raise NotImplementedError
 
 
 class Method(_Method[P], Generic[P, T]):
     """A request with one result."""
 
-    def __init__(self, build: Callable[P, Call[T] | Whole[T]]) -> None:
+    def __init__(self, build: Callable[P, Call[T] | Whole[T] | Steps[T]]) -> None:
         super().__init__(build)
 
     @overload
-    def __get__(self, client: None, owner: type) -> Self: ...
+    def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
     def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
     @overload
     def __get__(self, client: Asyncio, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: type) -> Any:
-        return self if client is None else MethodType(self, client)
+        return self._bind(client, owner)
 
-    def __call__(self, client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Have a client send the request."""
-        return client.call(self._build(*args, **kwargs))
+    def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
+        build: Callable[..., Any] = self._build
+
+        def blocking(self: Blocking, /, *args: Any, **kwargs: Any) -> Any:
+            return self.call(build(*args, **kwargs))
+
+        async def coroutine(self: Asyncio, /, *args: Any, **kwargs: Any) -> Any:
+            return await self.call(build(*args, **kwargs))
+
+        # Of Call[T] | Steps[T], and of each alone, the last argument is the result.
+        one = get_args(built)[0] if get_origin(built) in (Union, UnionType) else built
+        return coroutine if is_async else blocking, get_args(one)[-1]
 
 
 class StreamMethod(_Method[P], Generic[P, T]):
-    """A request whose results are iterated over."""
+    """A request whose results are iterated over.
+
+    Args:
+        build: Makes the first request, or all that ``stream`` needs.
+        stream: Makes the stream of that.
+        item: The type of the items.
+        doc: Replaces the docstring of ``build``.
+    """
 
     def __init__(
-        self, build: Callable[P, Call[R]], stream: Callable[[Call[R]], Stream[T]], doc: str = ""
+        self, build: Callable[P, R], stream: Callable[[R], Stream[T]], item: type[T], doc: str = ""
     ) -> None:
         super().__init__(build)
         self.__doc__ = doc or build.__doc__
         self._stream: Callable[[Any], Stream[T]] = stream
+        self._item = item
 
     @overload
-    def __get__(self, client: None, owner: type) -> Self: ...
+    def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
     def __get__(self, client: Blocking, owner: type) -> Callable[P, Items[T]]: ...
     @overload
     def __get__(self, client: Asyncio, owner: type) -> Callable[P, AsyncItems[T]]: ...
     def __get__(self, client: Any, owner: type) -> Any:
-        return self if client is None else MethodType(self, client)
+        return self._bind(client, owner)
 
-    def __call__(self, client: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Have a client read the stream."""
-        return client.read(self._stream(self._build(*args, **kwargs)))
+    def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
+        build: Callable[..., Any] = self._build
+        stream = self._stream
+
+        def method(self: Blocking | Asyncio, /, *args: Any, **kwargs: Any) -> Any:
+            return self.read(stream(build(*args, **kwargs)))
+
+        items: Any = AsyncItems if is_async else Items
+        return method, items[self._item]
 
 
 def _metrics(*, timeout: float | None = None) -> Call[str]:
@@ -128,18 +189,27 @@ def _metrics(*, timeout: float | None = None) -> Call[str]:
 
 
 def _snapshot_save(
-    write: Callable[[bytes], object], *, timeout: float | None = None
-) -> Whole[SnapshotInfo]:
-    """Read a new snapshot; verify each piece and the whole.
+    write: Callable[[bytes], object], *, allow_stale: bool = False, timeout: float | None = None
+) -> Steps[SnapshotInfo]:
+    """Read a new snapshot that holds every acknowledged write; verify each chunk and the whole.
 
     Args:
-        write: Takes the pieces, in order. What it got is good only once this method has returned.
-        timeout: How long to wait for each piece, seconds.
+        write: Takes the chunks, in order. What it got is good only once this method has returned.
+        allow_stale: Take the node's state as it is, also without a quorum.
+        timeout: How long to wait for each chunk, seconds.
 
     Raises:
-        AdminError: CORRUPT: a checksum does not match, or a piece is missing.
+        AdminError: CORRUPT: a checksum does not match, or a chunk is missing. PRECONDITION: the
+            snapshot is not current.
     """
-    return Snapshot(admin.snapshot_save(timeout=timeout), write)
+    acknowledged = 0
+    if not allow_stale:
+        # A daemon of protocol 1 does not check this by itself.
+        seconds = None if timeout is None else min(timeout, 10.0)
+        acknowledged = (yield admin.read_index(timeout=seconds)).index
+    call = admin.snapshot_save(allow_stale=allow_stale, timeout=timeout)
+    info: SnapshotInfo = yield Snapshot(call, write, acknowledged)
+    return info
 
 
 def _begin(
@@ -247,14 +317,15 @@ class Requests:
     query = Method(admin.query)
     read_index = Method(admin.read_index)
     outcome = Method(admin.outcome)
-    log_read = StreamMethod(admin.log_read, LogEntries)
+    log_read = StreamMethod(admin.log_read, LogEntries, LogEntry)
     log_pages = StreamMethod(
         admin.log_read,
         LogPages,
+        LogReadReply,
         "Yield what ``log_read`` yields, a page at a time, with the bounds of the log.",
     )
     log_stat = Method(admin.log_stat)
-    watch = StreamMethod(admin.watch, Answers[WatchReply])
+    watch = StreamMethod(admin.watch, Answers[WatchReply], WatchReply)
     leases = Method(admin.leases)
     # The state of nodes and cluster.
     hello = Method(admin.hello)
@@ -262,7 +333,7 @@ class Requests:
     progress = Method(admin.progress)
     health = Method(admin.health)
     wait = Method(admin.wait_for)
-    events = StreamMethod(admin.events, Events)
+    events = StreamMethod(admin.events, Events, Event)
     metrics = Method(_metrics)
     verify = Method(admin.verify)
     # Membership and leadership.

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, TypeVar
 from zlib import crc32
 
+from raftwire._waits import Waits
 from raftwire.admin import Call, Stream, Whole
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb
@@ -16,7 +18,8 @@ T = TypeVar("T")
 class Items(Iterator[T]):
     """What a stream yields. To end it early, ``close()`` it or forget it."""
 
-    def __init__(self, stream: Stream[T], items: Generator[T]) -> None:
+    def __init__(self, stream: Stream[T], items: Generator[T], waits: Waits | None = None) -> None:
+        self._waits = waits or Waits()
         self._stream = stream
         self._items = items
 
@@ -32,14 +35,19 @@ class Items(Iterator[T]):
         return self._stream.revision
 
     def close(self) -> None:
-        """End the stream and its connection."""
-        self._items.close()
+        """End the stream and its connection; an iteration in another thread ends, too."""
+        self._waits.end()
+        with suppress(ValueError):  # Another thread runs the generator, which now ends by itself.
+            self._items.close()
 
 
 class AsyncItems(AsyncIterator[T]):
     """What a stream yields. To end it early, ``aclose()`` it."""
 
-    def __init__(self, stream: Stream[T], items: AsyncGenerator[T]) -> None:
+    def __init__(
+        self, stream: Stream[T], items: AsyncGenerator[T], waits: Waits | None = None
+    ) -> None:
+        self._waits = waits or Waits()
         self._stream = stream
         self._items = items
 
@@ -55,8 +63,10 @@ class AsyncItems(AsyncIterator[T]):
         return self._stream.revision
 
     async def aclose(self) -> None:
-        """End the stream and its connection."""
-        await self._items.aclose()
+        """End the stream and its connection; an iteration in another task ends, too."""
+        self._waits.end()
+        if not getattr(self._items, "ag_running", False):
+            await self._items.aclose()
 
 
 class LogPages(Stream[pb.LogReadReply]):
@@ -122,23 +132,36 @@ class Answers(Stream[T]):
 
 
 class Snapshot(Whole[pb.SnapshotInfo]):
-    """A snapshot, handed on piece by piece and verified."""
+    """A snapshot, handed on chunk by chunk and verified."""
 
     resumable = False
 
-    def __init__(self, call: Call[pb.SnapshotSaveReply], write: Callable[[bytes], object]) -> None:
+    def __init__(
+        self,
+        call: Call[pb.SnapshotSaveReply],
+        write: Callable[[bytes], object],
+        least_index: int = 0,
+    ) -> None:
         from hashlib import sha256
 
         super().__init__(call)
         self._write = write
+        self._least_index = least_index
         self._digest = sha256()
         self._offset = 0
         self._info = pb.SnapshotInfo()
 
     def take(self, reply: pb.SnapshotSaveReply) -> Iterable[Any]:
-        """Verify a piece and hand it on."""
+        """Verify a chunk and hand it on."""
         if reply.HasField("snapshot"):
             self._info = reply.snapshot
+            if self._info.index < self._least_index:
+                raise AdminError(
+                    Code.PRECONDITION,
+                    f"the snapshot is at index {self._info.index}, but the cluster has "
+                    f"acknowledged writes up to {self._least_index}",
+                    hint="take it from a member that has caught up",
+                )
         data = reply.data
         if data:
             if reply.offset != self._offset or crc32(data) != reply.crc32:

@@ -659,6 +659,10 @@ def test_events_are_a_stream(make: Make, node: Node) -> None:
 
 def snapshot_handler(body: bytes, *, damage: str = "") -> Handler:
     def handle(request: Request, connection: FakeConnection) -> bool:
+        if request.HasField("read_index"):
+            index = 6 if damage == "stale" else 5
+            connection.answer(request, Response(read_index=pb.ReadIndexReply(index=index)))
+            return True
         info = pb.SnapshotInfo(
             index=5, term=2, bytes=len(body), sha256=hashlib.sha256(body).hexdigest()
         )
@@ -699,6 +703,7 @@ def test_a_snapshot_is_saved_and_verified(make: Make, node: Node) -> None:
         ("missing", Code.CORRUPT),
         ("forged", Code.CORRUPT),
         ("cut", Code.CONNECT),
+        ("stale", Code.PRECONDITION),
     ],
 )
 def test_a_damaged_snapshot_is_not_taken(make: Make, node: Node, damage: str, code: Code) -> None:

@@ -1,0 +1,171 @@
+"""What the blocking and the asyncio client share: their settings, and the state of their route."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Self
+
+from raftwire._attempts import (
+    ELSEWHERE,
+    STREAM_PATIENCE,
+    Attempts,
+    Patience,
+    Reading,
+    connect_seconds,
+    patience_of,
+    read_answer,
+)
+from raftwire._channel import Channel
+from raftwire._route import Route, Scope, scope_of
+from raftwire._waits import Waits
+from raftwire.admin import Call, Response, Stream
+from raftwire.endpoints import SocketPath, is_url, listed, parse_url
+from raftwire.errors import AdminError, Code, LocalError, Outcome
+from raftwire.limits import REQUEST_TIMEOUT_MS
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from raftwire._tls import Certificates
+
+
+class BaseClient:
+    """The endpoints of a client, and its settings: see ``raftwire.Client``."""
+
+    def __init__(
+        self,
+        *sockets: SocketPath | Sequence[SocketPath],
+        timeout: float = REQUEST_TIMEOUT_MS / 1000,
+        no_forward: bool = False,
+        retries: bool = True,
+        cacert: SocketPath | None = None,
+        cert: SocketPath | None = None,
+        key: SocketPath | None = None,
+        ssl_context: SSLContext | None = None,
+        cluster_id: str = "",
+        discover: bool = True,
+    ) -> None:
+        self.sockets = listed(sockets)
+        self.timeout = timeout
+        self.no_forward = no_forward
+        self.retries = retries
+        self.last: Response | None = None
+        files = [None if path is None else os.fspath(path) for path in (cacert, cert, key)]
+        self._certificates = _certificates(self.sockets, files, ssl_context)
+        self._route = Route(self.sockets, cluster_id, discover=discover)
+        self._waits = Waits()
+        self._start()
+
+    def _start(self) -> None:
+        """Begin without a connection."""
+
+    @classmethod
+    def like(cls, other: BaseClient, *, timeout: float | None = None) -> Self:
+        """Return a client with the endpoints, certificates and settings of another one."""
+        client = cls.__new__(cls)
+        client.sockets = list(other.sockets)
+        client.timeout = other.timeout if timeout is None else timeout
+        client.no_forward, client.retries, client.last = other.no_forward, other.retries, None
+        client._certificates = other._certificates
+        route = other._route
+        cluster_id = route.cluster_id if route.checks_cluster else ""
+        client._route = Route(client.sockets, cluster_id, discover=route.discovers)
+        client._waits = Waits()
+        client._start()
+        return client
+
+    def _end_waits(self) -> None:
+        """End the waits in progress; later ones are not affected."""
+        waits, self._waits = self._waits, Waits()
+        waits.end()
+
+    # ---- attempts --------------------------------------------------------------------------------
+
+    def _attempts(self, call: Call[Any], deadline: float | None = None) -> Attempts:
+        """Return the attempts to get a call answered; by default within the client's timeout."""
+        route = self._route
+        return Attempts(
+            call,
+            monotonic() + self.timeout if deadline is None else deadline,
+            sockets=len(route.endpoints(scope_of(call))),
+            spare=route.spare_tries,
+            retries=self.retries,
+        )
+
+    def _reading(self, stream: Stream[Any]) -> Reading:
+        timeout = stream.call.timeout
+        return Reading(
+            lambda: self._attempts(stream.call),
+            resumable=stream.resumable,
+            has_choice=self._route.has_choice,
+            patience=self.timeout,
+            timeout=self.timeout if timeout is None and not stream.endless else timeout,
+        )
+
+    def _patience(
+        self, call: Call[Any], scope: Scope, timeout: float, attempts: Attempts | None
+    ) -> Patience | None:
+        """Return when a call leaves a silent node for another one; None: it does not."""
+        if not (call.repeatable and self.retries and self._route.has_choice):
+            return None
+        if scope is not Scope.LEADER:
+            return patience_of(timeout, attempts.rounds if attempts else 0, inf)
+        if attempts is None:
+            return patience_of(timeout, 0, None if call.writes else 0.0)
+        # Once every member was asked, only a node's own verdict says more.
+        leaderless_after = inf if attempts.rounds else None if call.writes else 0.0
+        return patience_of(timeout, attempts.rounds, leaderless_after)
+
+    def _stream_patience(self, *, resumable: bool = True) -> Patience | None:
+        return STREAM_PATIENCE if resumable and self._route.has_choice else None
+
+    def _connect_by(self, deadline: float, attempts: Attempts | None) -> float:
+        """Return when an endpoint that has not greeted the client is given up."""
+        if not self._route.has_choice:
+            return deadline
+        now = monotonic()
+        return min(deadline, now + connect_seconds(deadline - now, attempts))
+
+    def _channel(self, endpoint: str) -> Channel:
+        return Channel(endpoint, self._route, self._certificates)
+
+    def _result(self, call: Call[Any], response: Response, channel: Channel) -> Any:
+        """Return the result in an answer, or raise its error."""
+        self.last = response
+        route = self._route
+        if route.discovers and response.leader != route.leader:
+            route.note_leader(response)
+        try:
+            return read_answer(call, response)
+        except AdminError as error:
+            raise channel.unless_renewed(error) from None
+
+    def _blames(self, error: AdminError, scope: Scope) -> bool:
+        """Return whether another connection is more likely to succeed than the one that failed."""
+        if "socket" in error.details:
+            return True
+        if not self._route.has_choice:
+            return False
+        timed_out = error.code == Code.TIMEOUT or error.outcome is Outcome.UNKNOWN
+        return error.code in ELSEWHERE or (timed_out and scope is Scope.LEADER)
+
+
+def _certificates(
+    endpoints: list[str], files: list[str | None], context: SSLContext | None
+) -> Certificates | None:
+    """Return what the ``https`` endpoints need; None if there are none."""
+    secure = {url: parse_url(url).secure for url in endpoints if is_url(url)}
+    plain = [url for url in secure if not secure[url]]
+    if plain and (any(files) or context is not None):
+        raise LocalError(
+            f"{plain[0]} would not use the certificates: write https://, or give no certificates"
+        )
+    if len(plain) == len(secure):
+        return None
+    from raftwire._tls import Certificates
+
+    cacert, cert, key = files
+    return Certificates(cacert, cert, key, context)

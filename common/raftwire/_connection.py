@@ -1,0 +1,200 @@
+"""A connection of the blocking client."""
+
+from __future__ import annotations
+
+import socket
+from collections import deque
+from contextlib import suppress
+from os import getpid
+from time import monotonic
+from typing import Any, Final
+
+from raftwire._attempts import Patience, abandoned, not_greeted, not_taken
+from raftwire._channel import Channel
+from raftwire._socket import (
+    RECEIVE_BYTES,
+    Address,
+    cannot_connect,
+    connect,
+    connect_limit,
+    numeric_addresses,
+    resolve,
+    tcp_socket,
+)
+from raftwire._waits import Bell, Waits
+from raftwire.admin import Call, Response
+from raftwire.endpoints import Url
+from raftwire.errors import AdminError
+
+_WRITE_SLICE_S: Final = 0.02
+"""How long a write waits before answers are read: the node may be waiting for that."""
+
+_WAIT_MAX_S: Final = 3600.0
+"""Sockets take no infinite timeout."""
+
+
+class Connection:
+    """A socket and its channel. One thread uses it at a time; any may `interrupt` it."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        self.pid = getpid()  # After a fork the child must not use it.
+        self.inbox: deque[Response] = deque()
+        self._sock: socket.socket | None = None
+
+    def open(self, deadline: float, waits: Waits, *, unproven: bool) -> None:
+        """Connect, or raise an AdminError."""
+        endpoint, url = self.channel.endpoint, self.channel.url
+        if url is None:
+            self._sock = connect(endpoint)
+            return
+        try:
+            addresses = numeric_addresses(url) or _look_up(url, deadline, waits)
+            for left, (family, address) in zip(
+                range(len(addresses), 0, -1), addresses, strict=True
+            ):
+                self.close()
+                try:
+                    self._sock = sock = tcp_socket(family)
+                    waits.check()
+                    sock.settimeout(connect_limit(deadline - monotonic(), left, unproven=unproven))
+                    sock.connect(address)
+                except OSError:
+                    if left == 1:
+                        raise
+                else:
+                    return
+        except OSError as error:
+            raise cannot_connect(endpoint, error) from None
+
+    def close(self) -> None:
+        if self._sock is not None:
+            self._sock.close()
+
+    def interrupt(self) -> None:
+        """End the wait of the thread that uses the connection."""
+        if self._sock is not None and self.pid == getpid():
+            with suppress(OSError):
+                self._sock.shutdown(socket.SHUT_RDWR)
+
+    def prepare(self, call: Call[Any], deadline: float) -> None:
+        """Exchange what must precede a call, or raise an AdminError."""
+        channel = self.channel
+        while not channel.prepare(call, now := monotonic()):
+            if channel.closed:
+                raise channel.lost(call, sent=False)
+            if now >= deadline:
+                raise not_greeted(channel.endpoint)
+            self.flush(deadline)
+            self.read(deadline - now)
+        if channel.closed:
+            raise channel.lost(call, sent=False)
+
+    def flush(self, deadline: float) -> bool:
+        """Write what is queued; False if the node has closed the connection.
+
+        Raises:
+            AdminError: The node did not take it all in time. A frame that is cut has no effect.
+        """
+        sock = self._sock
+        assert sock is not None
+        view = memoryview(self.channel.outgoing())
+        while view:
+            try:
+                sock.settimeout(_WRITE_SLICE_S)
+                view = view[sock.send(view) :]
+            except OSError as error:
+                if not _is_wait_over(error):
+                    # What the node said before it closed the connection is still to be read.
+                    return False
+                if monotonic() >= deadline:
+                    raise not_taken(self.channel.endpoint) from None
+                self.read(0.0)
+        return True
+
+    def read(self, seconds: float) -> None:
+        """Wait for bytes, and add the answers in them to the inbox; or note that it is closed."""
+        sock, channel = self._sock, self.channel
+        assert sock is not None
+        try:
+            sock.settimeout(min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0)
+            data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
+        except OSError as error:
+            if _is_wait_over(error):
+                return
+            data = b""
+        if data:
+            self.inbox.extend(channel.incoming(data))
+        else:
+            channel.closed = True
+
+    def wait(self, deadline: float, patience: Patience | None, since: float) -> None:
+        """Read once, within the deadline; raise an AdminError if it is time to leave the node."""
+        left = deadline - monotonic()
+        if patience is None:
+            self.read(left)
+            return
+        self.read(min(left, patience.step))
+        if not (self.inbox or self.channel.closed):
+            if (error := self.channel.check(patience, since, monotonic())) is not None:
+                raise error
+            if self.channel.queued:
+                self.flush(deadline)
+
+    def receive(
+        self,
+        call: Call[Any],
+        request_id: int,
+        deadline: float,
+        patience: Patience | None,
+        since: float,
+        *,
+        sent: bool = True,
+    ) -> Response | None:
+        """Return the next answer to a request; None at the deadline."""
+        inbox, late = self.inbox, False
+        while True:
+            while inbox:
+                response = inbox.popleft()
+                if response.id == request_id:
+                    return response
+            if self.channel.closed:
+                raise self.channel.lost(call, sent=sent)
+            if late:
+                return None
+            try:
+                self.wait(deadline, patience, since)
+            except AdminError as error:
+                raise abandoned(call, error) from None
+            late = not inbox and monotonic() >= deadline
+
+
+def _is_wait_over(error: OSError) -> bool:
+    """Return whether only our own wait has ended; with an errno, TCP has given up."""
+    return isinstance(error, BlockingIOError) or (
+        isinstance(error, TimeoutError) and not error.errno
+    )
+
+
+def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
+    """Resolve a name in a thread, because the resolver takes no timeout."""
+    from threading import Thread
+
+    done = Bell()
+    result: list[list[Address] | OSError] = []
+
+    def run() -> None:
+        try:
+            result.append(resolve(url))
+        except OSError as error:
+            result.append(error)
+        finally:
+            done.ring()
+
+    Thread(target=run, name=f"resolve {url.host}", daemon=True).start()
+    waits.sleep(min(deadline - monotonic(), _WAIT_MAX_S), done)
+    if not result:
+        raise socket.gaierror(socket.EAI_AGAIN, "the resolver did not answer in time")
+    if isinstance(result[0], OSError):
+        raise result[0]
+    return result[0]

@@ -1,0 +1,100 @@
+"""Deletes a range of keys of any size. Sans-I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from hashlib import sha256
+
+from raftwire import admin, kv
+from raftwire._kv_calls import Fenced, read, write
+from raftwire.admin import Steps
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.kv import KvQueryResult, KvResult
+
+
+def delete_any_size(
+    key: bytes | str,
+    end: bytes | str,
+    prefix: bool,
+    progress: Callable[[int], object] | None,
+    fence: Fenced | None,
+    idempotency_key: str | None,
+    timeout: float | None,
+) -> Steps[KvResult]:
+    """Delete a range by one command; if it is too large for that, in batches."""
+    try:
+        command = kv.delete(key, end, prefix=prefix)
+        result: KvResult = yield write(command, idempotency_key, timeout, fence=fence)
+    except AdminError as error:
+        if not _is_too_large(error):
+            raise
+    else:
+        return result
+    # The cluster remembers the refusal under the caller's key, and the end of the batches under
+    # this one. So a repetition deletes nothing that was put after the first call had finished.
+    finished = idempotency_key and sha256(b"deleted " + idempotency_key.encode()).hexdigest()
+    total = KvResult(succeeded=True)
+    try:
+        if not finished or (yield admin.outcome(finished, timeout=timeout)).state != "applied":
+            start, stop = _span(key, end, prefix=prefix)
+            yield from _batches(start, stop, total, progress, fence, timeout)
+        if finished:
+            total.revision = (yield write(kv.txn(), finished, timeout)).revision
+    except AdminError as error:
+        if not total.deleted:
+            raise
+        raise AdminError(
+            error.code,
+            f"{total.deleted} keys were deleted before the delete failed: {error.message}",
+            hint="delete the range again to remove the rest",
+            outcome=Outcome.UNKNOWN,
+            details={**error.details, "deleted": total.deleted},
+        ) from error
+    return total
+
+
+def _batches(
+    start: bytes,
+    stop: bytes,
+    total: KvResult,
+    progress: Callable[[int], object] | None,
+    fence: Fenced | None,
+    timeout: float | None,
+) -> Steps[None]:
+    """Delete as many keys at a time as the node counts for one answer, and add them to total."""
+    while True:
+        counted: KvQueryResult = yield read(
+            kv.range_(start, stop, count_only=True), timeout=timeout
+        )
+        until = counted.next + b"\0" if counted.more else stop
+        try:
+            batch = yield write(kv.delete(start, until), admin.new_key(), timeout, fence=fence)
+        except AdminError as error:
+            if _is_too_large(error):
+                continue  # Many keys were put there since they were counted.
+            raise
+        total.parts.add(succeeded=True, deleted=batch.deleted, revision=batch.revision)
+        total.deleted += batch.deleted
+        total.revision = batch.revision
+        if progress is not None:
+            progress(total.deleted)
+        if not counted.more:
+            return
+        start = until
+
+
+def _span(key: bytes | str, end: bytes | str, *, prefix: bool) -> tuple[bytes, bytes]:
+    """Return a range as its first key and its end; one zero byte is the end of all keys."""
+    start, stop = (each.encode() if isinstance(each, str) else each for each in (key, end))
+    if prefix:
+        bare = start.rstrip(b"\xff")
+        stop = bare[:-1] + bytes((bare[-1] + 1,)) if bare else b"\0"
+    return start, stop
+
+
+def _is_too_large(error: AdminError) -> bool:
+    if error.code != Code.REFUSED:
+        return False
+    # At cluster version 1 refusals have no reason code, and their text is fixed.
+    reason = error.details.get("reason")
+    return reason == "too_many_keys" if reason else "the range holds more than" in error.message

@@ -1,0 +1,303 @@
+"""A connection of the asyncio client: many requests at once."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import deque
+from contextlib import suppress
+from math import inf
+from os import getpid, read
+from time import monotonic
+from typing import Any, Final, cast
+
+from raftwire._attempts import Patience, not_greeted, not_taken
+from raftwire._channel import Channel
+from raftwire._socket import (
+    RECEIVE_BYTES,
+    cannot_connect,
+    connect,
+    connect_limit,
+    numeric_addresses,
+    resolve,
+    tcp_socket,
+)
+from raftwire._waits import Waits
+from raftwire.admin import Call, Request, Response
+from raftwire.endpoints import Url
+from raftwire.errors import AdminError
+
+_WRITE_FRAMES: Final = 64
+"""Requests in one write at most: the node works on these while the program makes the next ones."""
+
+_TIMER_STEP_S: Final = 0.02
+"""Least time between two passes over all waiting requests."""
+
+_DIAL_MAX_S: Final = 30.0
+
+Answer = asyncio.Future[Response | AdminError | None]
+"""An answer, why to leave the node, or None: the deadline has passed or the link is closed."""
+
+
+def settle(future: asyncio.Future[Any], result: object = None) -> None:
+    """Give a future its result, unless it has one or its loop has ended."""
+    if not future.done() and not future.get_loop().is_closed():
+        future.set_result(result)
+
+
+async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> None:
+    """Wait until a future is settled or the time is up; raise CANCELLED if the waits end."""
+
+    def wake() -> None:
+        settle(future)
+
+    timer = future.get_loop().call_later(min(max(seconds, 0.0), 3600.0), wake)
+    waits.wakers.add(wake)
+    try:
+        waits.check()
+        await future
+        waits.check()
+    finally:
+        timer.cancel()
+        waits.wakers.discard(wake)
+
+
+class Link(asyncio.Protocol):
+    """One connection: frames out, answers to the requests that wait for them."""
+
+    def __init__(self, channel: Channel, *, unproven: bool, exclusive: bool = False) -> None:
+        self.channel = channel
+        self.loop = asyncio.get_running_loop()
+        #: Connected, and the node takes what is written.
+        self.writable = False
+        #: Requests that use it; a retired link is closed after the last.
+        self.users = 0
+        #: The answers of streams that have arrived and are not taken yet, by request id.
+        self.inboxes: dict[int, deque[Response]] = {}
+        # It carries one stream, whose reader decides how fast the node may send.
+        self._exclusive = exclusive
+        self._pid = getpid()
+        self._paused = False
+        self.retired = False
+        self._transport: asyncio.Transport | None = None
+        self._unreachable: AdminError | None = None
+        self._waiters: dict[int, tuple[Answer, float, Patience | None, float]] = {}
+        # Ordered, so that requests are sent in the order of their calls.
+        self._preparing: dict[asyncio.Future[None], None] = {}
+        # One timer for all waiters.
+        self._timer: asyncio.TimerHandle | None = None
+        self._wakes_at = inf
+        self._flush_due = False
+        self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
+
+    # ---- connecting ------------------------------------------------------------------------------
+
+    async def _dial(self, unproven: bool) -> None:
+        endpoint, url = self.channel.endpoint, self.channel.url
+        try:
+            if url is None:
+                await self.loop.create_unix_connection(lambda: self, sock=connect(endpoint))
+            else:
+                sock = await self._dial_tcp(url, unproven)
+                await self.loop.create_connection(lambda: self, sock=sock)
+        except AdminError as error:
+            self._unreachable = error
+        except OSError as error:
+            self._unreachable = cannot_connect(endpoint, error)
+        finally:
+            if self._transport is None:
+                self.channel.closed = True
+                self._changed()
+
+    async def _dial_tcp(self, url: Url, unproven: bool) -> socket.socket:
+        addresses = numeric_addresses(url) or await self.loop.run_in_executor(None, resolve, url)
+        failure = OSError("the name has no address")
+        for index, (family, address) in enumerate(addresses):
+            # All but the last address get a short time, so that the next is reached in time.
+            seconds = _DIAL_MAX_S if index == len(addresses) - 1 else 0.5
+            try:
+                sock = tcp_socket(family)
+            except OSError as error:
+                failure = error
+                continue
+            try:
+                async with asyncio.timeout(connect_limit(seconds, 1, unproven=unproven)):
+                    await self.loop.sock_connect(sock, address)
+            except BaseException as error:
+                sock.close()
+                if not isinstance(error, OSError):
+                    raise
+                failure = error
+            else:
+                return sock
+        raise failure
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # Not every event loop's transports are subclasses of asyncio's: uvloop's are not.
+        self._transport = cast(asyncio.Transport, transport)
+        if self.channel.closed:
+            transport.close()
+        self.resume_writing()
+
+    async def prepare(
+        self, call: Call[Any], connect_by: float, deadline: float, waits: Waits
+    ) -> None:
+        """Wait until a call may be sent, or raise an AdminError."""
+        channel = self.channel
+        while not channel.closed:
+            now = monotonic()
+            prepared = self._transport is not None and channel.prepare(call, now)
+            if prepared and self.writable:
+                return
+            limit = deadline if prepared else connect_by
+            if now >= limit:
+                raise (not_taken if prepared else not_greeted)(channel.endpoint)
+            self.flush()
+            changed: asyncio.Future[None] = self.loop.create_future()
+            self._preparing[changed] = None
+            try:
+                await wait_on(changed, limit - now, waits)
+            finally:
+                del self._preparing[changed]
+        raise self._unreachable or channel.lost(call, sent=False)
+
+    def _changed(self) -> None:
+        for future in self._preparing:
+            settle(future)
+
+    # ---- sending ---------------------------------------------------------------------------------
+
+    def pause_writing(self) -> None:
+        self.writable = False
+
+    def resume_writing(self) -> None:
+        self.writable = True
+        self._changed()
+
+    def flush_soon(self) -> None:
+        """Write the queued frames together, at the end of this turn of the loop."""
+        if self.channel.queued >= _WRITE_FRAMES:
+            self.flush()
+        elif not self._flush_due:
+            self._flush_due = True
+            self.loop.call_soon(self.flush)
+
+    def flush(self) -> None:
+        self._flush_due = False
+        transport = self._transport
+        if transport and not transport.is_closing() and (data := self.channel.outgoing()):
+            transport.write(data)
+
+    def subscribe(
+        self, request: Request, seconds: float | None, *, no_forward: bool = False
+    ) -> int:
+        """Send a request with many answers, and return its id."""
+        request_id = self.channel.send(request, seconds, no_forward=no_forward)
+        self.inboxes[request_id] = deque()
+        self.flush_soon()
+        return request_id
+
+    def unsubscribe(self, request_id: int) -> None:
+        if self.inboxes.pop(request_id, None) is not None and not self.channel.closed:
+            self.channel.cancel(request_id)
+            self.flush_soon()
+
+    # ---- receiving -------------------------------------------------------------------------------
+
+    def expect(
+        self, request_id: int, deadline: float, patience: Patience | None, since: float
+    ) -> Answer:
+        """Return what will be the next answer to a request; `forget` it afterwards."""
+        answer: Answer = self.loop.create_future()
+        self._waiters[request_id] = answer, deadline, patience, since
+        wake_at = deadline if patience is None else min(deadline, since + patience.step)
+        if wake_at < self._wakes_at:
+            self._wake_at(wake_at)
+        if self._paused and self._transport is not None:
+            self._paused = False
+            self._transport.resume_reading()
+        return answer
+
+    def forget(self, request_id: int) -> None:
+        self._waiters.pop(request_id, None)
+
+    def data_received(self, data: bytes) -> None:
+        channel = self.channel
+        for response in channel.incoming(data):
+            found = self._waiters.pop(response.id, None)
+            if found is not None and not found[0].done():
+                found[0].set_result(response)
+            elif (inbox := self.inboxes.get(response.id)) is not None:
+                inbox.append(response)
+                if self._exclusive and not self._paused and self._transport is not None:
+                    self._paused = True
+                    self._transport.pause_reading()
+        if channel.closed:
+            self.close()
+        elif self._preparing:
+            self._changed()
+
+    def _wake_at(self, time: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._wakes_at = time
+        delay = min(max(time - monotonic(), _TIMER_STEP_S), 3600.0)
+        self._timer = self.loop.call_later(delay, self._check)
+
+    def _check(self) -> None:
+        """End the wait for answers that are late, and ping a silent node."""
+        now, wake_at = monotonic(), inf
+        for answer, deadline, patience, since in self._waiters.values():
+            if deadline <= now:
+                settle(answer)
+            elif patience is None:
+                wake_at = min(wake_at, deadline)
+            elif (error := self.channel.check(patience, since, now)) is not None:
+                settle(answer, error)
+            else:
+                wake_at = min(wake_at, deadline, now + patience.step)
+        self._wakes_at = inf
+        if wake_at < inf:
+            self._wake_at(wake_at)
+        self.flush()
+
+    # ---- closing ---------------------------------------------------------------------------------
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if exc is not None and self._transport is not None:
+            # After a write has failed the transport reads no more, but answers may have arrived.
+            self._exclusive = False
+            with suppress(OSError):
+                descriptor = self._transport.get_extra_info("socket").fileno()
+                while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
+                    self.data_received(data)
+        self.close()
+
+    def release(self) -> None:
+        """Note that a request uses the link no longer."""
+        self.users -= 1
+        if self.retired and not self.users:
+            self.close()
+
+    def retire(self) -> None:
+        """Close the connection once no request uses it."""
+        self.retired = True
+        if not self.users:
+            self.close()
+
+    def close(self) -> None:
+        """Close the connection; the requests that wait fail."""
+        self.channel.closed, self.writable, self._paused = True, False, False
+        # After a fork, the parent's loop shares its epoll descriptor with this process.
+        if self.loop.is_closed() or self._pid != getpid():
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._transport is None:
+            self._dialing.cancel()
+        else:
+            # Unlike close(), this does not wait for a node that takes nothing more.
+            self._transport.abort()
+        for answer, *_ in self._waiters.values():
+            settle(answer)
+        self._changed()

@@ -1,0 +1,82 @@
+"""Waits that another thread or task can end: those of a client, a stream or a lock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from threading import TIMEOUT_MAX, Lock
+
+from raftwire.errors import AdminError, Code, Outcome
+
+
+class Waits:
+    """A group of waits that end together, and for good.
+
+    It takes no lock, so that a signal handler may call `end`.
+    """
+
+    def __init__(self) -> None:
+        self.ended = False
+        self.wakers: set[Callable[[], None]] = set()
+        """Each interrupts a wait. Add it before looking at `ended`, and remove it afterwards."""
+        self._parent: Waits | None = None
+
+    def attach(self, parent: Waits) -> None:
+        """End with another group, until `detach` is called."""
+        self._parent = parent
+        parent.wakers.add(self.end)
+        if parent.ended:
+            self.end()
+
+    def end(self) -> None:
+        """End the waits."""
+        self.ended = True
+        for wake in self.wakers.copy():
+            wake()
+
+    def detach(self) -> None:
+        """Become independent of the parent."""
+        if self._parent is not None:
+            self._parent.wakers.discard(self.end)
+
+    def check(self) -> None:
+        """Raise CANCELLED if the waits have ended."""
+        if self.ended:
+            raise cancelled()
+
+    def sleep(self, seconds: float, bell: Bell | None = None) -> None:
+        """Block this thread for a time, or until the bell rings; raise CANCELLED if ended."""
+        bell = bell or Bell()
+        self.wakers.add(bell.ring)
+        try:
+            self.check()
+            bell.wait(seconds)
+            self.check()
+        finally:
+            self.wakers.discard(bell.ring)
+
+
+class Bell:
+    """Wakes one thread once. Unlike an ``Event``, it can be rung from a signal handler."""
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._lock.acquire()
+
+    def ring(self) -> None:
+        """Wake the thread."""
+        with suppress(RuntimeError):
+            self._lock.release()
+
+    def wait(self, seconds: float) -> None:
+        """Wait until it has rung, or the time is up."""
+        self._lock.acquire(timeout=min(max(0.0, seconds), TIMEOUT_MAX))
+
+
+def cancelled(*, unknown: bool = False) -> AdminError:
+    """Return the error of a wait that was ended; ``unknown``: a write may have been applied."""
+    message = "the client was closed, or the wait was cancelled"
+    if unknown:
+        message += ", after the request was sent: it may or may not have been applied"
+    outcome = Outcome.UNKNOWN if unknown else Outcome.NOT_APPLIED
+    return AdminError(Code.CANCELLED, message, outcome=outcome)
