@@ -1,74 +1,216 @@
-"""Stops a command with all processes that it has started, also if raftctl itself is killed.
+"""Runs the command of ``raftctl lock``, and ends all its processes before the lock can pass on.
 
-The command stays in the process group of raftctl, so that it can use the terminal.
+The guard is a process of its own, so that it still acts when raftctl is killed or suspended. It is
+the command's parent and a subreaper: whatever the command starts stays its descendant, also after
+a double fork or ``setsid``. It has its own process group, and puts the command into that of
+raftctl, where the terminal expects it. It imports only the standard library, to start quickly.
+
+It exchanges lines with raftctl over a socket. Times are those of `now`.
+
+    raftctl says                 the guard says
+    lease TERM_AT KILL_AT        started         the command's process exists
+    signal NUMBER                failed ERRNO    its program could not be run
+    stop SECONDS                 expired         TERM_AT has passed without a later ``lease``
+                                 ended STATUS    all processes have ended
 """
 
 from __future__ import annotations
 
 import os
+import select
 import signal
-import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from glob import glob
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 
-from raftctl.launch import command_line
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_NEVER = float("inf")
 
-_STOP_SECONDS = 5.0
+_WAKE_SECONDS = 0.1
+"""The longest sleep. It does not count suspend, and the lease does."""
 
+_KILL_AGAIN_SECONDS = 0.01
 
-@contextmanager
-def guarded(argv: Sequence[str], env: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    """Start a command; another process stops it if this one does not reach the end of the block."""
-    with subprocess.Popen(  # noqa: S603  (this module)
-        command_line(__name__), stdin=subprocess.PIPE, start_new_session=True
-    ) as guard:
-        assert guard.stdin is not None
-        pipe = guard.stdin.fileno()
-        # The command names itself before it runs, so it is never without its guard.
-        yield subprocess.Popen(  # noqa: S603  (the user's own)
-            argv,
-            env=env,
-            preexec_fn=lambda: os.write(pipe, b"%d" % os.getpid()),  # noqa: PLW1509  (takes no lock)
-        )
-        guard.kill()
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 
-
-def stop(pid: int) -> None:
-    """Send SIGTERM to a process and its descendants, and SIGKILL to those that do not end."""
-    left = _send(_family([pid]), signal.SIGTERM)
-    deadline = time.monotonic() + _STOP_SECONDS
-    while (left := _send(_family(left), 0)) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    _send(left, signal.SIGKILL)
+_SURVIVED = (
+    signal.SIGHUP,
+    signal.SIGINT,
+    signal.SIGQUIT,
+    signal.SIGTERM,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGALRM,
+    signal.SIGTSTP,
+)
+"""A service manager, or ``pkill -f``, signals the guard along with raftctl."""
 
 
-def _family(pids: list[int]) -> list[int]:
-    """Return these processes and then their descendants, as far as /proc tells; no zombies."""
-    parents, ended = {}, set()
-    for path in glob("/proc/[0-9]*/stat"):
-        with suppress(OSError, ValueError), open(path, "rb") as file:
-            state, parent = file.read().rpartition(b")")[2].split()[:2]
-            parents[pid := int(path.split("/")[2])] = int(parent)
-            if state == b"Z":
-                ended.add(pid)
-    found = list(pids)
-    for each in found:
-        found += [pid for pid, parent in parents.items() if parent == each and pid not in found]
-    return [pid for pid in found if pid not in ended]
+def now() -> float:
+    """Return the seconds on the clock of ``raftwire``'s leases."""
+    return time.clock_gettime(_CLOCK)
 
 
-def _send(pids: list[int], number: int) -> list[int]:
-    """Send a signal; return the processes that it has reached."""
-    reached = []
+def _prctl(option: int, value: int) -> None:
+    if sys.platform == "linux":
+        import ctypes
+
+        ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
+
+
+def adopt_orphans(adopt: bool) -> None:
+    """Become the parent of descendants whose own parent ends, or no longer. Linux only."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, adopt)
+
+
+def _children_by_parent() -> dict[int, list[int]]:
+    children: dict[int, list[int]] = {}
+    if os.path.exists("/proc/self/stat"):
+        for name in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
+                parent = int(file.read().rpartition(b")")[2].split()[1])
+                children.setdefault(parent, []).append(int(name))
+    else:
+        with os.popen("/bin/ps -A -o pid= -o ppid=") as table:  # noqa: S605  (a fixed line)
+            for pid, parent in (map(int, line.split()) for line in table):
+                children.setdefault(parent, []).append(pid)
+    return children
+
+
+def descendants(but: Collection[int] = ()) -> list[int]:
+    """Return the descendants of this process, parents first, without the subtrees of ``but``."""
+    children = _children_by_parent()
+    found = [os.getpid()]
+    for pid in found:
+        found += [child for child in children.pop(pid, ()) if child not in but]
+    return found[1:]
+
+
+def send(pids: Iterable[int], number: int) -> None:
+    """Signal processes. Those that have ended, or belong to another user, are passed over."""
     for pid in pids:
         with suppress(OSError):
             os.kill(pid, number)
-            reached.append(pid)
-    return reached
 
 
-if __name__ == "__main__" and (named := sys.stdin.read()):
-    stop(int(named))
+class Guard:
+    """The state of the guard process.
+
+    Args:
+        control: The socket to raftctl.
+        grace: Seconds between SIGTERM and SIGKILL, as far as the lease allows.
+        term_at, kill_at: The first ``lease``.
+    """
+
+    def __init__(self, control: int, grace: float, term_at: float, kill_at: float) -> None:
+        self._control = control
+        self._grace = grace
+        self._term_at, self._kill_at = term_at, kill_at
+        self._stop_by = _NEVER
+        self._connected = True
+        self._received = b""
+        self._command = 0
+        self._status: int | None = None
+
+    def run(self, argv: list[str], group: int) -> None:
+        """Run the command in a process group; return when it and all its descendants have ended."""
+        os.set_inheritable(self._control, False)
+        woken, wake = os.pipe()
+        os.set_blocking(wake, False)
+        signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+        ignored = [number for number in _SURVIVED if signal.getsignal(number) == signal.SIG_IGN]
+        for number in (*_SURVIVED, signal.SIGCHLD):
+            signal.signal(number, lambda *_: None)
+        adopt_orphans(True)
+        if now() >= self._term_at:
+            self._say("expired")
+        else:
+            self._start(argv, group, ignored)
+        while self._reap():
+            self._act()
+            sources = [woken, self._control] if self._connected else [woken]
+            for source in select.select(sources, [], [], self._sleep_seconds())[0]:
+                if source == woken:
+                    os.read(woken, 4096)
+                else:
+                    self._listen()
+        self._say(f"ended {self._status or 0}")
+
+    def _start(self, argv: list[str], group: int, ignored: list[signal.Signals]) -> None:
+        # Blocked, so that a signal between fork and exec does not end up in the guard's handler.
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SURVIVED)
+        self._command = os.fork()
+        if self._command:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, _SURVIVED)
+            return
+        try:
+            for number in (*_SURVIVED, signal.SIGPIPE, signal.SIGXFSZ):
+                signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
+            os.setpgid(0, group)
+            self._say("started")
+            _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, _SURVIVED)
+            os.execvp(argv[0], argv)  # noqa: S606  (the user's own)
+        except OSError as error:
+            self._say(f"failed {error.errno}")
+        finally:
+            os._exit(127)
+
+    def _reap(self) -> bool:
+        """Collect the children that have ended; return whether any is left."""
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return False
+            if not pid:
+                return True
+            if pid == self._command:
+                self._status = os.waitstatus_to_exitcode(status)
+
+    def _act(self) -> None:
+        if self._stop_by == _NEVER and now() >= self._term_at:
+            self._say("expired")
+            self._stop(self._grace)
+        if self._status is not None:
+            self._stop(self._grace)  # The command has left processes behind.
+        if now() >= min(self._stop_by, self._kill_at):
+            self._stop_by = -_NEVER
+            send(descendants(), signal.SIGKILL)
+
+    def _sleep_seconds(self) -> float:
+        due = min(self._stop_by, self._kill_at) if self._stop_by < _NEVER else self._term_at
+        return min(max(due - now(), _KILL_AGAIN_SECONDS), _WAKE_SECONDS)
+
+    def _stop(self, seconds: float) -> None:
+        """Send SIGTERM, once, and SIGKILL after this time at the latest."""
+        if self._stop_by == _NEVER:
+            send(descendants(), signal.SIGTERM)
+        self._stop_by = min(self._stop_by, now() + seconds)
+
+    def _listen(self) -> None:
+        try:
+            data = os.read(self._control, 65536)
+        except OSError:
+            data = b""
+        if not data:
+            self._connected = False
+            self._stop(self._grace)
+        *lines, self._received = (self._received + data).split(b"\n")
+        for verb, *numbers in (line.decode().split() for line in lines):
+            if verb == "lease":
+                self._term_at, self._kill_at = map(float, numbers)
+            elif verb == "stop":
+                self._stop(float(numbers[0]))
+            elif self._status is None:
+                send([self._command], int(numbers[0]))
+
+    def _say(self, line: str) -> None:
+        with suppress(OSError):  # raftctl is gone.
+            os.write(self._control, f"{line}\n".encode())
+
+
+if __name__ == "__main__":
+    Guard(int(sys.argv[1]), *map(float, sys.argv[2:5])).run(sys.argv[6:], int(sys.argv[5]))

@@ -5,33 +5,38 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
 import time
-from contextlib import ExitStack, suppress
+from math import ceil
 from typing import Any
 
 import click
 
-from raftctl import guard
 from raftctl.command import Group, argument, command, option
 from raftctl.errors import CtlError
 from raftctl.options import DURATION, FROM_ONE
 from raftctl.output import format_ms, printable
 from raftctl.session import Session
 from raftwire import kv as wire
-from raftwire.errors import AdminError
+from raftwire.errors import AdminError, LockLost
 from raftwire.kv_methods import read
 from raftwire.message_json import to_dict
 
 TOKEN_VARIABLE = "RAFTCTL_TOKEN"  # noqa: S105  (a fencing token is no secret)
+KEY_VARIABLE = "RAFTCTL_LOCK_KEY"
 
 _ttl = option(
     "--ttl TIME",
-    "If this host fails, another one gets the lock after this time.",
+    "If this host fails, another one gets the lock after this time, rounded up to whole seconds.",
     DURATION,
     default="10s",
 )
 _wait = option("--wait TIME", "Give up if the lock is not free by then.", DURATION)
+_grace = option(
+    "--grace TIME",
+    "Time between SIGTERM and SIGKILL, at most half of --ttl. If given, it also applies after a "
+    "SIGTERM to raftctl.  [default: 5s; before the lease ends at most a quarter of --ttl]",
+    DURATION,
+)
 
 
 @command("lock")
@@ -41,15 +46,21 @@ def lock(
     argv: tuple[str, ...] = argument("-- COMMAND", click.UNPROCESSED, nargs=-1),
     ttl: float = _ttl,
     wait: float | None = _wait,
+    grace: float | None = _grace,
 ) -> int:
     """Run COMMAND while holding the lock NAME; exit with its status.
 
-    Clients get the lock in the order in which they ask. If the lock is lost, or raftctl is killed,
-    COMMAND and its child processes get SIGTERM, and SIGKILL 5 seconds later. Its environment has
-    RAFTCTL_TOKEN, a number that rises from holder to holder: a resource that refuses lower numbers
-    than it has seen is safe from late writes.
+    Clients get the lock in the order in which they ask. Signals to raftctl are passed on to
+    COMMAND. The lock is released only after COMMAND and all processes that it has started have
+    ended: those that it leaves behind get SIGTERM, and SIGKILL after the grace period. All of them
+    are stopped in the same way, before the lease ends, if it cannot be renewed or if raftctl is
+    killed or suspended.
+
+    The environment of COMMAND has RAFTCTL_LOCK_KEY, the holder's key, and RAFTCTL_TOKEN, a number
+    that rises from holder to holder: a resource that refuses lower numbers than it has seen is safe
+    from late writes.
     """
-    return _run(session, name, "", argv, ttl, wait)
+    return _run(session, name, "", argv, ttl, wait, grace)
 
 
 @command("elect")
@@ -62,6 +73,7 @@ def elect(
     ),
     ttl: float = _ttl,
     wait: float | None = _wait,
+    grace: float | None = _grace,
 ) -> int | None:
     """Run COMMAND while this candidate leads the election NAME; without COMMAND, print who leads.
 
@@ -69,7 +81,7 @@ def elect(
     """
     if argv:
         value = socket.gethostname() if value is None else value
-        return _run(session, name, value, argv, ttl, wait)
+        return _run(session, name, value, argv, ttl, wait, grace)
     with session.client() as client:
         leader = client.holder(name)
     if leader is None:
@@ -80,33 +92,47 @@ def elect(
 
 
 def _run(
-    session: Session, name: str, value: str, argv: tuple[str, ...], ttl: float, wait: float | None
+    session: Session,
+    name: str,
+    value: str,
+    argv: tuple[str, ...],
+    ttl: float,
+    wait: float | None,
+    grace: float | None,
 ) -> int:
-    from raftwire.lock import LockLost
+    from raftctl import guarded
 
-    child: subprocess.Popen[bytes] | None = None
-
-    def stop() -> None:
-        if child is not None and child.returncode is None:
-            guard.stop(child.pid)
-
-    seconds = max(1, round(ttl))
+    seconds = _whole_seconds(ttl)
+    if grace is not None and grace > seconds / 2:
+        raise click.UsageError(
+            f"--grace must fit into the lease: with --ttl {seconds}s it is at most {seconds / 2:g}s"
+        )
+    if not argv or not argv[0]:
+        raise click.UsageError("name the command to run: raftctl lock NAME -- COMMAND")
+    job = guarded.GuardedCommand(guarded.Timing.of(seconds, grace), stop_on_term=grace is not None)
     try:
-        with (
-            session.client() as client,
-            client.lock(name, value, ttl=seconds, timeout=wait, on_lost=stop) as held,
-            ExitStack() as stack,
-        ):
-            session.out.note(f"holding {name}, token {held.token}")
-            environment = os.environ | {TOKEN_VARIABLE: str(held.token)}
-            try:
-                child = stack.enter_context(guard.guarded(argv, environment))
-            except OSError as error:
-                message = f"{argv[0]} cannot be started: {error.strerror}."
-                raise CtlError("COMMAND", message) from None
-            if held.lost.is_set():
-                stop()
-            status = _await(child)
+        with job.taking_signals(), session.client() as client:
+            held = client.lock(name, value, ttl=seconds, timeout=wait, on_lost=job.lock_lost)
+            held.renewals = guarded.RENEWALS
+            with held:
+                session.out.note(f"holding {name}, token {held.token}")
+                if held.waited:
+                    held.lost.wait(guarded.HANDOVER_SECONDS)
+                variables = {
+                    TOKEN_VARIABLE: str(held.token),
+                    KEY_VARIABLE: os.fsdecode(held.fence.key),
+                }
+                try:
+                    status = job.run(held, argv, os.environ | variables)
+                except OSError as error:
+                    message = f"{argv[0]} cannot be started: {error.strerror}."
+                    raise CtlError("COMMAND", message) from None
+                if job.expired:
+                    raise LockLost(name)
+    except guarded.Interrupted as interrupted:
+        # The place in the queue is given up. Now end as the signal would have ended raftctl.
+        signal.raise_signal(interrupted.number)
+        return 128 + interrupted.number
     except TimeoutError as error:
         raise CtlError("CHECK_FAILED", f"{error}; the command was not started.") from None
     except LockLost as error:
@@ -116,27 +142,9 @@ def _run(
     return status if status >= 0 else 128 - status
 
 
-def _await(child: subprocess.Popen[bytes]) -> int:
-    """Wait for the command, and pass signals on to it; return its status."""
-
-    def forward(number: int, _: object) -> None:
-        if number != signal.SIGINT or not _has_interrupt(child):
-            child.send_signal(number)
-
-    passed = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    before = {each: signal.signal(each, forward) for each in passed}
-    try:
-        return child.wait()
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
-
-def _has_interrupt(child: subprocess.Popen[bytes]) -> bool:
-    """Return whether Ctrl-C, which interrupts the terminal's foreground group, reaches both."""
-    with suppress(OSError), open("/dev/tty") as terminal:
-        return os.tcgetpgrp(terminal.fileno()) == os.getpgrp() == os.getpgid(child.pid)
-    return False
+def _whole_seconds(ttl: float) -> int:
+    """Round up: a lease never ends before the time that was asked for."""
+    return max(1, ceil(ttl))
 
 
 lease = Group(
@@ -152,9 +160,9 @@ lease = Group(
 def grant(session: Session, ttl: float = argument("TTL", DURATION)) -> None:
     """Make a lease that ends TTL after it was last renewed, and print its id.
 
-    TTL is a time such as 30s or 5m, in whole seconds.
+    TTL is a time such as 30s or 5m, rounded up to whole seconds.
     """
-    seconds = max(1, round(ttl))
+    seconds = _whole_seconds(ttl)
     with session.client() as client:
         made = client.kv.grant(seconds)
     session.out.result({"id": made, "ttl_ms": seconds * 1000}, str(made))
@@ -165,10 +173,7 @@ def revoke(session: Session, lease_id: int = argument("ID", FROM_ONE)) -> None:
     """End a lease now, and delete its keys."""
     with session.client() as client:
         result = client.kv.revoke(lease_id)
-        deleted = result.deleted
-        while result.more:
-            result = client.kv.revoke(lease_id)
-            deleted += result.deleted
+    deleted = result.deleted
     data = {"id": lease_id, "deleted": deleted, "revision": result.revision}
     session.out.result(data, f"ended, {deleted} keys deleted")
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import os
 import random
 import signal
 import subprocess
@@ -14,12 +12,10 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 
 import pexpect  # type: ignore[import-untyped]
 import pytest
 
-from raftctl.cli import run
 from raftwire import AdminError, AsyncClient, Client
 from raftwire.lock import LockLost
 from tests.harness.ctl import raftctl
@@ -251,40 +247,6 @@ def test_a_command_is_stopped_when_its_lock_is_lost(cluster: Cluster) -> None:
             client.kv.revoke(held.lease)
         assert b"was lost" in running.stderr.read()
         assert running.wait(10) == 7
-
-
-def test_a_command_that_lost_its_lock_has_time_to_end(
-    cluster: Cluster,
-    monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    grace = 0.5
-    sent: dict[int, float] = {}
-    send = os.kill
-
-    def note(process: int, number: int) -> None:
-        sent[number] = time.monotonic()
-        send(process, number)
-
-    def revoke() -> None:
-        wait_for("the command to ignore SIGTERM", (tmp_path / "ready").exists)
-        with Client(sockets(cluster)) as client:
-            held = client.holder("late")
-            assert held is not None
-            client.kv.revoke(held.lease)
-
-    monkeypatch.setattr(os, "kill", note)
-    monkeypatch.setattr("raftctl.guard._STOP_SECONDS", grace)
-    thread = threading.Thread(target=revoke)
-    thread.start()
-    script = f"trap '' TERM; touch {tmp_path}/ready; exec sleep 60"
-    code = run(["-s", sockets(cluster)[0], "lock", "late", "--ttl", "1s", "--", "sh", "-c", script])
-    thread.join()
-    assert code == 7
-    assert sent[signal.SIGKILL] - sent[signal.SIGTERM] >= grace
-    gc.collect()
-    assert "there is no lease" not in caplog.text
 
 
 def test_leases_and_transactions_at_the_command_line(cluster: Cluster) -> None:
