@@ -133,7 +133,7 @@ class FalsePeer:
             frames = _frames(sock)
             next(frames)
             reply = HelloReply(
-                ok=True, protocol=1, cluster_id=self._cluster_id, node_id=self.node_id,
+                ok=True, protocol=2, cluster_id=self._cluster_id, node_id=self.node_id,
                 incarnation=77,
             )  # fmt: skip
             sock.sendall(encode_frame(reply.SerializeToString()))

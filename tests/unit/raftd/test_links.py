@@ -93,7 +93,7 @@ def test_an_invalid_address_can_be_corrected() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
         reply = HelloReply(
-            ok=True, protocol=1, cluster_id=MINE.cluster_id, node_id=1, incarnation=1
+            ok=True, protocol=2, cluster_id=MINE.cluster_id, node_id=1, incarnation=1
         )
         writer.write(encode_frame(reply.SerializeToString()))
 
