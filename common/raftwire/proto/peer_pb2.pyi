@@ -196,7 +196,7 @@ class Announce(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches")
+    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
@@ -205,6 +205,7 @@ class Condition(_message.Message):
     SENT_US_FIELD_NUMBER: _ClassVar[int]
     ECHO_US_FIELD_NUMBER: _ClassVar[int]
     REACHES_FIELD_NUMBER: _ClassVar[int]
+    STALLED_INDEX_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     advice: str
     now_ms: int
@@ -213,7 +214,8 @@ class Condition(_message.Message):
     sent_us: int
     echo_us: int
     reaches: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ...) -> None: ...
+    stalled_index: int
+    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ...) -> None: ...
 
 class Support(_message.Message):
     __slots__ = ("version", "cluster_version_max", "cluster_version_allowed", "machines")
