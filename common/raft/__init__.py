@@ -72,7 +72,9 @@ which is to advance it. `describe(ready)` says in words what one asks for.
 request 1 is applied
 
 With a slow disk, use `advance_append_async` and `on_persist_ready` instead of `advance`: then
-replication, disk and state machine overlap. The manual page raft(7) shows how.
+replication, disk and state machine overlap. The manual page raft(7) shows how. The crate's
+loop of six steps, which does not read `persisted_messages`, works too: they then come in the next
+Ready's `messages`.
 
 **Arbitrary membership changes** go by joint consensus (Raft section 6): the whole target is given,
 and for a while the old and the new majority must both agree. Everything may change at once: add,
@@ -85,7 +87,7 @@ when they have caught up.
 >>> node = RawNode(Config(id=1), storage)
 >>> node.raft.become_candidate()
 >>> node.raft.become_leader()
->>> node.propose_membership_change(([1, 3], [4, 5, 6]))     # Remove 2, add 3; learn 4, 5, 6.
+>>> node.raft.propose_membership_change(([1, 3], [4, 5, 6]))    # Remove 2, add 3; learn 4, 5, 6.
 
 Later, when the Begin entry is committed and comes to be applied. `apply_conf_entry` does what
 follows for any kind of change; here are its parts, as the crate names them.

@@ -21,9 +21,13 @@ class StateRole(Enum):
     """The role of a node (Raft figure 4). Source: raft-rs ``StateRole``."""
 
     Follower = 0
+    """Takes entries from the leader. Learners have this role too."""
     Candidate = 1
+    """Has raised its term and asks for votes."""
     Leader = 2
+    """Appends proposals and replicates them."""
     PreCandidate = 3
+    """Runs a pre-vote, without raising its term."""
 
 
 _LEADER = StateRole.Leader

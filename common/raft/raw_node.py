@@ -37,7 +37,9 @@ class SnapshotStatus(Enum):
     """How sending a snapshot ended. Source: raft-rs ``SnapshotStatus``."""
 
     Finish = 0
+    """It was delivered."""
     Failure = 1
+    """It was not; the leader sends another one."""
 
 
 @dataclass(slots=True)

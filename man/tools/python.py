@@ -55,15 +55,20 @@ def methods(level: int, dotted_name: str, *members: str) -> Iterator[str]:
         yield table(("Attribute", "Meaning"), rows)
     for name in public:
         method = getattr(cls, name, None)
-        if name in chosen and name not in attributes and callable(method):
+        if name in chosen and name not in attributes and callable(method) and method is not cls:
             yield heading(level, code(f"{cls.__name__}.{name}"))
             yield fence(_signature(name, method), "python")
             yield from docstring(inspect.getdoc(method))
 
 
 def _own_classes(cls: type) -> list[type]:
-    """Return a class and those of its bases that belong to this project."""
-    return [base for base in cls.__mro__ if base.__module__.partition(".")[0] in _PACKAGES]
+    """Return a class and its bases in this project, except those that only keep former names."""
+    return [
+        base
+        for base in cls.__mro__
+        if base.__module__.partition(".")[0] in _PACKAGES
+        and not base.__module__.endswith("_compat")
+    ]
 
 
 def _has_constructor(cls: type) -> bool:
@@ -78,17 +83,25 @@ def _public_members(cls: type) -> dict[str, Any]:
         for name, member in vars(base).items():
             if not name.startswith("_"):
                 found.setdefault(name, member)
+    if issubclass(cls, enum.Enum):
+        found |= cls.__members__
     return found
 
 
 def _attributes(cls: type, public: dict[str, Any]) -> dict[str, str]:
-    """Return the documented attributes and the properties of a class."""
+    """Return the documented attributes, the properties and the enum members of a class."""
     found: dict[str, str] = {}
     for base in reversed(_own_classes(cls)):
         found |= attribute_docs(base)
+    if issubclass(cls, BaseException):
+        found = {name: text for name, text in found.items() if name != "text"}  # Its template.
     for name, member in public.items():
         if isinstance(member, property | functools.cached_property):
             found[name] = inspect.getdoc(member) or ""
+        elif inspect.isdatadescriptor(member) and "__doc__" in getattr(member, "__dict__", ()):
+            found[name] = member.__doc__
+        elif isinstance(member, enum.Enum):
+            found.setdefault(name, getattr(member, "text", ""))
     return found
 
 

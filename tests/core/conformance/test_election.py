@@ -415,7 +415,7 @@ def test_the_soft_state_reports_changes_of_leader_and_role() -> None:
 def test_a_leader_of_an_earlier_term_is_answered(
     member: dict[str, Any], msg_type: MessageType
 ) -> None:
-    """Raft figure 2, AppendEntries, rule 1. Found by the simulator, seed 10006839.
+    """Raft figure 2, AppendEntries, rule 1.
 
     A node can get entries before it has applied the change that made it a member. If its term is
     later, the leader must learn that from this answer: it gets no vote request from the node.

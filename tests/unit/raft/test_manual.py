@@ -1,36 +1,33 @@
-"""The examples in the manual page raft(7) run and print the expected text."""
+"""The library's examples print what its pages say, and its reference is complete."""
 
 from __future__ import annotations
 
-import io
+import inspect
 import re
-from contextlib import redirect_stdout
-from pathlib import Path
+import subprocess
+import sys
 
 import pytest
 
-PAGE = Path(__file__).parents[3] / "man" / "raft.7.md"
+import raft
+from tests.repo.tree import ROOT
 
-PRINTED = {
-    "single": "[b'hello']\n",
-    "five": "True True\n",
-    "fast": "[]\n[b'a', b'b', b'c']\n",
-    "counter": "2\n42\n[52, 52, 52, 52]\n[1, 2, 3, 4]\n",
-}
+PAGES = "".join((ROOT / "man" / name).read_text() for name in ("library.md", "raft.7.md"))
+PRINTED = dict(re.findall(r"^```console\n\$ python (\S+)\n(.*?)^```$", PAGES, re.M | re.S))
 
 
-def _examples() -> dict[str, str]:
-    section = PAGE.read_text().partition("\n## Examples\n")[2]
-    return dict(zip(PRINTED, re.findall(r"```python\n(.*?)```", section, re.S), strict=True))
+@pytest.mark.parametrize("path", sorted(ROOT.glob("man/examples/raft_*.py")), ids=lambda p: p.name)
+def test_example_prints_what_the_manual_shows(path):
+    done = subprocess.run([sys.executable, path], capture_output=True, text=True, check=False)
+    assert (done.stdout, done.stderr) == (PRINTED[str(path.relative_to(ROOT))], "")
 
 
-def test_every_example_has_an_expected_text() -> None:
-    assert _examples().keys() == PRINTED.keys()
-
-
-@pytest.mark.parametrize("name", PRINTED)
-def test_example_runs(name: str) -> None:
-    printed = io.StringIO()
-    with redirect_stdout(printed):
-        exec(compile(_examples()[name], f"raft.7:{name}", "exec"), {})
-    assert printed.getvalue() == PRINTED[name]
+def test_every_public_class_and_function_has_a_reference():
+    names = re.findall(r"<!-- begin python raft\.(\w+) ", (ROOT / "man/raft-api.md").read_text())
+    described = [getattr(raft, name) for name in names]
+    public = [getattr(raft, name) for name in raft.__all__]
+    assert [
+        item
+        for item in public
+        if (inspect.isclass(item) or inspect.isfunction(item)) and item not in described
+    ] == []
