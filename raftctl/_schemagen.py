@@ -252,6 +252,7 @@ CHECKED: Final = record(
     keys_records=UINT,
     keys_bytes=UINT,
     snapshots=UINT,
+    optional={"damage_cleared": TEXT},
 )
 RAW: Final = record(entry_type=UINT, context=HEX, data=HEX)
 DUMPED: Final = record(ENTRY, optional={"raw": RAW})
@@ -279,7 +280,7 @@ INFO: Final = record(
     snapshots=array(record(file=TEXT, bytes=UINT, index=UINT, term=UINT, created_ms=UINT)),
     recovered_from=or_null(HEX),
     recovered_ms=or_null(UINT),
-    optional={"log_time_ms": UINT},
+    optional={"log_time_ms": UINT, "timeline": or_null(TEXT), "damaged": TEXT},
 )
 REPORT: Final = record(
     cluster_id=HEX,
@@ -473,7 +474,9 @@ def _answers() -> dict[str, Answer]:
         "bench": Answer(bench),
         "snapshot create": Answer(ref("SnapshotCreateReply")),
         "snapshot list": Answer(ref("SnapshotListReply"), ref("SnapshotInfo")),
-        "snapshot save": Answer(record(message(wire.SnapshotInfo), file=TEXT)),
+        "snapshot save": Answer(
+            record(message(wire.SnapshotInfo), file=TEXT, optional={"stale": BOOL})
+        ),
         "snapshot inspect": Answer(record(SNAPSHOT_FILE, sha256=HEX, ok=BOOL)),
         "snapshot restore": Answer(
             record(
@@ -499,6 +502,20 @@ def _answers() -> dict[str, Answer]:
             ref("DumpedEntry"),
         ),
         "offline check": Answer(CHECKED),
+        "offline salvage": Answer(
+            record(
+                id=UINT,
+                cluster_id=HEX,
+                old_cluster_id=HEX,
+                data_dir=TEXT,
+                last_index=UINT,
+                records=UINT,
+                complete=BOOL,
+                lost=array(TEXT),
+                repaired=array(TEXT),
+                next=TEXT,
+            )
+        ),
         "recover collect": Answer(REPORT),
         "recover plan": Answer(PLAN),
         "recover apply": Answer(
