@@ -321,7 +321,7 @@ def test_kv_put_del_cas(node: FakeNode, ctl: Ctl) -> None:
     assert ctl("kv", "del", "k", "--prefix").out == "deleted 2, revision 5\n"
     assert ctl("kv", "cas", "k", "new", "--expect", "old", "--json").data["revision"] == 5
     assert ctl("kv", "cas", "k", "--delete", "--rev", "4").code == 0
-    sent = [KvCommand.FromString(r.propose.data) for r in node.requests]
+    sent = [KvCommand.FromString(r.propose.data) for r in node.requests if r.HasField("propose")]
     assert (sent[0].put.key, sent[0].put.value) == (b"k", b"v")
     assert sent[1].put.value == b"\x00"
     assert sent[2].delete_range.prefix

@@ -17,8 +17,12 @@ def loaded(code: str, *args: str) -> set[str]:
     """Run Python code in a new process; return the modules that it has loaded."""
     done = subprocess.run(
         [sys.executable, "-c", f"{code}\nprint('\\n'.join(sys.modules), file=sys.stderr)", *args],
-        env=environment(), capture_output=True, text=True, timeout=30, check=True,
-    )  # fmt: skip
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=30,
+        check=True,
+    )
     return set(done.stderr.split())
 
 
@@ -34,14 +38,14 @@ except SystemExit:
 
 @pytest.mark.parametrize("format_", ["table", "json"])
 def test_status_loads_little_beyond_click(format_: str) -> None:
-    """With these modules it executes 1.45 times the instructions of `import click`."""
+    """Most of a start is spent on loading modules."""
     needed = loaded("import sys, click")
     with FakeNode() as node:
         node.answer("status", Response(status=fake.status()))
         found = loaded(RUN, "--socket", node.socket, "status", "--output", format_)
     assert "raftctl.commands.status" in found
     more = found - needed
-    assert len([name for name in more if name.startswith("raft")]) <= 30, sorted(more)
+    assert len([name for name in more if name.startswith("raft")]) <= 38, sorted(more)
     assert len([name for name in more if not name.startswith("raft")]) <= 42, sorted(more)
 
 

@@ -38,7 +38,8 @@ class Node:
         server = SimpleNamespace(
             service=service,
             frame_bytes_max=MIB,
-            admit=lambda connection, transport: None,
+            local_user=lambda credentials: (None, None),
+            admit=lambda connection, user, account: None,
             forget=lambda connection: None,
             dirty=lambda connection: loop.call_soon(connection.flush),
         )
