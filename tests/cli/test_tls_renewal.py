@@ -1,0 +1,75 @@
+"""A renewed certificate is the same as the one before, apart from its key and its dates."""
+
+import ssl
+
+import pytest
+
+from raftd.config.certificates import client_in
+from tests.harness.ctl import raftctl, run_ctl
+
+
+@pytest.fixture(autouse=True)
+def authority(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    raftctl("tls", "init", "--cluster", "blue")
+
+
+def hosts(*arguments):
+    return [each["hosts"] for each in raftctl("tls", "issue", *arguments)["certificates"]]
+
+
+def test_each_node_keeps_its_hosts(tmp_path):
+    wanted = [["db1.example", "10.0.0.1"], ["db2.example", "10.0.0.1"]]
+    assert hosts(1, 2, "--host", "db{id}.example", "--host", "10.0.0.1") == wanted
+    assert hosts(1, 2, "--renew") == wanted
+    assert hosts(1, 2, "--renew", "--out", "elsewhere") == wanted
+    (tmp_path / "tls" / "node-1.crt").write_text("damaged")
+    assert hosts(1, 2, "--renew") == wanted
+    ran = run_ctl("tls", "issue", "1", "--renew", "--host", "db1.example")
+    assert "no longer reach node 1 as 10.0.0.1" in ran.err
+
+
+@pytest.mark.parametrize("typed", ["db,::1", "DB. [::1]", "https://db:2379/,https://[::1]:2379"])
+def test_hosts_as_people_type_them(typed):
+    assert hosts(1, "--host", typed) == [["db", "::1"]]
+
+
+def test_nothing_is_issued_if_one_certificate_cannot_be(tmp_path):
+    hosts(2)
+    assert run_ctl("tls", "issue", "1", "2").code == 2
+    assert "neither a host name" in run_ctl("tls", "issue", "1", "--host", "bücher").err
+    assert not (tmp_path / "tls" / "node-1.crt").exists()
+
+
+def rights(*options):
+    made = raftctl("tls", "issue-client", "app", *options)
+    # As a node reads it.
+    named = client_in(ssl._ssl._test_decode_cert(made["path"]), "blue")
+    assert (made["role"], made["prefix"].encode()) == (named.role, named.prefix)
+    return made["role"], made["prefix"]
+
+
+def test_a_client_keeps_its_role_and_its_prefix():
+    odd = "ä b?&%/"
+    assert rights("--read-write", "--prefix", odd) == rights("--renew") == ("rw", odd)
+    assert rights("--renew", "--read-only") == ("ro", odd)
+    assert "--all-keys" in run_ctl("tls", "issue-client", "app", "--renew", "--admin").err
+    assert rights("--renew", "--admin", "--all-keys") == rights("--renew") == ("admin", "")
+
+
+def test_an_empty_prefix_is_not_taken_for_all_keys():
+    assert run_ctl("tls", "issue-client", "app", "--prefix", "").code == 2
+
+
+def test_the_days_are_kept_and_told_truly():
+    assert "good for 3 days" in run_ctl("tls", "issue", "1", "--days", "3d").out
+    assert "good for 3 days" in run_ctl("tls", "issue", "1", "--renew").out
+    ran = run_ctl("tls", "issue", "1", "--renew", "--days", "9999")
+    assert "good for 3650 days" in ran.out
+    assert "ends with its CA" in ran.err
+
+
+def test_a_certificate_of_an_earlier_ca_is_not_called_revoked():
+    hosts(1)
+    raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
+    assert run_ctl("tls", "revoke", "tls/node-1.crt", "--dir", "new", "--yes").code == 2
