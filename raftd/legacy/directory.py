@@ -1,6 +1,6 @@
 """Migrating a data directory of release 8f384db, and reading one that is not migrated.
 
-The converted database is built in the folder ``migration``, and the old one is only read. Until
+The converted database is built in the folder ``db.migration``, and the old one is only read. Until
 ``identity.json`` is replaced, a kill or a full disk leaves data that 8f384db opens, and the next
 start begins again. With that file the directory has format 2, which earlier releases refuse, and
 whoever opens it next moves the converted files into place.
@@ -37,7 +37,7 @@ from raftd.storage.records import decode_entry
 from raftd.storage.rocksdb import RocksStore
 from raftd.telemetry.logger import Log
 
-MIGRATION_DIR: Final = "migration"
+MIGRATION_DIR: Final = "db.migration"
 
 _REPORT_SECONDS: Final = 2.0
 _IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
@@ -147,6 +147,8 @@ def _marked(record: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
 
 def _open(directory: Path) -> RocksStore:
     prepare(directory)
+    if (directory / MIGRATION_DIR).exists():
+        _discard(directory)
     kv = RocksStore.open(directory)
     try:
         is_earlier(kv)  # If this fails, the caller gets no store that it could close.
@@ -183,9 +185,8 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
 def _build(
     directory: Path, store: LogStore, log_time_ms: int, identity: bytes
 ) -> Iterator[Progress]:
-    """Make the folder ``migration`` a complete, durable data directory, or remove it."""
+    """Make the migration's folder a complete, durable data directory, or remove it."""
     folder = directory / MIGRATION_DIR
-    shutil.rmtree(folder, ignore_errors=True)
     needed = sum(file.stat().st_size for file in (directory / DB_DIR).iterdir())
     try:
         with closing(RocksStore.create(folder)) as target:
@@ -241,8 +242,19 @@ def _copy_log(store: LogStore, target: KeyValueStore) -> Iterator[Progress]:
             yield Progress("log", entry.index + 1 - first, end - first)
 
 
+def _discard(directory: Path) -> None:
+    """Remove an unfinished copy, which may have taken the space that opening the old data needs."""
+    check_data_dir(directory)
+    lock = DirectoryLock(directory)
+    try:
+        if not _is_committed(directory):
+            shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
+    finally:
+        lock.release()
+
+
 def _is_committed(directory: Path) -> bool:
-    """Return whether the folder ``migration`` holds, or held, the data that is now in force."""
+    """Return whether the migration's folder holds, or held, the data that is now in force."""
     built = _read(directory / MIGRATION_DIR / _IDENTITY_FILE)
     return bool(built) and built == _read(directory / _IDENTITY_FILE)
 

@@ -185,6 +185,7 @@ def test_the_remains_of_a_migration_do_not_replace_other_data(lone):
             node.kill()
             cluster.start()
             assert [pair.key for pair in client.kv.range()] == [b"new"]
+        assert not (node.data_dir / directory.MIGRATION_DIR).exists()
 
 
 def test_a_later_format_is_refused_untouched():
@@ -255,6 +256,41 @@ def test_members_at_different_positions_form_one_cluster(old_source, rng):
             assert "data differs" not in node.log_path.read_text()
             assert (node.status().first_index == 2) == (node.id in (2, 5))
             assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 2
+
+
+@pytest.mark.long
+def test_nodes_that_are_upgraded_one_by_one_end_up_equal(old_source):
+    """The old majority goes on without the first upgraded node, which gets its entries later."""
+    old = {"PYTHONPATH": old_environment(old_source)["PYTHONPATH"]}
+
+    def old_raftctl(node, *arguments):
+        command = [sys.executable, "-P", "-m", "raftctl", "-s", node.socket, "--timeout", "30s"]
+        subprocess.run([*command, *arguments], env=old_environment(old_source), check=True)
+
+    with Cluster(3, *KV) as cluster:
+        for node in cluster.nodes.values():
+            node.variables = old
+            node.start()
+        old_raftctl(cluster[3], "wait", "leader")
+        old_raftctl(cluster[3], "kv", "put", "before", "1")
+        for node in (cluster[3], cluster[2], cluster[1]):
+            node.kill()
+            node.variables = {}
+            node.start()
+            wait_for("the migration", lambda node=node: node.status() is not None)
+            if node.id == 3:
+                applied = node.status().applied
+                old_raftctl(cluster[1], "kv", "cas", "seat", "ann", "--absent", "--key", "once")
+                old_raftctl(cluster[1], "kv", "del", "before")
+                assert (node.status().applied, node.status().leader) == (applied, 0)
+            elif node.id == 2:
+                with node.client(30) as client:
+                    assert client.kv.put("after", "2").revision == 4
+        cluster.catch_up()
+        for node in cluster.running():
+            with node.client(30) as client:
+                assert [pair.key for pair in client.kv.range()] == [b"after", b"seat"]
+                assert client.verify().ok
 
 
 _MIGRATE = """

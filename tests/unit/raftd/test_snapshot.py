@@ -360,8 +360,8 @@ def test_snapshots_of_other_clusters_and_versions_are_refused() -> None:
         with pytest.raises(SnapshotRefused, match=what):
             Stager(source.kv, io.BytesIO(data), wrong, 0)
     newer = bytearray(data)
-    newer[8:10] = (2).to_bytes(2, "big")
-    with pytest.raises(SnapshotRefused, match="version 2"):
+    newer[8:10] = (3).to_bytes(2, "big")
+    with pytest.raises(SnapshotRefused, match="version 3"):
         StreamReader(io.BytesIO(bytes(newer)))
     with pytest.raises(SnapshotDamaged, match="RAFTSNAP"):
         StreamReader(io.BytesIO(b"\x7fELF" + bytes(200)))
