@@ -14,6 +14,7 @@ import raftwire
 from raftctl.ports import free_port
 from raftwire import AdminError, Client
 from raftwire.proto.admin_pb2 import StatusReply
+from tests.bench.certificates import CA, CLIENT_CA, of_node
 from tests.bench.machine import BenchError, kill, start, wait_for
 
 ELECTION_TIMEOUT_S = 1.0
@@ -35,19 +36,25 @@ class Cluster:
         folder: For data, sockets and logs.
         members: How many nodes.
         options: Further options of raftd.
+        certificates: A folder of them, with which peers and clients use TLS; None: they do not.
     """
 
-    def __init__(self, folder: Path, members: int = 3, options: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        members: int = 3,
+        options: Sequence[str] = (),
+        certificates: Path | None = None,
+    ) -> None:
+        self.certificates = certificates
         self.folder = folder
         self.ids = list(range(1, members + 1))
         self.sockets = [folder / f"{id_}.sock" for id_ in self.ids]
         self._addresses = {id_: f"127.0.0.1:{free_port()}" for id_ in self.ids}
         self.client_ports = {id_: free_port() for id_ in self.ids}
         self._peers = ",".join(f"{id_}={address}" for id_, address in self._addresses.items())
-        self._command = [
-            sys.executable, "-m", "raftd", "--state-machine", "kv", "--log-level", "warning",
-            *options,
-        ]  # fmt: skip
+        self._command = [sys.executable, "-m", "raftd", "--state-machine", "kv"]
+        self._command += ["--log-level", "warning", *options]
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
@@ -94,15 +101,23 @@ class Cluster:
         """Start a node, or start it again."""
         own = [
             *(more or ("--peers", self._peers)),
-            "--id", str(id_), "--data-dir", str(self.folder / str(id_)),
-            "--admin-socket", str(self.folder / f"{id_}.sock"),
-        ]  # fmt: skip
+            *("--id", str(id_), "--data-dir", str(self.folder / str(id_))),
+            *("--admin-socket", str(self.folder / f"{id_}.sock")),
+        ]
         if id_ in self.client_ports:
             address = f"127.0.0.1:{self.client_ports[id_]}"
-            own += ["--client-listen", address, "--insecure-clients"]
+            own += ["--client-listen", address, *self._security(id_)]
         self._processes[id_] = start(
             [*self._command, *own], self.folder / f"{id_}.log", environment()
         )
+
+    def _security(self, id_: int) -> list[str]:
+        folder = self.certificates
+        if folder is None:
+            return ["--insecure-clients"]
+        certificate, key = of_node(folder, id_)
+        authorities = ["--tls-ca", str(folder / CA), "--client-ca", str(folder / CLIENT_CA)]
+        return ["--tls-cert", certificate, "--tls-key", key, *authorities]
 
     def kill(self, id_: int) -> None:
         """Kill a node with SIGKILL."""

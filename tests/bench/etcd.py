@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Self
 
 from raftctl.ports import free_port
+from tests.bench.certificates import CA, CLIENT, CLIENT_CA, CLIENT_KEY, of_node
 from tests.bench.load import Load, cached
 from tests.bench.machine import kill, start, wait_for
 
@@ -41,27 +42,17 @@ def generator() -> Load | None:
         return Load(cached("etcd_load", source, lambda to: [*go, "-o", str(to), str(source)]))
 
 
-def python() -> str | None:
-    """Return the interpreter of an environment that has etcd's Python clients; None if it fails."""
-    folder = Path(sys.prefix) / "etcd-clients"
-    interpreter, lock = folder / "bin/python", Path(__file__).with_name("requirements.lock")
-    commands: list[list[str | Path]]
-    commands = [[interpreter, "-m", "pip", "install", "-q", "--require-hashes", "-r", lock]]
-    if not interpreter.exists():
-        commands.insert(0, [sys.executable, "-m", "venv", folder])
-    for command in commands:
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            reason = (done.stderr or done.stdout).strip().rpartition("\n")[2]
-            print(f"etcd's Python clients are left out, pip failed: {reason}", file=sys.stderr)
-            return None
-    return str(interpreter)
+def version() -> str:
+    """Return the version of the installed etcd."""
+    printed = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True)
+    return printed.stdout.split()[2]
 
 
 class Etcd:
     """A cluster of three etcd processes; a context manager that kills them at the end."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, certificates: Path | None = None) -> None:
+        self.certificates = certificates
         self.folder = folder
         ports = [free_port() for _ in range(6)]
         self._endpoints, self._peers = (
@@ -71,24 +62,42 @@ class Etcd:
 
     def __enter__(self) -> Self:
         self.folder.mkdir(parents=True, exist_ok=True)
-        members = ",".join(f"n{i}=http://{peer}" for i, peer in enumerate(self._peers))
         try:
-            for i, (client, peer) in enumerate(zip(self._endpoints, self._peers, strict=True)):
-                command = [
-                    "etcd", "--name", f"n{i}", "--data-dir", str(self.folder / f"n{i}"),
-                    "--listen-client-urls", f"http://{client}",
-                    "--advertise-client-urls", f"http://{client}",
-                    "--listen-peer-urls", f"http://{peer}",
-                    "--initial-advertise-peer-urls", f"http://{peer}",
-                    "--initial-cluster", members, "--initial-cluster-state", "new",
-                    "--log-level", "error", "--quota-backend-bytes", "8000000000",
-                ]  # fmt: skip
-                self._processes.append(start(command, self.folder / f"n{i}.log"))
+            for at in range(3):
+                flags = [f"--{name}={value}" for name, value in self._flags(at).items()]
+                self._processes.append(start(["etcd", *flags], self.folder / f"n{at}.log"))
             wait_for(lambda: self.leader() > 0, "for etcd to have a leader")
         except BaseException:
             self.close()
             raise
         return self
+
+    def _flags(self, at: int) -> dict[str, object]:
+        folder = self.certificates
+        scheme = "http" if folder is None else "https"
+        client, peers = (
+            f"{scheme}://{self._endpoints[at]}",
+            [f"{scheme}://{p}" for p in self._peers],
+        )
+        flags: dict[str, object] = {
+            "name": f"n{at}",
+            "data-dir": self.folder / f"n{at}",
+            "listen-client-urls": client,
+            "advertise-client-urls": client,
+            "listen-peer-urls": peers[at],
+            "initial-advertise-peer-urls": peers[at],
+            "initial-cluster": ",".join(f"n{number}={peer}" for number, peer in enumerate(peers)),
+            "initial-cluster-state": "new",
+            "log-level": "error",
+            "quota-backend-bytes": 8_000_000_000,
+        }
+        if folder is not None:
+            certificate, key = of_node(folder, at + 1)
+            for side, authority in (("", CLIENT_CA), ("peer-", CA)):
+                flags[f"{side}cert-file"], flags[f"{side}key-file"] = certificate, key
+                flags[f"{side}trusted-ca-file"] = folder / authority
+                flags[f"{side}client-cert-auth"] = "true"
+        return flags
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -104,11 +113,16 @@ class Etcd:
 
     def leader(self) -> int:
         """Return the id of the leader, from 1; 0 if the nodes do not agree on one."""
-        endpoints = ",".join(self._endpoints)
+        command = ["etcdctl", "--endpoints", ",".join(self._endpoints), "-w", "json"]
+        if (folder := self.certificates) is not None:
+            files = {"cacert": CA, "cert": CLIENT, "key": CLIENT_KEY}
+            command += [f"--{option}={folder / name}" for option, name in files.items()]
         done = subprocess.run(
-            ["etcdctl", "--endpoints", endpoints, "endpoint", "status", "-w", "json"],
-            env={**os.environ, "ETCDCTL_API": "3"}, capture_output=True, check=False,
-        )  # fmt: skip
+            [*command, "endpoint", "status"],
+            env={**os.environ, "ETCDCTL_API": "3"},
+            capture_output=True,
+            check=False,
+        )
         if done.returncode:
             return 0
         statuses = [node["Status"] for node in json.loads(done.stdout)]

@@ -1,4 +1,4 @@
-"""Load generators: programs that put load on nodes and print what came of it as one JSON object."""
+"""Load generators: programs that put load on nodes and print their figures as one JSON object."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -15,9 +16,10 @@ from typing import Any
 from tests.bench.machine import BenchError
 
 _HERE = Path(__file__).parent
+ROOT = _HERE.parents[1]
 
 Result = dict[str, Any]
-"""What a run came to; see the end of load.c."""
+"""The figures of a run; see the end of load.c."""
 
 
 def cached(name: str, source: Path, build: Callable[[Path], list[str]]) -> Path:
@@ -68,7 +70,7 @@ class Load:
             BenchError: It could not run.
         """
         command = self._arguments(targets, options)
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         if done.returncode:
             raise BenchError(f"{' '.join(self._command)}: {done.stderr.strip()[-2000:]}")
         result: Result = json.loads(done.stdout)
@@ -77,5 +79,10 @@ class Load:
     def start(self, targets: Iterable[object], **options: object) -> subprocess.Popen[str]:
         """Start the generator beside whatever else is measured."""
         return subprocess.Popen(
-            self._arguments(targets, options), stdout=subprocess.PIPE, text=True
+            self._arguments(targets, options), cwd=ROOT, stdout=subprocess.PIPE, text=True
         )
+
+
+def python_load(driver: str, *options: object) -> Load:
+    """Return the generator that uses a Python client; see `tests.bench.clients`."""
+    return Load(sys.executable, "-m", "tests.bench.clients", driver, *options)

@@ -18,19 +18,31 @@ _NOISE_MOST: Final = 0.5
 """Of a ratio: with more two runs are not said to agree."""
 
 _COLUMNS: Final = {
-    "": 23, "raftd/s": 7, "p50, p99 ms": 11, "etcd/s": 7, "p50, p99 ms ": 11,
-    "of etcd's rate": 16, "aim": 14, "of etcd's p99": 15,
-}  # fmt: skip
+    "": 26,
+    "raftd/s": 7,
+    "p50, p99 ms": 11,
+    "etcd/s": 7,
+    "p50, p99 ms ": 11,
+    "of etcd's rate": 16,
+    "aim": 14,
+    "of etcd's p99": 15,
+}
 
 LEGEND: Final = """\
 Medians of all rounds; raftd's rate and p99 divided by etcd's, the rate with the range over the
 rounds. p99 should be below etcd's."""
 
 
+_MEMORY_TITLES: Final = {
+    "plain": "memory of a node, MB",
+    "tls": "TLS: memory, MB",
+    "large": "1,000,000 keys: memory, MB",
+}
+
 _SUMMARY: Final = {
-    "asyncio-put": "durable writes per second, 256 at once*",
-    "asyncio-get": "linearizable reads per second, 256 at once*",
-    "put-1-follower": "durable writes per second, one after the other",
+    "tcp-put": "durable writes per second, 256 at once",
+    "tcp-get": "linearizable reads per second, 256 at once",
+    "tcp-put-1": "durable writes per second, one after the other",
 }
 
 
@@ -80,14 +92,15 @@ def cells(row: Row, found: dict[str, Any]) -> list[str]:
     return [*out, _ratio(rate), judged, p99 if row.size == LARGE else f"{p99}: {_met(tail[1] < 1)}"]
 
 
-def memory(rows: dict[str, Any]) -> list[str]:
+def memory(rows: dict[str, Any], cluster: str = "plain") -> list[str]:
     """Return the cells for the most memory that a node had after rows with small values."""
-    small = [rows[row.name] for row in ROWS if row.size < LARGE and row.name in rows]
+    names = [row.name for row in ROWS if row.size < LARGE and row.cluster == cluster]
+    small = [rows[name] for name in names if name in rows]
     ours, theirs = (
         max((found[system]["memory_mb"] for found in small if system in found), default=0)
         for system in ("raftd", "etcd")
     )
-    out = ["memory of a node, MB", f"{ours:.0f}", "", f"{theirs:.0f}" if theirs else "", ""]
+    out = [_MEMORY_TITLES[cluster], f"{ours:.0f}", "", f"{theirs:.0f}" if theirs else "", ""]
     if not (ours and theirs):
         return [*out, "", "", ""]
     aim = f"{MEMORY_AIM:g} x: {_met(ours / theirs <= MEMORY_AIM)}"
@@ -101,7 +114,12 @@ def summary(rows: dict[str, Any]) -> str:
         if "rate_ratio" in rows.get(name, {}):
             rates = (_rounded(rows[name][system]["rate"], 2) for system in ("raftd", "etcd"))
             lines.append("| {} | {:,.0f} | {:,.0f} | | |".format(title, *rates))
-    return "\n".join(lines)
+    slower = [
+        f"{row.title} ({ratio[1]:.2f} x)"
+        for row in ROWS
+        if (ratio := rows.get(row.name, {}).get("rate_ratio")) and ratio[1] < 1
+    ]
+    return "\n".join([*lines, f"Slower than etcd: {'; '.join(slower) or 'no row'}."])
 
 
 def _rounded(value: float, digits: int) -> float:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import statistics
-import sys
 from collections.abc import Callable
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from tests.bench.cluster import Cluster
 from tests.bench.etcd import Etcd
-from tests.bench.load import Load
+from tests.bench.load import Load, python_load
 from tests.bench.machine import BenchError, busy_seconds, cpu_seconds, rss_mb
+from tests.bench.workloads import FILL_BATCH
 
 KEYS: Final = 10_000
 """Different keys. All are written before, so that the state does not grow."""
+
+MANY_KEYS: Final = 1_000_000
+"""Keys of the rows whose data does not fit raftd's caches."""
 
 GROWN: Final = 110_000
 """Puts before anything is measured. After them raftd drops as much of its log and history as is
@@ -24,29 +27,29 @@ added; a young cluster is faster."""
 LARGE: Final = 1_000_000
 """Bytes of a large value."""
 
-CLIENTS: Final = Path(__file__).with_name("clients.py")
-
-_HTTP: Final = ("http", "etcd3gw")
-
 Sample = dict[str, float]
-"""What a run came to: rate, latencies, processor time of client and nodes for each request, the
-cores that other programs used meanwhile, and the memory of a node afterwards."""
+"""The result of a run: rate, latencies, CPU time of client and nodes for each request, the cores
+that other programs used meanwhile, and the memory of a node afterwards."""
 
 Say = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Row:
-    """So many requests at once, each followed by the next.
+    """So many requests in flight, each followed by the next.
 
     Attributes:
         name: On the command line.
         title: In the table.
-        op, at_once, size: The requests.
-        client: ``c`` for the load generators in C and Go, ``http`` and ``etcd3gw`` for etcd's JSON
-            API; else the event loop of a Python process.
-        node: Which nodes the clients are connected to: ``all``, ``leader`` or ``follower``.
+        op, at_once, size: The workload, its clients, and the bytes of a value.
         aim: How many times etcd's rate raftd should reach; 0: none.
+        client: ``c``: the load generators in C and Go. ``socket``, ``tcp``: raftwire on the admin
+            socket or the client port, and aetcd on etcd. ``aetcd``, ``http``, ``etcd3gw``: that
+            driver on both systems.
+        node: Which nodes the clients are connected to: ``all``, ``leader`` or ``follower``.
+        keys: Keys, watchers or leases.
+        connections: Of raftwire and aetcd.
+        cluster: Which cluster it runs on: ``plain``, ``tls``, or ``large`` for many keys.
     """
 
     name: str
@@ -57,24 +60,57 @@ class Row:
     client: str = "c"
     node: str = "all"
     size: int = 256
+    keys: int = KEYS
+    connections: int = 1
+    cluster: str = "plain"
+    loop: str = "uvloop"
 
+    def scaled(self, scale: float) -> Row:
+        """Return the row with a part of its keys and clients, for a trial."""
+        keys, at_once = math.ceil(self.keys * scale), math.ceil(self.at_once * scale)
+        return replace(self, keys=keys, at_once=max(at_once, min(self.at_once, 2)))
+
+
+_LARGE: Final = {"keys": MANY_KEYS, "cluster": "large"}
 
 ROWS: Final = (
-    Row("asyncio-put", "asyncio: 256 puts", "put", 256, 4, "asyncio", "leader"),
-    Row("uvloop-put", "uvloop: 256 puts", "put", 256, 4, "uvloop", "leader"),
-    Row("asyncio-get", "asyncio: 256 gets", "get", 256, 4, "asyncio", "leader"),
-    Row("uvloop-get", "uvloop: 256 gets", "get", 256, 4, "uvloop", "leader"),
+    Row("tcp-put", "Python: 256 puts", "put", 256, 2, "tcp", "leader"),
+    Row("tcp-get", "Python: 256 gets", "get", 256, 4, "tcp", "leader"),
+    Row("tcp-put-1", "Python: 1 put", "put", 1, 1, "tcp", "leader"),
+    Row("cas", "64 compare-and-swaps", "cas", 64, 1, "tcp", "leader"),
+    Row("lock-1", "lock, 1 waiter", "lock", 2, 1, "tcp", connections=2),
+    Row("lock-100", "lock, 100 waiters", "lock", 101, 1, "tcp", connections=12),
+    Row("watch", "put to 1,000 watchers", "watch", 1, 1, "tcp", keys=1000, connections=12),
+    Row("keepalive", "renewals of 10,000 leases", "keepalive", 256, 1, "tcp", connections=3),
+    Row(
+        "asyncio-put",
+        "socket, asyncio: 256 puts",
+        "put",
+        256,
+        3,
+        "socket",
+        "leader",
+        loop="asyncio",
+    ),
+    Row("uvloop-put", "socket: 256 puts", "put", 256, 3, "socket", "leader"),
+    Row("uvloop-get", "socket: 256 gets", "get", 256, 4, "socket", "leader"),
+    Row("grpc-put", "aetcd on both: 256 puts", "put", 256, 0, "aetcd", "leader"),
+    Row("grpc-get", "aetcd on both: 256 gets", "get", 256, 0, "aetcd", "leader"),
     Row("etcd3gw-put", "etcd3gw: 256 puts", "put", 256, client="etcd3gw"),
     Row("etcd3gw-get", "etcd3gw: 256 gets", "get", 256, client="etcd3gw"),
-    Row("put-1-leader", "1 put, at the leader", "put", 1, node="leader"),
+    Row("http-put", "JSON: 64 puts", "put", 64, 1.2, "http"),
+    Row("http-get", "JSON: 64 gets", "get", 64, 1.2, "http"),
+    Row("put-1-leader", "1 put, at the leader", "put", 1, 1, node="leader"),
     Row("put-1-follower", "1 put, at a follower", "put", 1, 1, node="follower"),
-    Row("put-64", "64 puts", "put", 64, 2),
-    Row("put-256", "256 puts", "put", 256, 2),
-    Row("get-1", "1 get, at a follower", "get", 1, node="follower"),
-    Row("get-64", "64 gets", "get", 64),
-    Row("http-put", "64 puts, JSON over HTTP", "put", 64, client="http"),
-    Row("http-get", "64 gets, JSON over HTTP", "get", 64, client="http"),
-    Row("put-1mb", "8 puts of 1 MB", "put", 8, size=LARGE),
+    Row("put-64", "64 puts", "put", 64, 1.7),
+    Row("put-256", "256 puts", "put", 256, 1.7),
+    Row("get-1", "1 get, at a follower", "get", 1, 1, node="follower"),
+    Row("get-64", "64 gets", "get", 64, 1),
+    Row("put-1mb", "8 puts of 1 MB", "put", 8, size=LARGE, keys=100),
+    Row("tls-put", "TLS: 256 puts", "put", 256, 2, "tcp", "leader", cluster="tls"),
+    Row("tls-get", "TLS: 256 gets", "get", 256, 4, "tcp", "leader", cluster="tls"),
+    Row("million-get", "1,000,000 keys: 256 gets", "get", 256, 1, "tcp", "leader", **_LARGE),
+    Row("million-put", "1,000,000 keys: 256 puts", "put", 256, 1, "tcp", "leader", **_LARGE),
 )
 
 
@@ -84,34 +120,43 @@ class System:
     Args:
         nodes: The nodes, which run.
         load: The load generator in C or Go; None: it is not installed.
-        client: The Python client.
-        python: An interpreter that has it; None: it is not installed.
+        driver: The system's own Python client.
     """
 
-    def __init__(
-        self, nodes: Cluster | Etcd, load: Load | None, client: str, python: str | None
-    ) -> None:
+    def __init__(self, nodes: Cluster | Etcd, load: Load | None, driver: str) -> None:
         self._nodes = nodes
         self._load = load
-        self._client = client
-        self._python = python
+        self._driver = driver
 
-    def grow(self, puts: int) -> None:
+    def grow(self, puts: int, keys: int = KEYS) -> None:
         """Write all keys, some of them many times."""
-        load = self._load or Load(sys.executable, "-P", CLIENTS, "http")
-        load.run(self._nodes.addresses(), clients=256, keys=KEYS, total=puts)
+        options = {"clients": 256, "keys": keys, "total": max(puts, keys)}
+        if self._load is not None and self._nodes.certificates is None:
+            self._load.run(self._nodes.addresses(), **options)
+        else:
+            self._python(self._driver).run(self._nodes.addresses(http=True), **options)
+
+    def fill(self, keys: int) -> None:
+        """Write many keys once, in transactions."""
+        total = math.ceil(keys / FILL_BATCH)
+        load = self._python(self._driver)
+        load.run(self._nodes.addresses(http=True), op="fill", clients=8, keys=keys, total=total)
+
+    def _python(self, driver: str, *more: object) -> Load:
+        tls = () if self._nodes.certificates is None else ("--tls", self._nodes.certificates)
+        return python_load(driver, *tls, *more)
 
     def _generator(self, row: Row) -> Load | None:
         if row.client == "c":
             return self._load
-        if row.client in _HTTP:
-            return Load(sys.executable, "-P", CLIENTS, row.client)
-        if self._python is None:
-            return None
-        return Load(self._python, "-P", CLIENTS, self._client, "--loop", row.client)
+        return self._python(
+            self._driver if row.client in ("socket", "tcp") else row.client,
+            *("--loop", row.loop, "--connections", row.connections),
+            *("--scattered", int(row.cluster == "large"), "--pids", self._nodes.pids),
+        )
 
     def measure(self, row: Row, seconds: float) -> Sample | None:
-        """Return what a run of a row came to; None if its client is not installed."""
+        """Return the result of one run of a row; None if its client is not installed."""
         generator = self._generator(row)
         if generator is None:
             return None
@@ -123,34 +168,42 @@ class System:
         raise BenchError(f"{row.name}: the leader changed in three runs")
 
     def _run(self, generator: Load, row: Row, leader: int, seconds: float) -> Sample:
-        addresses = self._nodes.addresses(http=row.client in _HTTP)
+        addresses = self._nodes.addresses(http=row.client not in ("c", "socket"))
         if row.node != "all":
             at = (leader if row.node == "follower" else leader - 1) % len(addresses)
             addresses = [addresses[at]]
         used, busy = self._cpu_seconds(), busy_seconds()
         found = generator.run(
-            addresses, op=row.op, clients=row.at_once, size=row.size, seconds=seconds,
-            keys=KEYS if row.size < LARGE else 100,
-        )  # fmt: skip
-        used, busy = self._cpu_seconds() - used, busy_seconds() - busy
+            addresses, op=row.op, clients=row.at_once, size=row.size, seconds=seconds, keys=row.keys
+        )
+        used = found.get("nodes_seconds", self._cpu_seconds() - used)
+        busy = found.get("busy_seconds", busy_seconds() - busy)
         if not found["ok"] or found["failed"]:
             raise BenchError(f"{row.name}: requests failed under ordinary load: {found}")
-        client = found["cpu_share"] * found["seconds"]
-        return {
-            "rate": found["rate"], "p50_ms": found["p50_ms"], "p99_ms": found["p99_ms"],
-            "client_us": client / found["ok"] * 1e6, "nodes_us": used / found["ok"] * 1e6,
-            "others_cores": max(0.0, busy - used - client) / found["seconds"],
-            "memory_mb": statistics.mean(map(rss_mb, self._nodes.pids)),
-        }  # fmt: skip
+        return _sample(found, used, busy, self._nodes.pids)
 
     def _cpu_seconds(self) -> float:
         return sum(map(cpu_seconds, self._nodes.pids))
 
 
+def _sample(found: dict[str, Any], used: float, busy: float, pids: list[int]) -> Sample:
+    """Return the sample of a run in which nodes and machine used so many CPU seconds."""
+    client = found["cpu_share"] * found["seconds"]
+    return {
+        "rate": found["rate"],
+        "p50_ms": found["p50_ms"],
+        "p99_ms": found["p99_ms"],
+        "client_us": client / found["ok"] * 1e6,
+        "nodes_us": used / found["ok"] * 1e6,
+        "others_cores": max(0.0, busy - used - client) / found["seconds"],
+        "memory_mb": statistics.mean(map(rss_mb, pids)),
+    }
+
+
 def compare(
     systems: dict[str, System], row: Row, rounds: int, seconds: float, say: Say
 ) -> dict[str, Any]:
-    """Measure a row on all systems in turn, so that what others do to the machine meets them all.
+    """Measure a row on all systems in turn, so that other load on the machine meets them all.
 
     Returns the medians of each system, and of the ratios of raftd's figures to etcd's the lowest,
     the median and the highest of all rounds.
@@ -159,8 +212,8 @@ def compare(
     for number in range(rounds):
         for name, system in systems.items():
             say(f"{row.title}: {name}, run {number + 1} of {rounds}")
-            if sample := system.measure(row, seconds):
-                samples[name].append(sample)
+            if one := system.measure(row, seconds):
+                samples[name].append(one)
     found: dict[str, Any] = {
         name: {key: round(statistics.median(one[key] for one in runs), 3) for key in runs[0]}
         for name, runs in samples.items()

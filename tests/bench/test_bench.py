@@ -2,34 +2,60 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
 import sys
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.bench import core, report
 from tests.bench.cluster import Cluster
-from tests.bench.load import Load
-from tests.bench.machine import scratch
-from tests.bench.rows import CLIENTS, ROWS, System, compare
+from tests.bench.drivers import DRIVERS
+from tests.bench.load import ROOT, Load, python_load
+from tests.bench.machine import BenchError, scratch
+from tests.bench.rows import ROWS, System, compare
 
 
-def test_all_clients() -> None:
-    with scratch() as folder, Cluster(folder / "raftd") as nodes:
-        compiled = Load()
-        large = compiled.run(nodes.sockets, clients=2, total=4, size=300_000, random=1)
-        assert (large["ok"], large["failed"], large["errors"]) == (4, 0, {})
-        refused = compiled.run(nodes.sockets, clients=2, total=4, size=1_100_000)
-        assert (refused["ok"], refused["errors"]) == (0, {"TOO_LARGE": 4})
-        for client in ("c", "raftwire", "http", "etcd3gw"):
-            load = compiled if client == "c" else Load(sys.executable, "-P", CLIENTS, client)
-            for op in ("put", "get"):
-                found = load.run(
-                    nodes.addresses(http=client in ("http", "etcd3gw")),
-                    op=op, clients=5, total=60, size=300, keys=20,
-                )  # fmt: skip
-                assert (found["ok"], found["failed"]) == (60, 0)
-                assert 0 < found["p50_ms"] <= found["p99_ms"]
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[Cluster]:
+    with scratch() as folder, Cluster(folder / "raftd") as running:
+        yield running
+
+
+def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
+    large = Load().run(nodes.sockets, clients=2, total=4, size=300_000, random=1)
+    assert (large["ok"], large["failed"], large["errors"]) == (4, 0, {})
+    refused = Load().run(nodes.sockets, clients=2, total=4, size=2_000_000)
+    assert (refused["ok"], refused["errors"]) == (0, {"TOO_LARGE": 4})
+
+
+@pytest.mark.parametrize("driver", ["c", *sorted(DRIVERS.keys() - {"aetcd"})])
+def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
+    load = Load() if driver == "c" else python_load(driver)
+    for op in ("put", "get"):
+        addresses = nodes.addresses(http=driver != "c")
+        found = load.run(addresses, op=op, clients=5, total=60, size=300, keys=20)
+        assert (found["ok"], found["failed"]) == (60, 0)
+        assert 0 < found["p50_ms"] <= found["p99_ms"]
+
+
+def test_a_wrong_answer_fails_the_run(nodes: Cluster) -> None:
+    with pytest.raises(BenchError, match="not found"):
+        python_load("raftwire").run(nodes.sockets, op="get", total=50, keys=10**7, scattered=1)
+
+
+@pytest.mark.long
+def test_a_trial_measures_every_row_and_scenario(tmp_path: Path) -> None:
+    small = ["--scale", "0.002", "--rounds", "1", "--seconds", "0.2"]
+    command = [sys.executable, "-m", "tests.bench", *small, "--json", str(tmp_path / "results")]
+    subprocess.run(command, cwd=ROOT, check=True)
+    results = json.loads((tmp_path / "results").read_text())
+    assert list(results["rows"]) == [row.name for row in ROWS]
+    assert results["lease-expiry"]["another lock was kept"]
+    assert results["objects"]
 
 
 class Measured(System):
@@ -54,8 +80,8 @@ def run_of(*ours: float) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("rates", "aim", "tail"),
     [
-        ((1000, 990, 1100), "2 x: met", "0.50 x: met"),
-        ((450, 400, 480), "2 x: not met", "1.11 x: not met"),
+        ((1000, 990, 1100), "1.7 x: met", "0.50 x: met"),
+        ((450, 400, 480), "1.7 x: not met", "1.11 x: not met"),
     ],
 )
 def test_the_table_shows_whether_goals_are_met(
