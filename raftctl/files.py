@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from raftctl.errors import CtlError, from_file
+from raftctl.stdin import decoded
 
 if TYPE_CHECKING:
     from io import BufferedRandom
@@ -18,6 +19,15 @@ if TYPE_CHECKING:
 FILE: Final = click.Path(dir_okay=False, path_type=Path)
 FOLDER: Final = click.Path(file_okay=False, path_type=Path)
 PRESENT_FILE: Final = click.Path(dir_okay=False, exists=True, path_type=Path)
+
+
+def read_text(path: Path) -> str:
+    """Return the text of a file; a byte order mark chooses the encoding and is removed."""
+    try:
+        data = path.read_bytes()
+    except OSError as error:
+        raise from_file(path, error) from None
+    return decoded(data, str(path))
 
 
 @contextmanager

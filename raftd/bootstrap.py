@@ -24,6 +24,7 @@ from raftd.storage.data_dir import is_initialized
 from raftd.storage.identity import Identity, KnownData, check_token, expect
 from raftd.storage.log_store import FIRST_APPLIED, SIDE_INITIALIZING, LogStore
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.timeline import TimelineState, save_timeline
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
@@ -141,6 +142,8 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
     except BaseException:
         kv.close()
         raise
+    if kv.torn_bytes:
+        log.warning("torn write dropped", bytes=kv.torn_bytes)
     if plan is not None:
         log.info(
             "recovered data",
@@ -183,9 +186,13 @@ async def _join(
     reply = await find_group(config.join, mine, log, security)
     machine_named(reply.state_machine)
     identity = Identity(reply.cluster_id, config.node_id, reply.state_machine, created_ms=now_ms())
-    store = _make(
-        config, directory, lambda kv: LogStore.create(kv, identity, addresses=dict(reply.addrs))
-    )
+
+    def initialize(kv: RocksStore) -> LogStore:
+        if reply.timeline_state:
+            save_timeline(kv, TimelineState.decode(reply.timeline_state))
+        return LogStore.create(kv, identity, addresses=dict(reply.addrs))
+
+    store = _make(config, directory, initialize)
     log.info(
         "waiting to be added",
         cluster=identity.cluster_id.hex(), data=str(directory),

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final, Protocol
 
 from raft import Config, RawNode, ReadOnlyOption, Ready
@@ -33,8 +34,10 @@ from raftd.membership.peers import Peers, RequestServer
 from raftd.membership.planned import PlannedChange
 from raftd.snapshot.install import clear_stage
 from raftd.snapshot.snapshots import Snapshots
+from raftd.snapshot.timeline import FirstStart
 from raftd.state_machine import StateMachine
 from raftd.state_machine.applier import Applied, Applier
+from raftd.storage.damage import record_failure
 from raftd.storage.log_store import LogStore
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations, now_ms
@@ -86,6 +89,7 @@ class Member:
         self.security = security
         self.started = loop.time()
         self._log = log
+        self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
         self.apply_times = Durations()
         """How long writing and applying one batch takes, without the flush."""
@@ -131,6 +135,7 @@ class Member:
         self.conditions = Conditions(self.consensus, self.quota, self.applier, now_ms)
         self.versions = Versions(self.consensus, self.applier, now_ms)
         self.leases = LeaseKeeper(self.consensus, self.applier)
+        self._first_start = FirstStart(self.consensus, self._writer, self.peers)
 
     def _persist(self, ready: Ready) -> Sequence[Applied]:
         started = time.perf_counter()
@@ -149,6 +154,7 @@ class Member:
         """Serve clients; `peers.connect` takes part in the cluster."""
         self.consensus.start()
         self.conditions.start()
+        self._first_start.start()
 
     async def wind_down(self, seconds: float) -> None:
         """Hand leadership over and finish what clients wait for, within ``seconds``."""
@@ -168,6 +174,7 @@ class Member:
 
     def stop(self) -> None:
         """Stop the node's loop: requests that wait are refused."""
+        self._first_start.close()
         self._planned.close()
         self.conditions.stop()
         self.leases.close()
@@ -198,6 +205,7 @@ class Member:
 
     def failed(self, error: BaseException) -> None:
         """The member must stop."""
+        record_failure(self._data_dir, error)
         self._on_failure(error)
 
     def entries_applied(self) -> None:

@@ -40,6 +40,20 @@ _REFUSED_BYTES_MAX: Final = 16 * ENTRIES_PER_FRAME_MAX
 _NO_FRAME: Final = "a frame does not parse"
 
 
+class TimelineFacts(NamedTuple):
+    """The restore or recovery that a node's log continues."""
+
+    #: What the data was restored from.
+    origin: bytes = b""
+    #: Empty while the members have not agreed on it.
+    id: bytes = b""
+    #: When it began, ms since 1970.
+    begun_ms: int = 0
+    #: For nodes that ask: the encoded state, and whether this node has a leader and a majority.
+    state: bytes = b""
+    serving: bool = False
+
+
 class Expectations(NamedTuple):
     """What a node knows when it judges a hello or its answer."""
 
@@ -68,6 +82,8 @@ class Expectations(NamedTuple):
     protocol_max: int = PROTOCOL_MAX
     #: Where clients on other hosts reach the node.
     client_url: str = ""
+    #: All empty if the cluster was never restored or recovered.
+    timeline: TimelineFacts = TimelineFacts()
 
 
 class RefusedByPeer(HelloRefused):
@@ -97,6 +113,7 @@ def make_hello(mine: Expectations, to_node_id: int, kind: Hello.Kind) -> Hello:
         version=mine.version,
         state_machine=mine.state_machine,
         data_made_ms=mine.data_made_ms,
+        timeline=mine.timeline.origin if kind == Hello.RESTORED else mine.timeline.id,
     )
 
 
@@ -127,6 +144,7 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         state_machine=mine.state_machine,
         data_made_ms=mine.data_made_ms,
         client_url=mine.client_url,
+        timeline=mine.timeline.id,
     )
     if refusal is None or refusal[0] is Code.REMOVED_MEMBER:
         config = mine.config
@@ -142,18 +160,23 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         reply.ok = True
         if hello.kind == Hello.JOIN:
             reply.addrs.update(mine.addrs)
+        if hello.kind in (Hello.JOIN, Hello.RESTORED):
+            reply.timeline_state = mine.timeline.state
+        if hello.kind == Hello.RESTORED:
+            reply.serving = mine.timeline.serving
+            reply.data_known_ms = mine.data_known.get(hello.node_id, 0)
     else:
         code, reply.message = refusal
         reply.code = code.value
         reply.hint = code.facts.hint
         if code is Code.CLUSTER_MISMATCH:
             # A foreign node learns that it is wrong, not which cluster this is.
-            reply.cluster_id = b""
+            reply.cluster_id = reply.timeline = b""
     return reply
 
 
 def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
-    if hello.kind not in (Hello.RAFT, Hello.SNAPSHOT, Hello.JOIN, Hello.PROBE):
+    if hello.kind not in (Hello.RAFT, Hello.SNAPSHOT, Hello.JOIN, Hello.PROBE, Hello.RESTORED):
         return Code.INVALID_REQUEST, f"unknown kind of connection: {hello.kind}"
     if hello.protocol_max < mine.protocol_min or hello.protocol_min > mine.protocol_max:
         older = hello.node_id if hello.protocol_max < mine.protocol_min else mine.node_id
@@ -177,6 +200,17 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
         return Code.SAME_ID, f"both ends call themselves node {mine.node_id}"
     if hello.to_node_id != mine.node_id and not (joining and hello.to_node_id == 0):
         return Code.WRONG_NODE, f"this is node {mine.node_id}, not node {hello.to_node_id}"
+    if hello.kind == Hello.RESTORED:
+        if hello.timeline and hello.timeline == mine.timeline.origin:
+            return None
+        return Code.CLUSTER_MISMATCH, (
+            f"node {mine.node_id} was not restored from the same file, and with the same options, "
+            f"as node {hello.node_id}"
+        )
+    if mine.timeline.origin and not mine.timeline.id:
+        return Code.NOT_MEMBER, f"node {mine.node_id} was restored and waits for a majority"
+    if hello.cluster_id and _is_of_another_timeline(hello, mine):
+        return Code.CLUSTER_MISMATCH, _other_timeline(hello.node_id, mine)
     if mine.doubles.get(hello.node_id) == hello.incarnation:
         return Code.SAME_ID, _double(hello.node_id)
     if hello.node_id in mine.removed:
@@ -201,6 +235,11 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
 
 def check_hello_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> None:
     """Judge the answer to our hello, and which node gave it; HelloRefused if it is wrong."""
+    # Such a node remembers other disks and members, and must not stop this one with that.
+    counts = reply.ok or reply.code in (Code.DATA_LOST, Code.REMOVED_MEMBER)
+    if counts and reply.cluster_id == mine.cluster_id and _is_of_another_timeline(reply, mine):
+        code = Code.CLUSTER_MISMATCH
+        raise HelloRefused(code, _other_timeline(reply.node_id, mine), code.facts.hint)
     if not reply.ok:
         raise RefusedByPeer(reply)
     if wrong := _judge_reply(reply, mine, to_node_id):
@@ -231,6 +270,27 @@ def _judge_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> tupl
     if known and reply.data_made_ms not in (0, known):
         return Code.DATA_LOST, f"node {node_id} has lost its data: replace it"
     return None
+
+
+def _is_of_another_timeline(other: Hello | HelloReply, mine: Expectations) -> bool:
+    """Return whether a node with this cluster id is left over from another history.
+
+    A node without a timeline leaves that judgement to the other side.
+    """
+    if not mine.timeline.id:
+        return False
+    if other.timeline:
+        return other.timeline != mine.timeline.id
+    # Earlier releases name no timeline. Their data must be a known member's, or made since.
+    known = mine.data_known.get(other.node_id)
+    return other.data_made_ms != known and other.data_made_ms < mine.timeline.begun_ms
+
+
+def _other_timeline(node_id: int, mine: Expectations) -> str:
+    return (
+        f"node {node_id} and node {mine.node_id} have different timelines: one of them is left "
+        "over from before a restore"
+    )
 
 
 def _double(node_id: int) -> str:

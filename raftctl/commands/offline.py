@@ -13,11 +13,11 @@ import click
 
 from raftctl.command import Group, argument, command, option
 from raftctl.commands.log import DECODERS, ENTRY_TYPES, RANGE, entry_fields, entry_text
-from raftctl.files import PRESENT_FILE, new_file
-from raftctl.launch import run_tool, start_line
+from raftctl.commands.tool import run_offline
+from raftctl.files import PRESENT_FILE, new_file, read_text
+from raftctl.launch import start_line
 from raftctl.options import NODE_ID
-from raftctl.output import Styled, format_bytes, format_ids, format_ms, now
-from raftctl.progress_bar import Bars
+from raftctl.output import Rows, Styled, format_bytes, format_ids, format_ms, now
 from raftctl.session import Session
 from raftwire.proto.admin_pb2 import LogEntry
 
@@ -31,13 +31,13 @@ DATA_DIR = option(
 READ_ONLY = option("--read-only", "Read while raftd is running; its last writes may be missing.")
 
 
-offline = Group("offline", "Inspect the data directory of a stopped node. Nothing is changed.")
+offline = Group("offline", "Inspect, check and salvage the data directory of a stopped node.")
 
 
 @command("info", offline)
 def info(session: Session, data_dir: str = DATA_DIR, read_only: bool = READ_ONLY) -> None:
     """Show node, cluster, configuration and log positions."""
-    found = run_tool("info", {"data_dir": data_dir, "read_only": read_only})
+    found = run_offline(session, "info", {"data_dir": data_dir, "read_only": read_only})
     session.out.result(found, lambda: session.out.pairs(_lines(found)))
 
 
@@ -45,6 +45,8 @@ def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     config = found["config"]
     yield "node", found["id"]
     yield "cluster", found["cluster_id"]
+    if found["timeline"]:
+        yield "timeline", found["timeline"]
     yield "state machine", found["state_machine"]
     yield "format", found["format"]
     yield "opened", f"{found['opens']} times"
@@ -63,6 +65,8 @@ def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     yield "size", format_bytes(found["bytes"])
     for one in found["snapshots"]:
         yield "snapshot", f"index {one['index']}, {format_bytes(one['bytes'])}"
+    if found["damaged"]:
+        yield "damaged", Styled(found["damaged"], "red")
     if found["recovered_from"]:
         age = max(0, time.time() * 1000 - found["recovered_ms"])
         yield "recovered", f"from cluster {found['recovered_from']}, {format_ms(age)} ago"
@@ -92,7 +96,9 @@ def dump(
     """Show log entries, all or those from FROM to TO, committed or not."""
     low, high = range_ or (0, 0)
     out = session.out
-    rows: list[dict[str, Any]] = []
+    rows = Rows()
+    if out.machine and session.given("decode"):
+        out.warn("--decode has no effect on JSON")
 
     def item(said: Mapping[str, Any]) -> None:
         entry = LogEntry.FromString(binascii.a2b_base64(said["entry"]))
@@ -100,7 +106,7 @@ def dump(
         if raw:
             fields["raw"] = said["raw"]
         if out.format == "json":
-            rows.append(fields)
+            rows.extend([fields])
             return
         out.record(fields, entry_text(out, entry, decode))
         if raw and not out.machine:
@@ -116,30 +122,58 @@ def dump(
         "types": types,
         "raw": raw,
     }
-    found = run_tool("log-dump", arguments, item=item)
+    found = run_offline(session, "log-dump", arguments, item=item)
     if out.format == "json":
         out.result({**found, "entries": rows})
 
 
 @command("check", offline)
 def check(session: Session, data_dir: str = DATA_DIR, read_only: bool = READ_ONLY) -> None:
-    """Read and verify log, state, keys and snapshots; exit 9 if any are damaged or missing."""
-    out = session.out
-    with Bars(out, "check") as bars:
-        found = run_tool(
-            "check",
-            {"data_dir": data_dir, "read_only": read_only},
-            progress=lambda said: bars.update(
-                0, said["done"], said["total"] or said["done"], said.get("note", "")
-            ),
-        )
+    """Read and verify log, state, keys and snapshots; exit 9 if any are damaged or missing.
+
+    A node whose database was found damaged, by itself or by this command, does not start until this
+    command has found the database intact. With --read-only that verdict is not changed.
+    """
+    found = run_offline(session, "check", {"data_dir": data_dir, "read_only": read_only})
     human = (
         f"node {found['id']} is intact: {found['entries']} entries"
         f" ({found['first_index']}..{found['last_index']}, {format_bytes(found['bytes'])}),"
         f" {found['state_records']} records of state ({format_bytes(found['state_bytes'])}),"
         f" {found['snapshots']} snapshots; checked {now()}"
     )
-    out.result(found, human)
+    cleared = f"the node may start again; cleared the verdict of {found['damage_cleared']}"
+    session.out.result(found, [human, cleared] if found["damage_cleared"] else human)
+
+
+@command("salvage", offline)
+def salvage(
+    session: Session,
+    data_dir: str = DATA_DIR,
+    to: str = option(
+        "--to DIR",
+        "The new data directory; must be empty or missing.",
+        click.Path(file_okay=False),
+        required=True,
+    ),
+) -> None:
+    """Copy what can be read of damaged data to a new cluster of one node, and say what is lost.
+
+    Use it only for the last copy of the data: while the cluster has a majority, replace the member.
+    The damaged directory is not changed. The new one needs free space of about twice its size.
+    """
+    done = run_offline(session, "salvage", {"data_dir": data_dir, "to": os.path.abspath(to)})
+    address = done.pop("address") or "HOST:PORT"
+    start = start_line(done["id"], done["data_dir"], {done["id"]: address})
+    human = [
+        f"salvaged node {done['id']} to {done['data_dir']}: {done['records']} records, the log up"
+        f" to index {done['last_index']}, cluster {done['cluster_id']}",
+        *(f"repaired: {text}" for text in done["repaired"]),
+        *(Styled(f"LOST: {text}", "red") for text in done["lost"]),
+        *(["all that this node had stored was read"] if done["complete"] else []),
+        "next:",
+        f"  {start}",
+    ]
+    session.out.result({**done, "next": start}, human)
 
 
 # --- after the loss of a majority ---------------------------------------------------------------
@@ -163,7 +197,7 @@ def collect(
     file: str | None = option("--out, -O FILE", "File to write.  [default: standard output]"),
 ) -> None:
     """Verify a survivor's data and describe it in a file for `plan`."""
-    found = run_tool("collect", {"data_dir": data_dir})
+    found = run_offline(session, "collect", {"data_dir": data_dir})
     text = found.pop("report")
     if file is None and not session.out.machine:
         session.out.binary(text.encode())
@@ -197,8 +231,10 @@ def plan(
 
     REPORTS are the files that `collect` wrote, of all survivors: a missing one counts as lost.
     """
-    texts = {str(path): path.read_text(errors="replace") for path in reports}
-    found = run_tool("plan", {"reports": texts, "survivor": survivor or 0, "force": force})
+    texts = {str(path): read_text(path) for path in reports}
+    found = run_offline(
+        session, "plan", {"reports": texts, "survivor": survivor or 0, "force": force}
+    )
     text = found.pop("plan")
     if file is not None:
         with new_file(Path(file), 0o644) as stream:
@@ -226,9 +262,11 @@ def apply(
 
     A copy of the database is kept beside it. If the command is interrupted, run it again.
     """
-    text = plan_file.read_text(errors="replace")
+    text = read_text(plan_file)
     session.confirm("Make this node a new cluster? The other nodes cannot rejoin it.")
-    done = run_tool("apply", {"plan": text, "data_dir": data_dir, "backup": not no_backup})
+    done = run_offline(
+        session, "apply", {"plan": text, "data_dir": data_dir, "backup": not no_backup}
+    )
     again = " (continued an interrupted attempt)" if done["resumed"] else ""
     human = [f"node {done['id']} is now a cluster of one node, {done['cluster_id']}{again}"]
     if done["emptied"]:
@@ -242,7 +280,7 @@ def apply(
 @command("verify", recover, "Steps")
 def verify(session: Session, data_dir: str = DATA_DIR) -> None:
     """Verify the recovered data, and print how to continue."""
-    found = run_tool("verify", {"data_dir": data_dir})
+    found = run_offline(session, "verify", {"data_dir": data_dir})
     address = found["address"] or "HOST:PORT"
     start = start_line(found["id"], data_dir, {found["id"]: address})
     human = [

@@ -32,6 +32,14 @@ if TYPE_CHECKING:
 MAKE_TIMEOUT: Final = 600.0
 """Seconds that making a snapshot may take."""
 
+_ABOVE_MAX: Final = 8 * 10**15
+"""Leaves room below 2^53."""
+
+_SKEW_MS: Final = 60_000
+
+_UNCONFIRMED: Final = (Code.NO_LEADER, Code.NO_QUORUM, Code.NOT_MEMBER, Code.REMOVED_MEMBER)
+"""Errors of a node that cannot confirm that its state is current."""
+
 snapshot = Group(
     "snapshot",
     """Create, list, save, check and restore snapshots.
@@ -81,44 +89,85 @@ def save(
     session: Session,
     file: str = argument("FILE|-"),
     force: bool = option("--force", "Replace FILE if it exists."),
+    stale: bool = option(
+        "--stale", "Take what this node has, even if it lacks acknowledged writes. For disasters."
+    ),
 ) -> None:
     """Save a new snapshot to FILE; - writes it to standard output.
 
-    The node continues to work. FILE appears when it is complete, on disk and verified.
+    The snapshot has every write that was acknowledged before the command. A node that cannot
+    confirm this with a majority refuses. The node continues to work. FILE appears when it is
+    complete, on disk and verified, and never replaces a later backup of the same cluster.
     """
+    out = session.out
     if file == "-":
-        info = _fetch(session, sys.stdout.buffer)
+        if force or out.machine:
+            option_name = "--force" if force else "the output format"
+            out.warn(f"{option_name} has no effect on a snapshot on standard output")
+        info = _fetch(session, sys.stdout.buffer, stale=stale)
         sys.stdout.buffer.flush()
-        session.out.note(f"index {info.index}, {info.bytes} bytes, sha256 {info.sha256}")
+        out.note(f"index {info.index}, {info.bytes} bytes, sha256 {info.sha256}")
         return
     path = Path(file)
     if path.exists() and not force:
         message = f"{path} exists already."
         raise CtlError(Code.PRECONDITION, message, hint="use --force to replace it")
+    # Before the new one is made: a backup that runs beside this one may be later.
+    former = _header(path) if path.is_file() else {}
     with new_file(path) as stream:
-        info = _fetch(session, stream)
+        info = _fetch(session, stream, stale=stale)
+        if former.get("cluster_id") == out.meta.cluster_id and former["index"] > info.index:
+            raise CtlError(
+                Code.PRECONDITION,
+                f"{path} has this cluster up to index {former['index']}, but the node has only"
+                f" {info.index}: it lags, or the cluster has lost its data and started empty.",
+                hint="keep that file, and save to another one",
+            )
         _compare(stream, info, path.parent)
-    data = {"file": str(path), **to_dict(info)}
     human = (
         f"saved {path}: index={info.index} term={info.term} {format_bytes(info.bytes)},"
-        f" verified (sha256 {info.sha256[:16]}...)"
+        f" {'POSSIBLY STALE' if stale else 'current'}, verified (sha256 {info.sha256[:16]}...)"
     )
-    session.out.result(data, human)
+    out.result({"file": str(path), **to_dict(info), "stale": stale}, human)
 
 
-def _fetch(session: Session, stream: BinaryIO) -> SnapshotInfo:
-    """Read a new snapshot into a stream, each piece and the whole compared with its checksum."""
+def _header(path: Path) -> Mapping[str, Any]:
+    """Return the cluster and the index of a snapshot file; nothing if it is none."""
+    from raftctl.launch import run_tool
+
+    try:
+        return run_tool("header", {"file": os.path.realpath(path)})
+    except CtlError:
+        return {}
+
+
+def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
+    """Read a new snapshot into a stream, each chunk and the whole compared with its checksum."""
     done = 0
-    with session.client() as client, Bars(session.out, "snapshot") as bars:
+    try:
+        with session.client() as client, Bars(session.out, "snapshot") as bars:
 
-        def write(data: bytes) -> None:
-            nonlocal done
-            stream.write(data)
-            done += len(data)
-            bars.update(0, done, done)
+            def write(data: bytes) -> None:
+                nonlocal done
+                stream.write(data)
+                done += len(data)
+                bars.update(0, done, done)
 
-        timeout = session.settings.deadline(MAKE_TIMEOUT)
-        return client.snapshot_save(write, timeout=timeout)
+            timeout = session.settings.deadline(MAKE_TIMEOUT)
+            info = client.snapshot_save(write, allow_stale=stale, timeout=timeout)
+    except CtlError as error:
+        if not stale and not done and error.code in _UNCONFIRMED:
+            error.hint = (
+                "no backup was made; take it on another node, or when the cluster is healthy;"
+                " after a disaster, --stale takes what this node has"
+            )
+        raise
+    if stale:
+        session.out.warn(
+            "this snapshot was not confirmed by a majority, and may lack acknowledged"
+            f" writes after index {info.index}"
+        )
+    return info
 
 
 def _compare(stream: BufferedRandom, info: SnapshotInfo, folder: Path) -> None:
@@ -142,10 +191,18 @@ def _compare(stream: BufferedRandom, info: SnapshotInfo, folder: Path) -> None:
 @command("inspect", snapshot, "With files")
 def inspect(session: Session, file: Path = argument("FILE", PRESENT_FILE)) -> None:
     """Read a snapshot file, verify it and show its contents; exit 9 if it is damaged."""
-    from raftctl.launch import run_tool
+    from raftctl.commands.tool import run_offline
 
-    found = run_tool("inspect", {"file": os.path.abspath(file)})
+    found = run_offline(session, "inspect", {"file": _regular(file)})
     session.out.result(found, lambda: session.out.pairs(_described(found)))
+
+
+def _regular(file: Path) -> str:
+    """Return the absolute path of a snapshot file, which another process will read twice."""
+    if not file.is_file():
+        message = f"{file} is not a regular file."
+        raise CtlError("FILE", message, hint="write the snapshot to a file first")
+    return os.path.realpath(file)
 
 
 def _described(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
@@ -177,20 +234,30 @@ def restore(
         required=True,
     ),
     cluster_id: str | None = option(
-        "--new-cluster-id HEX", "32 hexadecimal digits. Default: derived from FILE and --peers."
+        "--new-cluster-id HEX",
+        "32 hexadecimal digits. Default: derived from FILE and --peers; random for one voter.",
+    ),
+    above: int = option(
+        "--above N",
+        "Continue above this index or revision. Needed only if a clock has been set back since "
+        "an earlier restore; the same on each host.",
+        click.IntRange(0, _ABOVE_MAX),
+        default=0,
     ),
     keep_cluster_id: bool = option(
         "--keep-cluster-id",
-        "Keep the cluster id. Only if no node of the old cluster will ever run again.",
+        "Keep the cluster id, so that clients cannot tell the two clusters apart.",
     ),
 ) -> None:
     """Create the data of a node of a new cluster from a snapshot file.
 
     Run it on each host of the new cluster, with the same FILE and --peers, and the --id of the node
-    on that host. The new cluster gets a new id, so nodes of the old cluster cannot join it by
-    mistake. Root creates the data for the owner of the directory.
+    on that host. When a majority of them has started, they begin a new timeline: indexes, revisions
+    and terms continue above all earlier ones, and nodes of other timelines are refused. Root
+    creates the data for the owner of the directory.
     """
-    from raftctl.launch import run_tool, start_line
+    from raftctl.commands.tool import run_offline
+    from raftctl.launch import start_line
 
     settings = session.settings
     node_id = settings.id
@@ -204,19 +271,26 @@ def restore(
         message = f"--peers has no node {node_id}; it must list all voters, including this one"
         raise click.UsageError(message)
     if keep_cluster_id:
-        session.confirm("Keep the cluster id? Two clusters with the same id corrupt each other.")
+        session.confirm("Keep the cluster id? Clients cannot tell two clusters with one id apart.")
     folder = os.path.abspath(data_dir)
-    done = run_tool(
+    done = run_offline(
+        session,
         "restore",
         {
-            "file": os.path.abspath(file),
+            "file": _regular(file),
             "data_dir": folder,
             "id": node_id,
             "peers": peers,
+            "above": above,
             "cluster_id": cluster_id,
             "keep_cluster_id": keep_cluster_id,
         },
     )
+    if done["created_ms"] > time.time() * 1000 + _SKEW_MS:
+        session.out.warn(
+            "the backup is newer than this host's clock. Revisions continue from the"
+            " clock: correct it before the node starts."
+        )
     start = start_line(node_id, folder, peers)
     others = format_ids(peers.keys() - {node_id})
     human = [

@@ -67,6 +67,8 @@ class RaftLoop(NodeContext):
         self._leases = config.read_mode == "lease"
         self.election_timeout = config.election_timeout
         """Least time without a leader after which a voter campaigns, in seconds."""
+        self.held = False
+        """Whether restored data waits for its timeline; until then the core only applies."""
         self.cluster = ClusterView(self)
         self.proposals = Proposals(self, self.cluster)
         self.reads = Reads(self, self.cluster)
@@ -213,6 +215,10 @@ class RaftLoop(NodeContext):
         """Call the core, raise what it raises, and have the next turn carry out the result."""
         if self.failed:
             raise AdminError(Code.SHUTTING_DOWN, f"node {self.id} is stopping")
+        if self.held:
+            raise AdminError(
+                Code.NO_QUORUM, f"node {self.id} was restored and waits for a majority"
+            )
         try:
             action()
         except InvariantViolation as error:
@@ -264,7 +270,7 @@ class RaftLoop(NodeContext):
         self.schedule()
 
     def _ticks(self, count: int) -> None:
-        if self.cluster.unmet:
+        if self.cluster.unmet or self.held:
             return
         for _ in range(count):
             if self.cluster.outside and not self.is_leader:

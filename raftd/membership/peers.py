@@ -4,7 +4,8 @@ import asyncio
 import errno
 import ipaddress
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from raft.eraftpb import ConfState, Message
@@ -20,15 +21,25 @@ from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
 from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
+from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import Dialer, OnFrame, Patience, dial
+from raftd.transport.dial import Dialer, OnFrame, Patience, dial, dial_first
 from raftd.transport.inbound import Connection, Inbound, Session
 from raftd.transport.links import Outbound
 from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code
 from raftwire.limits import ADDR_BYTES_MAX, MEMBERS_MAX
-from raftwire.peer import ControlCommand, Expectations, Hello, PeerFrame, RefusedByPeer, Relay
+from raftwire.peer import (
+    ControlCommand,
+    Expectations,
+    Hello,
+    HelloReply,
+    PeerFrame,
+    RefusedByPeer,
+    Relay,
+    TimelineFacts,
+)
 from raftwire.proto.peer_pb2 import Announce, SetAddr
 from raftwire.values import split_address
 
@@ -97,6 +108,9 @@ class Peers:
         self._security = security
         self._log = log
         self._known_data = KnownData(store.kv)
+        self.timeline = load_timeline(store.kv)
+        # While restored voters agree on a timeline: why one takes no part, and what to do.
+        self.absent: dict[int, tuple[str, str]] = {}
         # Where members listen.
         self.book = AddressBook(config.node_id, config.advertise, config.peers)
         self._addresses = applier.addresses
@@ -236,9 +250,44 @@ class Peers:
             data_made_ms=identity.created_ms,
             data_known=self._known_data.made,
             doubles=self._doubles,
+            timeline=self._timeline_facts(),
             # A node that lacks the cluster version could not apply what it would be sent.
             protocol_min=self._applier.settings.cluster_version,
         )
+
+    def _timeline_facts(self) -> TimelineFacts:
+        state, cluster = self.timeline, self.node.cluster
+        if state is None:
+            return TimelineFacts()
+        origin = bytes.fromhex(state.origin)
+        if state.timeline is None or not state.begun:
+            return TimelineFacts(origin, state=state.encode())
+        serving = bool(cluster.leader) and cluster.quorum_linked
+        timeline_id = bytes.fromhex(state.timeline.id)
+        return TimelineFacts(origin, timeline_id, state.timeline.begun_ms, state.encode(), serving)
+
+    async def ask_timeline(self, peer_id: int) -> HelloReply:
+        """Return a restored voter's answer with its state; OSError or RemoteError if none."""
+        addresses = self.book.replicated.get(peer_id), self._config.peers.get(peer_id)
+        connect = partial(
+            dial,
+            mine=self.mine(),
+            kind=Hello.RESTORED,
+            to=peer_id,
+            security=self._security,
+            patience=self.outbound.patience,
+        )
+        _, dialer, reply = await dial_first([*dict.fromkeys(filter(None, addresses))], connect)
+        dialer.abort()
+        return reply
+
+    def timeline_begun(self, founders: Sequence[tuple[int, int]]) -> None:
+        """The restored voters have agreed: remember their data, and connect to them."""
+        for peer_id, made_ms in founders:
+            if peer_id != self.node.id:
+                self._known_data.note(peer_id, made_ms)
+        self.absent.clear()
+        self.update_links()
 
     def configuration_changed(self) -> None:
         """Another configuration is in force."""
@@ -260,7 +309,7 @@ class Peers:
 
     def update_links(self) -> None:
         """Link to the members and to callers; without a leader, also to all nodes in --peers."""
-        if self._waits:
+        if self._waits or self.node.held:
             return
         self.book.replicated = dict(self._applier.addresses)
         state = self.node.raft.prs.to_conf_state()
@@ -365,11 +414,15 @@ class Peers:
         """Return what to do about a peer that refuses this node; empty: it does not."""
         if self._waits:
             return "correct that name in DNS or /etc/hosts; then this node continues by itself"
+        if peer_id in self.absent:
+            return self.absent[peer_id][1]
         link = self.outbound.link(peer_id)
         return "" if link is None else link.state.advice
 
     def why_unreachable(self, peer_id: int) -> str:
         """Return the reason why the link to a peer is down, and since when."""
+        if peer_id in self.absent:
+            return self.absent[peer_id][0]
         link = self.outbound.link(peer_id)
         if link is None:
             return self._waits or "its address is not known"
@@ -410,6 +463,8 @@ class Peers:
         """Return what handles the frames of a connection with this hello."""
         if hello.kind == Hello.JOIN:
             return JoinSession(self, hello.node_id)
+        if hello.kind == Hello.RESTORED:
+            return Session()
         if len(self.heard) >= MEMBERS_MAX:
             self._forget_others()
         self.heard[hello.node_id] = self.loop.time()

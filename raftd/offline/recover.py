@@ -12,23 +12,26 @@ may have been acknowledged by lost nodes alone: it is unknown which.
 
 **Why the lost nodes cannot come back.** The cluster id is new, so no hello between old and new is
 accepted; the old ids are remembered as removed, so none of them can be added again either.
+The node begins a new timeline at its first start, so no index, revision or term is used again.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass, fields
-from typing import Self
+from dataclasses import asdict, dataclass, fields, replace
+from typing import Final, Self
 
-from raft import InvariantViolation, majority
+from raft import majority
 from raft.eraftpb import ConfState, Entry, EntryNormal, HardState
-from raftd.state_machine.applier import Applier
-from raftd.state_machine.registry import create
 from raftd.storage import keys
 from raftd.storage.bounds import Bounds, save_bounds
-from raftd.storage.identity import FORMAT, SIDE_IDENTITY, Identity, decode_json, encode_json
+from raftd.storage.identity import Identity, decode_json, encode_json
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.storage.records import encode_addresses
+from raftd.storage.timeline import TimelineState, bar_earlier_releases, save_timeline
+
+_FORMAT: Final = 1
+"""Of reports and plans."""
 
 _LOG = ColumnFamily.LOG
 _META = ColumnFamily.META
@@ -52,7 +55,7 @@ class _Document:
         kind = known["kind"].default
         if values.get("kind") != kind:
             raise RecoveryRefused(f"{what} is not a {kind}")
-        if values.get("format") != FORMAT or values.keys() != known.keys():
+        if values.get("format") != _FORMAT or values.keys() != known.keys():
             raise RecoveryRefused(f"{what} was made by another version of raftd; make it again")
         return cls(**values)
 
@@ -87,7 +90,7 @@ class Report(_Document):
     addresses: dict[str, str]  # Of all members, as of there; ids as text.
     collected_ms: int  # When, milliseconds since 1970.
     kind: str = "raftd recovery report"
-    format: int = FORMAT
+    format: int = _FORMAT
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +117,7 @@ class Plan(_Document):
     words: list[str]  # All of this in sentences.
     planned_ms: int
     kind: str = "raftd recovery plan"
-    format: int = FORMAT
+    format: int = _FORMAT
 
 
 def collect(store: LogStore, now_ms: int) -> Report:
@@ -235,8 +238,8 @@ def _check_together(reports: Sequence[Report]) -> None:
     for report in reports:
         if not report.voters:
             raise RecoveryRefused(
-                f"node {report.node_id} has never been part of the cluster: it has no data"
-                " from; leave its report out"
+                f"node {report.node_id} has never been part of the cluster: it has no data to"
+                " recover from; leave its report out"
             )
 
 
@@ -338,7 +341,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
         store = LogStore.open_for_recovery(kv, new)
     else:
         store = LogStore.open(kv, read_only=True)
-        _check_store(store, plan)
+        check_store(store, plan)
         report = check_log(store)
         if report.problems:
             raise RecoveryRefused(f"the store is damaged: {'; '.join(report.problems)}")
@@ -346,12 +349,11 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
             kv.checkpoint(backup)
         new = _new_identity(kv, plan)
         kv.side_write(SIDE_RECOVERING, plan.encode())
+    # An earlier release may have been interrupted after it had applied and dropped the log.
     if store.first_index() <= plan.last_index + 1:
         _write_new(kv, store, new, plan, resumed=marker is not None)
-        store = LogStore.open_for_recovery(kv, new)
-        _apply_all(store)
-    kv.sync()
-    # In table files, as at the making of a store: an identity must outlive the journal.
+    save_timeline(kv, TimelineState(plan.new_cluster_id))
+    # In table files, as at the making of a store: an identity must outlive the WAL.
     kv.flush()
     position = kv.position()
     bounds = Bounds(
@@ -362,12 +364,13 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
         wal=position.wal,
     )
     save_bounds(kv, bounds)
-    kv.side_write(SIDE_IDENTITY, new.encode())
+    bar_earlier_releases(kv, new)
     kv.side_delete(SIDE_RECOVERING)
     return Applied(backup, plan.conf_unapplied, resumed=marker is not None)
 
 
-def _check_store(store: LogStore, plan: Plan) -> None:
+def check_store(store: LogStore, plan: Plan) -> None:
+    """Raise RecoveryRefused unless the store is as it was when the plan's report was collected."""
     identity, applied = store.identity, store.applied
     last = store.last_index()
     found = (identity.node_id, identity.cluster_id.hex())
@@ -386,41 +389,26 @@ def _check_store(store: LogStore, plan: Plan) -> None:
 
 
 def _new_identity(kv: KeyValueStore, plan: Plan) -> Identity:
-    side = kv.side_read(SIDE_IDENTITY)
-    assert side is not None  # Opening the store has read it.
-    old = Identity.decode(side, "identity.json")
-    return Identity(
-        bytes.fromhex(plan.new_cluster_id), old.node_id, old.state_machine, old.created_ms
-    )
-
-
-def _apply_all(store: LogStore) -> None:
-    """Apply what the log holds, and continue with indexes that were never given to an entry."""
-    applier = Applier(store, create(store.identity.state_machine), _no_change)
-    batch = store.new_batch()
-    applier.stage(batch, store.entries(applier.index + 1, store.last_index() + 1))
-    applier.skip_positions()
-    applier.save(batch)
-    store.restart_after_applied(batch)
-    store.write(batch)
-
-
-def _no_change(entry: Entry) -> ConfState:
-    raise InvariantViolation("a change of the old membership is left", {"index": entry.index})
+    what = "the identity record"
+    old = Identity.decode(keys.unseal(kv.get(_META, keys.IDENTITY) or b"", what), what)
+    return replace(old, cluster_id=bytes.fromhex(plan.new_cluster_id))
 
 
 def _write_new(
     kv: KeyValueStore, store: LogStore, new: Identity, plan: Plan, *, resumed: bool
 ) -> None:
     batch = store.new_batch()
-    for index in plan.conf_unapplied:
-        term = store.term(index)
-        data = Entry(index=index, term=term).SerializeToString()
-        batch.put(_LOG, keys.pack_u64(index), keys.seal(data, index))
+    emptied = [Entry(index=index, term=store.term(index)) for index in plan.conf_unapplied]
+    # As after an election. It also ends a log of the first release, which `raftd.legacy` applies.
+    last = Entry(index=plan.last_index + 1, term=plan.last_term + 1)
+    for entry in (*emptied, last):
+        sealed = keys.seal(entry.SerializeToString(), entry.index)
+        batch.put(_LOG, keys.pack_u64(entry.index), sealed)
     hard_state = HardState(
         # Votes of the old cluster mean nothing in the new one, and may not be taken for its own.
-        term=max(store.hard_state.term, plan.last_term) + (0 if resumed else 1),
-        commit=plan.commit,
+        term=max(store.hard_state.term + (0 if resumed else 1), last.term),
+        # The node applies all of its log at its first start, with its own state machines.
+        commit=last.index,
     )
     conf_state = ConfState(
         voters=[plan.node_id], removed=plan.removed, config_index=store.applied.index

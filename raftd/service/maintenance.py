@@ -1,4 +1,4 @@
-"""What the daemon does for clients that look after the data: keys, snapshots, log, comparing."""
+"""Maintenance requests: outcomes of idempotency keys, snapshots, log compaction, verification."""
 
 import asyncio
 import hashlib
@@ -15,6 +15,8 @@ from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import Subject
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
+from raftd.state_machine.hosted import read_refusal
+from raftd.storage.log_store import BOOTSTRAP_INDEX
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KIB
@@ -22,7 +24,10 @@ from raftwire.peer import ControlCommand
 from raftwire.proto import admin_pb2 as pb
 from raftwire.proto.peer_pb2 import VerifyAt
 
-_PIECE_BYTES: Final = 256 * KIB
+_CHUNK_BYTES: Final = 256 * KIB
+
+_CONFIRM_ELECTIONS: Final = 10
+"""Election timeouts that a backup waits for its read. Its own deadline is for making the file."""
 
 
 class DataService(Subject):
@@ -45,11 +50,12 @@ class DataService(Subject):
         if record is None:
             state = "expired" if applier.sessions.remains(key) else "not_seen"
             return pb.OutcomeReply(state=state, forgotten_index=forgotten_index)
+        refused, result = record.outcome == ApplyOutcome.REFUSED, record.result or b""
         return pb.OutcomeReply(
-            state="refused" if record.outcome == ApplyOutcome.REFUSED else "applied",
+            state="refused" if refused else "applied",
             index=record.index,
             term=record.term,
-            result=record.result or b"",
+            result=read_refusal(result)[0].encode() if refused and result else result,
             forgotten_index=forgotten_index,
         )
 
@@ -71,14 +77,23 @@ class DataService(Subject):
         return pb.SnapshotListReply(snapshots=map(info_of, self._member.snapshots.files.list()))
 
     async def _snapshot_save(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
+        stale = request.snapshot_save.allow_stale
+        if not stale:
+            await self._confirm_current(request)
+        elif self._member.applier.index <= BOOTSTRAP_INDEX:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"node {self._node.id} holds no data: it has never taken part in its cluster",
+                hint="take the backup on another node",
+            )
         file = await self._member.snapshots.fresh()
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
         with open(file.path, "rb") as source:  # noqa: ASYNC230  (a local file)
-            yield pb.SnapshotSaveReply(snapshot=info_of(file))
+            yield pb.SnapshotSaveReply(snapshot=info_of(file), stale=stale)
             offset = 0
             while offset < file.size:
-                data = source.read(_PIECE_BYTES)
+                data = source.read(_CHUNK_BYTES)
                 if not data:
                     raise AdminError(Code.INTERNAL, f"{file.path} ends after {offset} bytes")
                 yield pb.SnapshotSaveReply(offset=offset, data=data, crc32=zlib.crc32(data))
@@ -86,9 +101,23 @@ class DataService(Subject):
                 digest.update(data)
                 await asyncio.sleep(0)
         if digest.digest() != file.sha256:
-            self._member.snapshots.files.remove(
-                file
-            )  # The client sees it too, and gets another one.
+            # The client sees it too, and gets a new file at its next attempt.
+            self._member.snapshots.files.remove(file)
+
+    async def _confirm_current(self, request: Request) -> None:
+        """Wait until this node has applied every acknowledged write; AdminError if it cannot."""
+        seconds = min(seconds_of(request), _CONFIRM_ELECTIONS * self._node.election_timeout)
+        try:
+            await self._service.linearize(Request(deadline_ms=int(seconds * 1000)))
+        except AdminError as error:
+            raise AdminError(
+                error.code,
+                f"no backup was made, because it might lack acknowledged writes: {error.message}",
+                hint="take it on another node, or when the cluster is healthy; after a disaster, "
+                "raftctl snapshot save --stale takes what this node has",
+                retryable=False,  # A client would repeat it for as long as a backup may take.
+                details=error.details,
+            ) from error
 
     async def _compact(self, caller: Caller, request: Request) -> Message:
         wanted = request.compact

@@ -223,9 +223,11 @@ class SnapshotStore:
             elif path.suffix == SUFFIX:
                 try:
                     file = load(path)
-                except (SnapshotError, OSError, ValueError):
+                except (SnapshotDamaged, ValueError):
                     self.damaged.append(path)
                     continue
+                except (SnapshotRefused, OSError):
+                    continue  # Of a later release, or not readable now: another one can be made.
                 if cluster_id in (b"", file.header.cluster_id):
                     self._files[file.id] = file
 
@@ -258,8 +260,8 @@ class SnapshotStore:
         )
 
     def latest(self, at_least: int = 0) -> SnapshotFile | None:
-        """Return the newest snapshot, if its index is at least this."""
-        newest = next(iter(self.list()), None)
+        """Return the newest snapshot in the current layout, if its index is at least this."""
+        newest = next((file for file in self.list() if file.header.log_time_ms is None), None)
         return newest if newest is not None and newest.header.index >= at_least else None
 
     def find(self, snapshot_id: str) -> SnapshotFile | None:
@@ -308,10 +310,17 @@ class SnapshotStore:
 
 def load(path: Path) -> SnapshotFile:
     """Return a complete file of an earlier process; its contents are checked when it is used."""
-    snapshot_id = path.stem[:-_HASH_REST]
-    check_id(snapshot_id)
+    # The first release named a file by its id alone.
+    has_hash = not _ID.fullmatch(path.stem)
+    snapshot_id = path.stem[:-_HASH_REST] if has_hash else path.stem
+    if not _ID.fullmatch(snapshot_id):
+        raise SnapshotDamaged(f"{path.name[:80]!r} is not the name of a snapshot")
     with open(path, "rb") as stream:
         header = StreamReader(stream).header
         size = stream.seek(0, os.SEEK_END)
-    sha256 = bytes.fromhex(path.stem.rpartition("-")[2])
+        if has_hash:
+            sha256 = bytes.fromhex(path.stem.rpartition("-")[2])
+        else:
+            stream.seek(0)
+            sha256 = hashlib.file_digest(stream, "sha256").digest()
     return SnapshotFile(snapshot_id, path, size, sha256, header)

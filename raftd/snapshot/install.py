@@ -2,21 +2,15 @@
 
 STATE and SESSIONS exist in two epochs (``raftd.storage.keys``). A snapshot is first *staged* under
 the epoch not in force, where nothing reads. One batch then makes that epoch the one in force. The
-journal is ordered: a start that finds that batch after a crash finds all that was staged.
+WAL is ordered: a start that finds that batch after a crash finds all that was staged.
 """
 
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from pathlib import Path
+from collections.abc import Iterable
 from typing import BinaryIO
 
-from raft.eraftpb import ConfState, SnapshotMetadata, conf_state_of
+from raft.eraftpb import SnapshotMetadata
 from raftd.failpoints import hit
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, SnapshotRefused, StreamReader
-from raftd.state_machine.clock import ClusterClock
-from raftd.state_machine.interface import POSITIONS_SKIPPED, BufferedStateMachine
-from raftd.state_machine.registry import create
-from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage import keys
 from raftd.storage.identity import Identity
 from raftd.storage.kvstore import Batch, ColumnFamily, KeyValueStore
@@ -50,7 +44,7 @@ class Stager:
         """Stage the next chunk; return whether there is more to do."""
         records = next(self._chunks, None)
         if records is not None:
-            _put(self._kv, self._epoch, records)
+            put_records(self._kv, self._epoch, records)
         hit("snapshot.stage")
         return records is not None
 
@@ -79,9 +73,10 @@ class Stager:
         log_store.set_applied(batch, header.applied)
 
 
-def _put(
+def put_records(
     kv: KeyValueStore, epoch: int, records: Iterable[tuple[ColumnFamily, bytes, bytes]]
 ) -> None:
+    """Write the records of a snapshot under ``epoch``."""
     batch, prefix = kv.new_batch(), keys.epoch_prefix(epoch)
     for family, key, value in records:
         batch.put(family, prefix + key, value)
@@ -103,71 +98,11 @@ def clear_stage(kv: KeyValueStore, epoch: int) -> bool:
     return found
 
 
-def restore(
-    kv: KeyValueStore,
-    path: str | Path | int,
-    identity: Identity,
-    conf_state: ConfState,
-    addresses: Mapping[int, str],
-) -> LogStore:
-    """Make a new node's store out of a snapshot file, with a configuration of its own. Blocks.
-
-    Indexes and revisions continue far beyond those of the snapshot: none that was given to a change
-    since is given again.
-
-    Every first member of the restored cluster must be made from the same file, with the same
-    cluster id, configuration and addresses. Give it a new cluster id unless every old member is
-    gone: two clusters with one id could be joined by accident.
-
-    Args:
-        kv: An empty store, just created.
-        path: The file, or an open descriptor of it.
-
-    Raises:
-        SnapshotDamaged, SnapshotRefused: The file cannot be used; the store stays uninitialized.
-        UnknownStateMachine: The snapshot's state machine is not installed here.
-    """
-    with open(path, "rb") as stream:
-        reader = StreamReader(stream)
-        header = reader.header
-        if header.state_machine != identity.state_machine:
-            raise SnapshotRefused(
-                f"the snapshot is of the state machine {header.state_machine!r}, not of"
-                f" {identity.state_machine!r}; restore it with --state-machine"
-                f" {header.state_machine}"
-            )
-        for records in reader.chunks():
-            _put(kv, 1, records)
-    applied = replace(header.applied, index=header.index + POSITIONS_SKIPPED)
-    _skip_positions(kv, header, applied.index)
-    return LogStore.create(
-        kv,
-        identity,
-        applied=applied,
-        conf_state=conf_state_of(conf_state),
-        addresses=addresses,
-        settings=header.settings,
-        epoch=1,
-    )
-
-
-def _skip_positions(kv: KeyValueStore, header: SnapshotHeader, index: int) -> None:
-    """Let the state machine leave out the numbers that changes since the snapshot may have had."""
-    clock = ClusterClock(kv)
-    clock.open(1)
-    context = WriteBuffer(kv, 1, header.settings, clock)
-    context.index, context.term = index, header.term
-    machine = create(header.state_machine)
-    machine.open(context)
-    machine.restored(context)
-    if isinstance(machine, BufferedStateMachine):
-        machine.finish(context)
-    batch = kv.new_batch()
-    context.flush(batch)
-    kv.write(batch)
-
-
 def _check_header(header: SnapshotHeader, identity: Identity) -> None:
+    if header.log_time_ms is not None:
+        raise SnapshotRefused(
+            "the snapshot has the layout of the first release; upgrade the peer that sent it"
+        )
     if header.cluster_id != identity.cluster_id:
         raise SnapshotRefused(
             f"the snapshot is of cluster {header.cluster_id.hex()}, this node belongs to"

@@ -328,6 +328,8 @@ class Applier:
         Args:
             index: Where to continue; 0: `POSITIONS_SKIPPED` further.
         """
+        for hosted in self.hosted.values():
+            hosted.context.restored_index = self.index
         self.index = self._context.index = index or self.index + POSITIONS_SKIPPED
         self._run_hooks("restored")
         self.lease_deadlines.clear()

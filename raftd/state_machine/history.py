@@ -13,7 +13,7 @@ from itertools import takewhile
 from struct import Struct
 from typing import Final, NamedTuple
 
-from raftd.state_machine.interface import POSITIONS_SKIPPED, ApplyContext, HistoryCompacted, Reader
+from raftd.state_machine.interface import ApplyContext, HistoryCompacted, Reader
 from raftd.storage.kvstore import CorruptionError
 
 BLOCK_RECORDS: Final = 1024
@@ -134,7 +134,7 @@ class History:
     def skip(self, context: ApplyContext, known: int) -> None:
         """Leave out the numbers after ``known``: they may have been given to changes now lost."""
         self._store_chunk(context)
-        self.last = known + POSITIONS_SKIPPED
+        self.last = max(known + 1, context.index)
         self._gaps.append((known, self.last))
         context.put(self._gaps_key, b"".join(_GAP.pack(*gap) for gap in self._gaps))
         self._recent_first = self.last + 1

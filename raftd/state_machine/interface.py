@@ -95,6 +95,7 @@ class ApplyContext(Reader, Protocol):
 
     Attributes:
         index, term: Of the entry.
+        restored_index: In ``restored``: the index at which the restored data ends.
         log_time_ms: The cluster's clock in milliseconds; the same on every member. Rely on
             differences only: it starts near Unix time or at 0, and does not count the time without
             a leader. It advances about once a minute, and never decreases.
@@ -103,6 +104,7 @@ class ApplyContext(Reader, Protocol):
 
     index: int
     term: int
+    restored_index: int
     settings: ClusterSettings
 
     @property

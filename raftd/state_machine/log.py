@@ -10,7 +10,6 @@ from typing import Final
 
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import (
-    POSITIONS_SKIPPED,
     ApplyContext,
     BufferedStateMachine,
     ChangePage,
@@ -46,7 +45,7 @@ class LogMachine(BufferedStateMachine):
 
     def restored(self, context: ApplyContext) -> None:
         """Leave out the indexes that lost entries may have had."""
-        self.history.skip(context, context.index - POSITIONS_SKIPPED)
+        self.history.skip(context, context.restored_index)
 
     def finish(self, context: ApplyContext) -> None:
         """Store the entries applied together as one chunk."""

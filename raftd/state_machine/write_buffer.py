@@ -90,6 +90,7 @@ class WriteBuffer(Records):
             self._prefix, self._end = start + b"\x00", start + b"\x01"
         self.index = 0
         self.term = 0
+        self.restored_index = 0
         self.settings = settings
         self.clock = clock
         self.index_older_than = clock.index_older_than

@@ -55,6 +55,14 @@ def record_damage(data_dir: Path, what: str) -> None:
                 _path(data_dir).touch(0o600)  # A full disk may still accept an empty file.
 
 
+def record_failure(data_dir: Path, error: BaseException | None) -> None:
+    """Record the damage that made a node fail, if that was the cause."""
+    while error is not None and not isinstance(error, CorruptionError):
+        error = error.__cause__
+    if error is not None:
+        record_damage(data_dir, error.what)
+
+
 def recorded_damage(data_dir: Path) -> str:
     """Return when and where damage was found; empty if there is no verdict."""
     try:

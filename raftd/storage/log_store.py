@@ -59,7 +59,7 @@ VERIFY_BYTES: Final = 8 * 1024 * 1024
 
 SIDE_INITIALIZING: Final = "initializing"
 SIDE_RECOVERING: Final = "recovering"
-"""Exists while a survivor's store is being turned into that of a new cluster; see raftd.recover."""
+"""Exists while a survivor's store becomes that of a new cluster; see `raftd.offline.recover`."""
 
 _LOG = ColumnFamily.LOG
 _META = ColumnFamily.META
@@ -131,7 +131,8 @@ class LogStore:
     ) -> "LogStore":
         """Make the store of a node; without a state, that of one that waits for a snapshot.
 
-        Blocks; the store is durable when this returns.
+        Entries that ``kv`` already holds after ``applied`` count as committed. Blocks; the store is
+        durable when this returns.
         """
         applied = applied or AppliedState()
         if settings is not None and settings.cluster_version > identity.format:
@@ -143,6 +144,9 @@ class LogStore:
             )
         batch = kv.new_batch()
         hard_state = HardState(term=applied.term, commit=applied.index)
+        for key, sealed in kv.scan(_LOG, limit=1, reverse=True):
+            last = decode_entry(keys.log_index(key), sealed)
+            hard_state = HardState(term=last.term, commit=last.index)
         for key, value in (
             (keys.IDENTITY, identity.encode()),
             (keys.HARD_STATE, hard_state.SerializeToString()),
@@ -196,8 +200,8 @@ class LogStore:
         store = cls(kv, identity)
         store._load_meta()
         # First: a lost write-ahead log can also make the records contradict each other.
-        journal = kv.recovered
-        reached = replace(store._reached(), sequence=journal.sequence, wal=journal.wal)
+        position = kv.recovered
+        reached = replace(store._reached(), sequence=position.sequence, wal=position.wal)
         store._bounds = load_bounds(kv, reached)
         store._load_log(verify_entries)
         if not read_only:
@@ -414,9 +418,8 @@ class LogStore:
                 self._runs.begin(index, run_term)
             data = entry.SerializeToString()
             # The index seeds the checksum: an entry that turns up in another's place is noticed.
-            records.append(
-                (_pack_u64(index), _pack_u32(_crc32(data, index & 0xFFFFFFFF)) + data)
-            )  # fmt: skip
+            checksum = _pack_u32(_crc32(data, index & 0xFFFFFFFF))
+            records.append((_pack_u64(index), checksum + data))
             kept.append(entry)
             size = len(data)
             sizes.append(size)
@@ -505,8 +508,8 @@ class LogStore:
         """Put a snapshot's position and configuration into ``batch``; the log before it goes.
 
         Entries after it stay only if the log holds the snapshot's last entry, index and term; else
-        all go (Raft section 7): a suffix behind a contradicted entry is no suffix of this log. The
-        state itself and the applied position are put by ``snapshot_install.install``.
+        all go (Raft section 7): a suffix after a contradicted entry is no suffix of this log. The
+        state itself and the applied position are put by ``raftd.snapshot.install``.
 
         Raises:
             SnapshotOutOfDate: It lies below the log's start or the applied index.
@@ -536,14 +539,6 @@ class LogStore:
         self.set_hard_state(batch, hard_state)
         self.set_conf_state(batch, metadata.conf_state)
 
-    def restart_after_applied(self, batch: Batch) -> None:
-        """Begin an empty log behind the applied index, which was moved beyond the log's end."""
-        index, term = self.applied.index, self.applied.term
-        batch.delete_range(_LOG, b"", keys.LOG_END)
-        self._set_truncated(batch, index, term)
-        self._tail.reset(index + 1)
-        self.set_hard_state(batch, HardState(term=self.hard_state.term, commit=index))
-
     def write(self, batch: Batch) -> None:
         """Write ``batch``: visible at once, durable with the next ``sync``."""
         self.kv.write(batch)
@@ -564,11 +559,11 @@ class LogStore:
         else:
             self.kv.sync()
 
-    def _sync_and_raise_bounds(self, journal: Position | Bounds) -> None:
-        """Make durable what is written; then note that, and how far the journal had come."""
+    def _sync_and_raise_bounds(self, position: Position | Bounds) -> None:
+        """Make durable what is written; then note that, and how far the WAL had come."""
         written, appended = self._written, self._appended
         self.kv.sync()
-        bounds = replace(written, sequence=journal.sequence, wal=journal.wal)
+        bounds = replace(written, sequence=position.sequence, wal=position.wal)
         save_bounds(self.kv, bounds)
         self._bounds = bounds
         self._appended_at_bounds = appended

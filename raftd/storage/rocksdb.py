@@ -582,6 +582,16 @@ def read_manifest(data_dir: Path) -> wal.Manifest:
         database.close()
 
 
+def synced_sequence(data_dir: Path) -> int:
+    """Return a sequence number up to which all writes are known to have been durable."""
+    return max(read_sync_mark(data_dir), _recorded(data_dir).sequence)
+
+
+def _recorded(data_dir: Path) -> Position:
+    file = data_dir / f"{SIDE_BOUNDS}.json"
+    return recorded_position(file.read_bytes() if file.exists() else b"")
+
+
 def _torn_tail(data_dir: Path) -> wal.Tail | None:
     """Return the unacknowledged tail of the WAL, if there is one; raise if writes are lost.
 
@@ -589,14 +599,12 @@ def _torn_tail(data_dir: Path) -> wal.Tail | None:
     evidence, and the records that could still be salvaged.
     """
     db_path = data_dir / DB_DIR
-    bounds_file = data_dir / f"{SIDE_BOUNDS}.json"
-    recorded = recorded_position(bounds_file.read_bytes() if bounds_file.exists() else b"")
-    synced = max(read_sync_mark(data_dir), recorded.sequence)
+    synced = synced_sequence(data_dir)
     sequence, tail = wal.inspect(db_path, read_manifest(data_dir), synced)
     if tail is not None and tail.damage:
         raise CorruptionError(
             f"the write-ahead log {tail.file} is damaged: the record at byte {tail.offset} cannot"
             f" be read, and {tail.damage}"
         )
-    check_wal_position(Position(sequence, _newest_wal(db_path)), recorded, synced)
+    check_wal_position(Position(sequence, _newest_wal(db_path)), _recorded(data_dir), synced)
     return tail

@@ -8,17 +8,17 @@ from raftd.storage.kvstore import ColumnFamily
 from raftwire.limits import KIB, MIB
 
 _LOOKED_UP: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS)
-"""The families that are read by single keys."""
+"""The families that hold state machines' records, which are read by single keys."""
 
 _LARGE_BUFFER_BYTES: Final = 4 * MIB
 _SMALL_BUFFER_BYTES: Final = 2 * MIB
-"""Size of one memtable, by family; the last is for META and SESSIONS. Small ones are flushed often,
+"""Size of one memtable, by family; the last is for META. Small ones are flushed often,
 large ones use memory and lengthen the WAL that is read at the start. With these values a whole
 node has some 70 MB resident."""
 _TOTAL_BUFFER_BYTES: Final = 12 * MIB
 _CACHE_BYTES: Final[dict[ColumnFamily | None, int]] = {
     ColumnFamily.STATE: 8 * MIB,
-    ColumnFamily.SESSIONS: 2 * MIB,
+    ColumnFamily.SESSIONS: 8 * MIB,
 }
 _SMALL_CACHE_BYTES: Final = MIB
 """Uncompressed blocks kept for reads, by family."""
@@ -59,7 +59,7 @@ def options_for(family: ColumnFamily | None, *, create: bool = False) -> rocksdi
     options.set_level_zero_slowdown_writes_trigger(40)
     options.set_level_zero_stop_writes_trigger(80)
     options.set_max_write_buffer_number(3)
-    is_large = family in (ColumnFamily.LOG, ColumnFamily.STATE)
+    is_large = family is ColumnFamily.LOG or family in _LOOKED_UP
     options.set_write_buffer_size(_LARGE_BUFFER_BYTES if is_large else _SMALL_BUFFER_BYTES)
     options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
     if is_large:

@@ -33,6 +33,8 @@ _BATCH_START: Final = re.compile(rb"(?=.{6}[\x01\x02].{6}\x00\x00)", re.DOTALL)
 _WRITES_MAX: Final = 2**26
 """More writes than all WAL files of a store can hold."""
 
+FLUSHED_LATER: Final = "a table was written after it"
+
 
 class Bit(NamedTuple):
     """One bit of a file."""
@@ -122,7 +124,7 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
             if complete < synced:
                 damage = "it had been flushed to the disk"
             elif any(int(later.stem) < manifest.newest_flush for later in closed_by):
-                damage = "a table was written after it"
+                damage = FLUSHED_LATER
             later_files = tuple(files[position + 1 :])
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)
             return Contents(complete, Tail(file, offset, later_files, size, damage, flipped))

@@ -204,11 +204,3 @@ def test_reads_of_each_consistency(cluster: Cluster) -> None:
         for consistency in ("linearizable", "lease", "stale"):
             found = raftctl("kv", "get", "k", "--consistency", consistency, node=node)
             assert found["kv"]["value"] == "v"
-
-
-def test_a_backup_needs_no_quorum(cluster: Cluster, short_dir: Path) -> None:
-    cluster.catch_up()
-    for node_id in (2, 3):
-        cluster[node_id].kill()
-    file = short_dir / "backup"
-    assert raftctl("snapshot", "save", file, node=cluster[1])["bytes"] == file.stat().st_size

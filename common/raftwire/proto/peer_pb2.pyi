@@ -9,7 +9,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Hello(_message.Message):
-    __slots__ = ("magic", "protocol_min", "protocol_max", "cluster_id", "node_id", "to_node_id", "incarnation", "kind", "advertise", "version", "state_machine", "data_made_ms")
+    __slots__ = ("magic", "protocol_min", "protocol_max", "cluster_id", "node_id", "to_node_id", "incarnation", "kind", "advertise", "version", "state_machine", "data_made_ms", "timeline")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[Hello.Kind]
@@ -17,11 +17,13 @@ class Hello(_message.Message):
         SNAPSHOT: _ClassVar[Hello.Kind]
         JOIN: _ClassVar[Hello.Kind]
         PROBE: _ClassVar[Hello.Kind]
+        RESTORED: _ClassVar[Hello.Kind]
     KIND_UNSPECIFIED: Hello.Kind
     RAFT: Hello.Kind
     SNAPSHOT: Hello.Kind
     JOIN: Hello.Kind
     PROBE: Hello.Kind
+    RESTORED: Hello.Kind
     MAGIC_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MIN_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_MAX_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +36,7 @@ class Hello(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     DATA_MADE_MS_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
     magic: bytes
     protocol_min: int
     protocol_max: int
@@ -46,10 +49,11 @@ class Hello(_message.Message):
     version: str
     state_machine: str
     data_made_ms: int
-    def __init__(self, magic: _Optional[bytes] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., kind: _Optional[_Union[Hello.Kind, str]] = ..., advertise: _Optional[str] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., data_made_ms: _Optional[int] = ...) -> None: ...
+    timeline: bytes
+    def __init__(self, magic: _Optional[bytes] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., kind: _Optional[_Union[Hello.Kind, str]] = ..., advertise: _Optional[str] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., data_made_ms: _Optional[int] = ..., timeline: _Optional[bytes] = ...) -> None: ...
 
 class HelloReply(_message.Message):
-    __slots__ = ("ok", "code", "message", "hint", "protocol", "cluster_id", "node_id", "incarnation", "version", "state_machine", "addrs", "config", "data_made_ms", "client_url")
+    __slots__ = ("ok", "code", "message", "hint", "protocol", "cluster_id", "node_id", "incarnation", "version", "state_machine", "addrs", "config", "data_made_ms", "client_url", "timeline", "timeline_state", "serving", "data_known_ms")
     class AddrsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -71,6 +75,10 @@ class HelloReply(_message.Message):
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     DATA_MADE_MS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URL_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_STATE_FIELD_NUMBER: _ClassVar[int]
+    SERVING_FIELD_NUMBER: _ClassVar[int]
+    DATA_KNOWN_MS_FIELD_NUMBER: _ClassVar[int]
     ok: bool
     code: str
     message: str
@@ -85,7 +93,11 @@ class HelloReply(_message.Message):
     config: _eraftpb_pb2.ConfState
     data_made_ms: int
     client_url: str
-    def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ...) -> None: ...
+    timeline: bytes
+    timeline_state: bytes
+    serving: bool
+    data_known_ms: int
+    def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
     __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "offer", "resume", "chunk", "done")

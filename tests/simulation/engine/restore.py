@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
+import io
 import random
-import tempfile
 from typing import TYPE_CHECKING
 
-from raft.eraftpb import ConfState, Entry
+from raft.eraftpb import Entry
 from raftd.snapshot.format import StreamReader
-from raftd.snapshot.install import restore
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import HistoryAhead, HistoryCompacted
-from raftd.state_machine.registry import create
-from raftd.storage.identity import Identity
 from raftwire import kv
 from raftwire.envelope import PROPOSAL, pack_origin
 from tests.harness.checkers import Violation
-from tests.harness.memory_store import MemoryStore
+from tests.harness.restoring import restored
 
 if TYPE_CHECKING:
     from tests.harness.cluster import World
@@ -31,14 +28,9 @@ def check_restored(world: World, rng: random.Random) -> None:
     if not world.files:
         return
     world.checker.count("restored")
-    store = MemoryStore()
-    identity = Identity(bytes(16), 1, "kv")
-    with tempfile.NamedTemporaryFile(buffering=0) as file:
-        file.write(rng.choice([*world.files.values()]))
-        with open(file.name, "rb") as stream:
-            index = StreamReader(stream).header.index
-        log = restore(store, file.name, identity, ConfState(voters=[1]), {1: "host1"})
-    applier = Applier(log, create("kv"), lambda _: ConfState())
+    file = rng.choice([*world.files.values()])
+    index = StreamReader(io.BytesIO(file)).header.index
+    log, applier = restored(file)
     if applier.index <= world.checker.committed:
         raise Violation("I13", f"index {applier.index} is used again after a restore")
 
@@ -56,7 +48,7 @@ def check_restored(world: World, rng: random.Random) -> None:
         )
         for n in range(len(new))
     ]
-    applier.apply(store.new_batch(), entries)
+    applier.apply(log.new_batch(), entries)
 
     for position in {
         2,

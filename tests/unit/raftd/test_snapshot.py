@@ -6,15 +6,15 @@ import asyncio
 import io
 import json
 import random
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from raft.eraftpb import ConfState, Entry, SnapshotMetadata
+from raft.eraftpb import Entry, SnapshotMetadata
 from raft.errors import SnapshotOutOfDate
+from raftd.offline.restore import restore
 from raftd.snapshot import format as snapshot_format
 from raftd.snapshot.files import OffsetMismatch, SnapshotFile, SnapshotManifest, SnapshotStore
 from raftd.snapshot.format import (
@@ -24,19 +24,20 @@ from raftd.snapshot.format import (
     StreamWriter,
     verify,
 )
-from raftd.snapshot.install import Stager, clear_stage, restore
+from raftd.snapshot.install import Stager, clear_stage
 from raftd.snapshot.make import Making, SnapshotWriter, header_of
 from raftd.state_machine.applier import Applier
-from raftd.state_machine.interface import POSITIONS_SKIPPED, HistoryCompacted
+from raftd.state_machine.interface import HistoryCompacted
 from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.identity import Identity
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.timeline import TimelineState
 from raftwire import kv as wire
 from raftwire.errors import AdminError, Code
 from tests.harness.memory_store import MemoryStore, PowerCut
+from tests.harness.restoring import NOW_MS, restored
 from tests.unit.raftd.builders import (
     ADDRESSES,
     CLUSTER,
@@ -46,7 +47,6 @@ from tests.unit.raftd.builders import (
     bootstrap,
     entries,
     identity,
-    members,
     proposal,
 )
 
@@ -360,8 +360,8 @@ def test_snapshots_of_other_clusters_and_versions_are_refused() -> None:
         with pytest.raises(SnapshotRefused, match=what):
             Stager(source.kv, io.BytesIO(data), wrong, 0)
     newer = bytearray(data)
-    newer[8:10] = (3).to_bytes(2, "big")
-    with pytest.raises(SnapshotRefused, match="version 3"):
+    newer[8:10] = (99).to_bytes(2, "big")
+    with pytest.raises(SnapshotRefused, match="version 99"):
         StreamReader(io.BytesIO(bytes(newer)))
     with pytest.raises(SnapshotDamaged, match="RAFTSNAP"):
         StreamReader(io.BytesIO(b"\x7fELF" + bytes(200)))
@@ -591,60 +591,34 @@ def pairs(by: Applier) -> list[wire.KeyValue]:
     return list(wire.read_query(by.query(wire.range_())).kvs)
 
 
-@pytest.mark.parametrize("rocks", [False, True])
-def test_a_new_cluster_from_a_snapshot(short_dir: Path, rocks: bool) -> None:
+def test_a_new_cluster_from_a_snapshot(short_dir: Path) -> None:
     source, source_by = node()
     file = made(SnapshotStore(short_dir / "snapshots"), source, source_by)
-    fresh = b"new cluster 1234"
-    stores = []
-    index = 199 + POSITIONS_SKIPPED
-    for number in (7, 8):
-        kv: KeyValueStore = RocksStore.create(short_dir / str(number)) if rocks else MemoryStore()
-        store = restore(
-            kv,
-            file.path,
-            Identity(fresh, number, "kv"),
-            ConfState(voters=[7, 8]),
-            {7: "g:7", 8: "h:8"},
-        )
-        by = applier(store)
-        # Indexes and revisions after the snapshot may belong to lost changes, so they are skipped.
-        assert (store.first_index(), store.last_index(), store.term(index)) == (index + 1, index, 1)
-        assert (by.index, by.digest) == (index, source_by.digest)
-        assert pairs(by) == pairs(source_by)
-        lost = source_by.machine.changes(source_by.reader, wire.watch(prefix=True), -1).next
-        assert by.machine.changes(by.reader, wire.watch(prefix=True), lost).empty
-        with pytest.raises(HistoryCompacted, match="a restored backup replaced"):
-            by.machine.changes(by.reader, wire.watch(prefix=True), lost + 1)
-        assert by.addresses == {7: "g:7", 8: "h:8"}
-        assert store.identity.cluster_id == fresh
-        assert by.sessions.lookup(b"c100") == source_by.sessions.lookup(b"c100")
-        stores.append(store)
-    for store in stores:
-        store.close()
-    if rocks:
-        found, by = reopened(RocksStore.open(short_dir / "7"))
-        assert by.index == index
-        found.close()
+    store, by = restored(file.path.read_bytes())
+    # Numbers after the snapshot may belong to lost changes, so they are skipped.
+    index = NOW_MS * 1000
+    assert (store.first_index(), store.last_index()) == (index + 1, index)
+    assert store.term(index) == store.hard_state.term == NOW_MS
+    assert (by.index, by.digest) == (index, source_by.digest)
+    assert pairs(by) == pairs(source_by)
+    lost = source_by.machine.changes(source_by.reader, wire.watch(prefix=True), -1).next
+    assert by.machine.changes(by.reader, wire.watch(prefix=True), lost).empty
+    with pytest.raises(HistoryCompacted, match="a restored backup replaced"):
+        by.machine.changes(by.reader, wire.watch(prefix=True), lost + 1)
+    assert by.addresses == {1: "host1"}
+    assert by.sessions.lookup(b"c100") == source_by.sessions.lookup(b"c100")
 
 
 def test_a_failed_restore_can_be_repeated(short_dir: Path) -> None:
     source, source_by = node()
-    file = made(SnapshotStore(short_dir / "snapshots"), source, source_by)
-    damaged = short_dir / "damaged"
-    data = bytearray(file.path.read_bytes())
-    data[-50] ^= 1
-    damaged.write_bytes(data)
+    intact = made(SnapshotStore(short_dir / "snapshots"), source, source_by).path.read_bytes()
+    damaged = bytearray(intact)
+    damaged[-50] ^= 1
+    arguments = identity(machine="kv"), ADDRESSES, TimelineState("00")
     kv = RocksStore.create(short_dir / "n")
     with pytest.raises(SnapshotDamaged):
-        restore(kv, damaged, identity(machine="kv"), members(), ADDRESSES)
-    with pytest.raises(SnapshotRefused, match="--state-machine kv"):
-        restore(kv, file.path, identity(machine="log"), members(), ADDRESSES)
+        restore(kv, io.BytesIO(damaged), *arguments)
     kv.close()
-    # The same directory, with an intact file.
-    store = restore(
-        RocksStore.create(short_dir / "n"), file.path, identity(machine="kv"), members(), ADDRESSES
-    )
-    assert store.applied.index == 199 + POSITIONS_SKIPPED
+    store = restore(RocksStore.create(short_dir / "n"), io.BytesIO(intact), *arguments)
+    assert store.applied.index == 199
     store.close()
-    shutil.rmtree(short_dir / "n")

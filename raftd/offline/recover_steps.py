@@ -1,0 +1,116 @@
+"""The four steps of ``raftctl recover``; `raftd.offline.recover` explains them."""
+
+import json
+import os
+from dataclasses import asdict
+from pathlib import Path
+from typing import TypeVar
+
+from raftd.legacy.directory import open_store_blocking, prepare
+from raftd.offline import recover
+from raftd.offline.check import check, check_database
+from raftd.offline.opening import check_node_id, opened
+from raftd.offline.protocol import Arguments, Result, conversion_progress
+from raftd.offline.recover import Plan, RecoveryRefused, Report
+from raftd.storage.data_dir import check_data_dir
+from raftd.storage.kvstore import LAST_COPY, UNREADABLE, CorruptionError
+from raftd.storage.log_store import SIDE_RECOVERING, LogStore
+from raftd.telemetry.timing import now_ms
+
+D = TypeVar("D", Report, Plan)
+
+
+def collect(arguments: Arguments) -> Result:
+    """Check a survivor's data and describe it."""
+    with opened(arguments) as store:
+        try:
+            check_database(arguments, store)
+        except CorruptionError as error:
+            advice = f"recover from another survivor; {LAST_COPY}"
+            raise CorruptionError(error.what, advice) from error
+        report = recover.collect(store, now_ms())
+    return {"report": report.encode().decode("ascii"), **asdict(report)}
+
+
+def plan(arguments: Arguments) -> Result:
+    """Choose the survivor that continues."""
+    reports = [
+        _read(Report, text, name, "report", "collect")
+        for name, text in arguments["reports"].items()
+    ]
+    chosen, force = arguments["survivor"], arguments["force"]
+    made = recover.make_plan(reports, os.urandom(16), now_ms(), chosen=chosen, force=force)
+    return {"plan": made.encode().decode("ascii"), **asdict(made)}
+
+
+def _read(kind: type[D], text: str, name: str, noun: str, step: str) -> D:
+    """Decode a file that an earlier step wrote. A bad file says nothing about the node's data."""
+    again = f"the node's data is not affected; run `raftctl recover {step} --out FILE` again"
+    if not text.strip():
+        raise RecoveryRefused(f"{name} is empty, so it is no {noun}; {again}")
+    try:
+        values = json.loads(text)
+        # With --json the step prints the document inside its answer.
+        text = values.get("data", values).get(noun, text)
+        return kind.decode(text.encode(), name)
+    except UNREADABLE as error:
+        raise CorruptionError(f"{name} is not a complete {noun} ({error})", again) from error
+    except CorruptionError as error:
+        raise CorruptionError(error.what, again) from error
+
+
+def apply(arguments: Arguments) -> Result:
+    """Turn the survivor's data into a cluster of one."""
+    plan = _read(Plan, arguments["plan"], "the plan", "plan", "plan")
+    check_node_id(arguments, plan.node_id)
+    path = Path(arguments["data_dir"])
+    prepare(path)
+    check_data_dir(path)
+    backup = ""
+    if arguments["backup"]:
+        backup = str(path.absolute().with_name(f"{path.absolute().name}.before-recovery"))
+        if Path(backup).exists() and not (path / "recovering.json").exists():
+            words = f"{backup}, where a copy of the data would go, exists: move it away"
+            raise RecoveryRefused(words)
+
+    def check_before_migration(store: LogStore) -> None:
+        if store.kv.side_read(SIDE_RECOVERING) is None:
+            recover.check_store(store, plan)
+
+    kv = open_store_blocking(path, check_before_migration, conversion_progress())
+    try:
+        done = recover.apply(kv, plan, backup)
+    finally:
+        kv.close()
+    for file in path.glob("snapshots/*"):
+        # They are of the old cluster: no member of the new one would accept them.
+        file.unlink()
+    return {"id": plan.node_id, "cluster_id": plan.new_cluster_id, **asdict(done)}
+
+
+def verify(arguments: Arguments) -> Result:
+    """Check that the data is intact, and is what the plan said."""
+    checked = check(arguments)
+    with opened(arguments) as store:
+        plan = recover.recovered(store.kv)
+        state = store.conf_state
+        if plan is None:
+            raise RecoveryRefused(f"{arguments['data_dir']} has not been recovered")
+        whole = (
+            store.identity.cluster_id.hex() == plan.new_cluster_id
+            and sorted(state.voters) == [plan.node_id]
+            and store.last_index() >= plan.last_index
+        )
+        if not whole:
+            raise CorruptionError(
+                f"{arguments['data_dir']} is not what the plan made of it: cluster"
+                f" {store.identity.cluster_id.hex()}, voters {sorted(state.voters)}, log up to"
+                f" {store.last_index()}"
+            )
+        return {
+            **checked,
+            "old_cluster_id": plan.old_cluster_id,
+            "address": plan.address,
+            "removed": plan.removed,
+            "others": plan.others,
+        }

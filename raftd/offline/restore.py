@@ -1,0 +1,121 @@
+"""``raftctl snapshot restore``: creates the data of a member of a new cluster from a backup.
+
+The records are copied as they are. No state machine runs here, so a backup with classes of an
+embedding program needs none of them. The node moves its numbers on at its first start: see
+`raftd.snapshot.timeline`.
+"""
+
+import hashlib
+import os
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from dataclasses import replace
+from typing import BinaryIO
+
+from raft.eraftpb import ConfState
+from raftd.legacy.backup import make_current
+from raftd.legacy.convert import Progress as Converted
+from raftd.offline.backup import describe_file, verify_file
+from raftd.offline.protocol import Arguments, Progress, Result, conversion_progress
+from raftd.snapshot.format import SnapshotHeader, StreamReader
+from raftd.snapshot.install import put_records
+from raftd.storage.identity import Identity
+from raftd.storage.kvstore import KeyValueStore
+from raftd.storage.log_store import FIRST_APPLIED, LogStore
+from raftd.storage.rocksdb import RocksStore
+from raftd.storage.timeline import TimelineState, bar_earlier_releases, save_timeline
+from raftd.telemetry.timing import now_ms
+
+
+def run(arguments: Arguments) -> Result:
+    """Restore a snapshot file, which is verified before anything is created."""
+    node_id: int = arguments["id"]
+    peers = {int(node): address for node, address in arguments["peers"].items()}
+    with open(arguments["file"], "rb") as stream:
+        verified = verify_file(stream)
+        header = verified.header
+        cluster_id = _cluster_id(header, verified.sha256, peers, arguments)
+        identity = Identity(cluster_id, node_id, header.state_machine, now_ms())
+        above = arguments.get("above", 0)
+        origin = _hash(f"raftd restored from, above {above}", verified.sha256 + cluster_id, peers)
+        stream.seek(0)
+        with closing(RocksStore.create(arguments["data_dir"])) as kv:
+            pending = TimelineState(origin.hex(), above)
+            progress = Progress("bytes restored", verified.size)
+            restore(kv, stream, identity, peers, pending, progress, conversion_progress()).close()
+    return {
+        **describe_file(verified),
+        "old_cluster_id": header.cluster_id.hex(),
+        "cluster_id": cluster_id.hex(),
+        "id": node_id,
+        "data_dir": str(arguments["data_dir"]),
+        "peers": dict(sorted(peers.items())),
+    }
+
+
+def restore(
+    kv: KeyValueStore,
+    stream: BinaryIO,
+    identity: Identity,
+    peers: Mapping[int, str],
+    pending: TimelineState,
+    progress: Callable[[int], None] = lambda size: None,
+    converting: Callable[[Converted], None] = lambda step: None,
+) -> LogStore:
+    """Fill an empty store from a snapshot, as that of one of the voters ``peers``. Blocks.
+
+    Raises:
+        SnapshotDamaged, SnapshotRefused: The file cannot be used; the store stays uninitialized.
+    """
+    reader = StreamReader(stream)
+    header, epoch = reader.header, 1
+    for records in reader.chunks():
+        put_records(kv, epoch, records)
+        progress(reader.size)
+    header, epoch = make_current(kv, header, epoch, converting)
+    return create_pending(kv, identity, header, epoch, peers, pending)
+
+
+def create_pending(
+    kv: KeyValueStore,
+    identity: Identity,
+    header: SnapshotHeader,
+    epoch: int,
+    peers: Mapping[int, str],
+    pending: TimelineState,
+) -> LogStore:
+    """Make the records under ``epoch`` the data of a voter that waits for its timeline."""
+    save_timeline(kv, pending)
+    # Data in the first term could be taken for that of a first start, and be made again.
+    term = max(header.term, FIRST_APPLIED.term + 1) if header.index == 1 else header.term
+    store = LogStore.create(
+        kv,
+        identity,
+        applied=replace(header.applied, term=term),
+        conf_state=ConfState(voters=sorted(peers)),
+        addresses={node_id: address for node_id, address in peers.items() if address},
+        settings=header.settings,
+        epoch=epoch,
+    )
+    bar_earlier_releases(kv, store.identity)
+    return store
+
+
+def _cluster_id(
+    header: SnapshotHeader, sha256: bytes, peers: Mapping[int, str], arguments: Arguments
+) -> bytes:
+    """Return the id of the restored cluster.
+
+    Several voters are restored on their own hosts and must come to the same id, so it is derived
+    from the file and the peers. Their timeline tells two restores with the same inputs apart.
+    """
+    if arguments["keep_cluster_id"]:
+        return header.cluster_id
+    if arguments["cluster_id"]:
+        return bytes.fromhex(arguments["cluster_id"])
+    return _hash("raftd restored cluster", sha256, peers) if len(peers) > 1 else os.urandom(16)
+
+
+def _hash(purpose: str, data: bytes, peers: Mapping[int, str]) -> bytes:
+    text = "".join(f"{node}={peers[node]}\n" for node in sorted(peers))
+    return hashlib.sha256(f"{purpose}\n".encode() + data + text.encode()).digest()[:16]

@@ -1,0 +1,226 @@
+"""Reads what is left of a damaged RocksDB database. All work is done on a copy."""
+
+import errno
+import os
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import rocksdict
+
+from raftd.storage import wal
+from raftd.storage.data_dir import DB_DIR
+from raftd.storage.kvstore import ColumnFamily, CorruptionError
+from raftd.storage.rocksdb import RocksStore, read_manifest, synced_sequence
+from raftd.storage.rocksdb_options import options_for
+from raftwire.limits import MIB
+
+_PAGE: Final = 4096
+_FLIPS_MAX: Final = 16
+_TABLE: Final = re.compile(r"[0-9]+\.sst")
+_KEY_MARGIN: Final = 32
+"""Bytes beyond the last intact key that are searched for the next one."""
+
+
+@dataclass(slots=True)
+class Hole:
+    """A range of keys that a damaged block covers; None: it has no end."""
+
+    family: ColumnFamily
+    after: bytes
+    before: bytes | None
+    # Keys in it that other tables have too, so that their names are known but not their values.
+    named: list[bytes] = field(default_factory=list)
+
+
+class DamagedStore:
+    """A copy of a database in the empty folder ``work``, opened as far as that is possible.
+
+    Attributes:
+        repaired: Damage that was undone without loss, in sentences.
+        lost: Loss that is not confined to a range of keys, in sentences.
+        holes: The ranges that `scan` has passed over.
+    """
+
+    def __init__(self, data_dir: Path, work: Path, progress: Callable[[int], None]) -> None:
+        self.repaired: list[str] = []
+        self.lost: list[str] = []
+        self.holes: list[Hole] = []
+        self.wal_is_cut = False
+        self._work = work
+        self._copy = work / "copy"
+        self._damaged_tables: set[str] = set()
+        _copy_database(data_dir / DB_DIR, self._copy / DB_DIR, progress)
+        try:
+            self._mend_wal(synced_sequence(data_dir))
+            self._kv = RocksStore.open_read_only(self._copy)
+        except CorruptionError as error:
+            cause = str(error.__cause__ or error.what).replace(f"{self._copy}/", "")
+            self.lost.append(
+                f"a whole table, or the list of tables, is damaged or missing ({cause}); the list"
+                " was rebuilt, so ANY record may be missing or outdated, and deleted ones may be"
+                " back"
+            )
+            self._kv = _rebuild(self._copy)
+
+    def _mend_wal(self, synced: int) -> None:
+        """Undo flipped bits, and cut the WAL where it cannot be read."""
+        db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy)
+        sequence, tail = wal.inspect(db_path, manifest, 0)
+        while tail is not None and tail.flipped is not None and len(self.repaired) < _FLIPS_MAX:
+            _flip(tail.file, tail.flipped)
+            self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
+            sequence, tail = wal.inspect(db_path, manifest, 0)
+        self.wal_is_cut = sequence < synced or (tail is not None and bool(tail.damage))
+        if tail is None:
+            return
+        if tail.damage == wal.FLUSHED_LATER:
+            self.lost.append(
+                f"{tail.file.name} is damaged, and some tables are newer than the damage: the last"
+                " writes may be kept in part, or be applied twice"
+            )
+        tail.drop()
+
+    def get(self, family: ColumnFamily, key: bytes) -> bytes | None:
+        """Return the value of ``key``, or None; CorruptionError if its block is damaged."""
+        return self._kv.get(family, key)
+
+    def scan(self, family: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the readable pairs of ``[start, end)``, each with its current value."""
+        after = start
+        while True:
+            try:
+                for key, value in self._kv.scan(family, start, end):
+                    after, start = key, key + b"\x00"
+                    yield key, value
+                return
+            except CorruptionError as error:
+                self._damaged_tables.update(_TABLE.findall(error.what))
+            resume = self._next_readable(family, start, end)
+            hole = Hole(family, after, self._first_key(family, resume, end))
+            self.holes.append(hole)
+            yield from self._from_other_tables(hole, start, resume)
+            if resume >= end:
+                return
+            after = start = resume
+
+    def _first_key(self, family: ColumnFamily, start: bytes, end: bytes) -> bytes | None:
+        found = self._kv.scan(family, start, end, limit=1) if start < end else ()
+        return next((key for key, _ in found), None)
+
+    def _next_readable(self, family: ColumnFamily, start: bytes, end: bytes) -> bytes:
+        """Return the lowest position after ``start`` at which a seek succeeds, or ``end``.
+
+        An iterator cannot step over a damaged block. So keys are taken as numbers, and the distance
+        is doubled until a seek succeeds, then halved.
+        """
+        width = max(len(start), len(end)) + _KEY_MARGIN
+        bad, limit = (int.from_bytes(key.ljust(width, b"\x00")) for key in (start, end))
+
+        def readable(position: int) -> bool:
+            try:
+                self._first_key(family, position.to_bytes(width), end)
+            except CorruptionError as error:
+                self._damaged_tables.update(_TABLE.findall(error.what))
+                return False
+            return True
+
+        distance = 1
+        while bad + distance < limit and not readable(bad + distance):
+            bad, distance = bad + distance, 2 * distance
+        good = min(bad + distance, limit)
+        while good - bad > 1:
+            middle = (bad + good) // 2
+            bad, good = (bad, middle) if readable(middle) else (middle, good)
+        return end if good == limit else good.to_bytes(width)
+
+    def _from_other_tables(
+        self, hole: Hole, start: bytes, end: bytes
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the pairs of a hole that do not depend on the damaged block.
+
+        One block of a small table may span most keys. A lookup avoids it if a newer table has the
+        key, or its filter excludes the key; the names come from a database without that table.
+        """
+        for key in self._keys_without_damaged_tables(hole.family, start, end):
+            try:
+                value = self._kv.get(hole.family, key)
+            except CorruptionError:
+                hole.named.append(key)
+            else:
+                if value is not None:
+                    yield key, value
+
+    def _keys_without_damaged_tables(
+        self, family: ColumnFamily, start: bytes, end: bytes
+    ) -> Iterator[bytes]:
+        others = self._work / f"without-{len(self._damaged_tables)}"
+        if others.exists():
+            kv = RocksStore.open_read_only(others)
+        else:
+            ignore = shutil.ignore_patterns(*self._damaged_tables)
+            shutil.copytree(self._copy, others, ignore=ignore, copy_function=_link_table)
+            kv = _rebuild(others)
+        try:
+            for key, _ in kv.scan(family, start, end):
+                yield key
+        finally:
+            kv.close()
+
+    def close(self) -> None:
+        """Close the copy."""
+        self._kv.close()
+
+
+def _rebuild(data_dir: Path) -> RocksStore:
+    """Have RocksDB make a new list of tables from the files that it can read; open the result."""
+    db_path = str(data_dir / DB_DIR)
+    try:
+        rocksdict.Rdict.repair(db_path, options_for(None, create=True))
+        # A family of which no table is left is missing from the new list.
+        families = {family.name.lower(): options_for(family) for family in ColumnFamily}
+        rocksdict.Rdict(db_path, options_for(None, create=True), column_families=families).close()
+    except Exception as error:
+        raise CorruptionError(
+            f"RocksDB cannot read the remaining files ({error})", "restore a backup"
+        ) from error
+    return RocksStore.open_read_only(data_dir)
+
+
+def _copy_database(source: Path, target: Path, progress: Callable[[int], None]) -> None:
+    """Copy all files; pages that the disk cannot read become zeros."""
+    target.mkdir(mode=0o700, parents=True)
+    done = 0
+    for file in filter(Path.is_file, source.iterdir()):
+        size = file.stat().st_size
+        with open(file, "rb", buffering=0) as stream, open(target / file.name, "wb") as copy:
+            for offset in range(0, size, MIB):
+                done += copy.write(_read(stream.fileno(), offset, min(MIB, size - offset)))
+                progress(done)
+
+
+def _read(fd: int, offset: int, size: int) -> bytes:
+    try:
+        data = os.pread(fd, size, offset)
+    except OSError as error:
+        if error.errno not in (errno.EIO, errno.EBADMSG, errno.EUCLEAN):
+            raise
+        data = b""
+    if len(data) == size or size <= _PAGE:
+        return data.ljust(size, b"\x00")
+    end = offset + size
+    return b"".join(_read(fd, page, min(_PAGE, end - page)) for page in range(offset, end, _PAGE))
+
+
+def _link_table(source: str, target: str) -> None:
+    """Share a table, which RocksDB never changes; copy any other file."""
+    (os.link if source.endswith(".sst") else shutil.copyfile)(source, target)
+
+
+def _flip(file: Path, bit: wal.Bit) -> None:
+    with open(file, "r+b", buffering=0) as stream:
+        (byte,) = os.pread(stream.fileno(), 1, bit.offset)
+        os.pwrite(stream.fileno(), bytes([byte ^ bit.mask]), bit.offset)
