@@ -11,8 +11,9 @@ from raft.eraftpb import Entry
 from raftd.member import Member
 from raftd.service.handler import Caller, Handler
 from raftd.service.service import Service, Subject
-from raftd.service.watch import Pace, WatchService, caught_up, compacted_error
+from raftd.service.watch import Pace, WatchService, caught_up, compacted_error, removed_error
 from raftd.state_machine.applier import Applier
+from raftd.state_machine.hosted import HostedMachine
 from raftd.state_machine.interface import HistoryAhead, HistoryCompacted
 from raftd.state_machine.log import LogMachine
 from raftd.storage.entry_text import describe
@@ -65,7 +66,7 @@ class LogService(Subject):
         unknown = frozenset(read.types) - {"normal", "noop", "control", "conf"}
         if unknown:
             raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is no type of entry")
-        entries = _source(self._member, read)
+        entries = _source(self._member, request)
 
         def end() -> int:
             return min(entries.end(), read.to_index) if read.to_index else entries.end()
@@ -108,28 +109,32 @@ class LogService(Subject):
                 await asyncio.sleep(0)
             elif not read.follow or (read.to_index and position >= read.to_index):
                 return
+            elif (removed := removed_error(self._member)) is not None:
+                raise removed
             else:
                 await pace.change(position)
 
 
-def _source(member: Member, read: pb.LogReadRequest) -> "_Proposals | _RaftLog":
+def _source(member: Member, request: Request) -> "_Proposals | _RaftLog":
     """Return where a reader of the log gets its entries from.
 
     ``first``: the first index that is kept. ``end``: one above the last that may be shown now.
     ``page``: some entries, and where to continue; raises HistoryCompacted if they are not kept.
     """
-    machine = member.applier.machine
+    read, hosted = request.log_read, member.applier.named(request.state_machine)
+    machine = hosted.machine
     if list(read.types) == ["normal"] and not read.uncommitted and isinstance(machine, LogMachine):
         # It has a proposal once, however often it was repeated, on every member alike.
-        return _Proposals(member.applier, machine)
+        return _Proposals(member.applier, hosted, machine)
     return _RaftLog(member, read)
 
 
 class _Proposals:
     """The applied proposals that the state machine ``log`` keeps."""
 
-    def __init__(self, applier: Applier, machine: LogMachine) -> None:
+    def __init__(self, applier: Applier, hosted: HostedMachine, machine: LogMachine) -> None:
         self._applier = applier
+        self._hosted = hosted
         self._machine = machine
 
     def first(self) -> int:
@@ -139,10 +144,10 @@ class _Proposals:
         return self._applier.index + 1
 
     async def first_of_last(self, count: int, end: int) -> int:
-        return self._machine.history.first_of_last(self._applier.reader, count, end)
+        return self._machine.history.first_of_last(self._hosted.reader, count, end)
 
     def page(self, position: int, end: int) -> tuple[list[pb.LogEntry], int]:
-        entries, following, more = self._machine.read(self._applier.reader, position)
+        entries, following, more = self._machine.read(self._hosted.reader, position)
         found = [entry for entry in entries if entry.index < end]
         return found, min(following, end) if more else end
 

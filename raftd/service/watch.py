@@ -10,6 +10,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raftd.member import Member
+from raftd.service.answers import refused_query
 from raftd.service.handler import Caller, Handler
 from raftd.service.service import Service, Subject
 from raftd.state_machine.interface import CommandRefused, HistoryAhead, HistoryCompacted
@@ -37,12 +38,13 @@ class WatchService(Subject):
 
     async def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
         applier = self._member.applier
-        position = -1
+        hosted = applier.named(request.state_machine)
+        machine, position = hosted.machine, -1
         pace = Pace(self._member)
         confirmed = False
         while True:
             try:
-                page = applier.machine.changes(applier.reader, request.watch.data, position)
+                page = machine.changes(hosted.reader, request.watch.data, position)
             except HistoryAhead as error:
                 if confirmed:
                     raise compacted_error(error) from None
@@ -51,7 +53,7 @@ class WatchService(Subject):
             except HistoryCompacted as error:
                 raise compacted_error(error) from None
             except CommandRefused as error:
-                raise AdminError(Code.REFUSED, str(error)) from None
+                raise refused_query(error) from None
             position = page.next
             if not page.empty or pace.due(position):
                 pace.told(position)
@@ -60,13 +62,26 @@ class WatchService(Subject):
                 yield reply.pop()
             elif page.more:
                 await asyncio.sleep(0)
-            elif isinstance(applier.machine, KvMachine):
+            elif (removed := removed_error(self._member)) is not None:
+                raise removed
+            elif isinstance(machine, KvMachine):
                 position = await self._notifier.wait(
-                    applier.machine, request.watch.data, position, told=pace.knows(position)
+                    machine, request.watch.data, position, told=pace.knows(position)
                 )
                 pace.waited()
             else:
                 await pace.change(position)
+
+
+def removed_error(member: Member) -> AdminError | None:
+    """Return the error for readers that would wait in vain, because this member was removed."""
+    if not member.consensus.cluster.outside:
+        return None
+    return AdminError(
+        Code.NOT_MEMBER,
+        f"node {member.consensus.id} was removed from the cluster, and gets no more changes",
+        hint="continue at a member of the cluster",
+    )
 
 
 async def caught_up(service: Service, request: Request) -> bool:
@@ -138,21 +153,37 @@ class WatchNotifier:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    async def wait(self, machine: KvMachine, request: bytes, position: int, *, told: bool) -> int:
+    @property
+    def position(self) -> int:
+        """No change before this revision concerns a watch that still waits."""
+        return self._position
+
+    async def wait(
+        self,
+        machine: KvMachine,
+        request: bytes,
+        position: int,
+        *,
+        told: bool,
+        woken: "asyncio.Future[int] | None" = None,
+    ) -> int:
         """Return where to continue, once there is something to read or to tell.
 
-        ``position`` must be the next revision now; see `Pace.change`. ``told``: the client knows
-        that it has read up to there.
+        Args:
+            request: The ``KvWatch``.
+            position: The next revision now, or a later one; see `Pace.change`.
+            told: The client knows that it has read up to there.
+            woken: A new future, which is done from the moment when the watch no longer waits.
         """
         _, start, end = watched(request)
         waiting = self._single if end == start + b"\x00" else self._ranges
         if not (self._single or self._ranges):
-            self._position = self._told = position
+            self._position = self._told = machine.revision + 1
         if self._task is None:
             self._task = self._member.loop.create_task(self._follow(machine))
         if not told:
             self._wake_later()
-        woken: asyncio.Future[int] = self._member.loop.create_future()
+        woken = woken or self._member.loop.create_future()
         others = waiting.setdefault((start, end), set())
         others.add(woken)
         try:
@@ -170,15 +201,17 @@ class WatchNotifier:
         while True:
             behind = self._position <= machine.revision
             await (asyncio.sleep(0) if behind else self._member.consensus.changed())
-            start = self._position
+            start, reader = self._position, self._member.applier.hosted[machine.name].reader
             try:
-                keys, self._position = machine.changed(self._member.applier.reader, start)
+                keys, self._position = machine.changed(reader, start)
             except Exception:
                 self._wake_all()  # Each meets the error itself, and tells its client.
                 continue
             _wake(self._single, [(key, key + b"\x00") for key in keys], start)
             _wake(self._ranges, [span for span in self._ranges if _meet(keys, *span)], start)
-            if self._told - machine.history.first < self._position - self._told:
+            if self._member.consensus.cluster.outside:
+                self._wake_all()
+            elif self._told - machine.history.first < self._position - self._told:
                 self._wake_all()  # Where they would continue is in the older half of the history.
             elif keys:
                 self._wake_later()

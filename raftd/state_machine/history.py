@@ -3,13 +3,13 @@
 ``log`` keeps its applied entries in one, ``kv`` its changes for watchers. Records are forgotten in
 blocks. Where a block ends, and when it is forgotten, follows from the records and the cluster's
 settings alone, so every member keeps the same ones. Records that were applied together are stored
-in one piece, a chunk; how they are divided into chunks differs between members.
+as one chunk; how they are divided into chunks differs between members.
 """
 
 import hashlib
 from collections import deque
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import chain, takewhile
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -132,7 +132,10 @@ class History:
             self._store_chunk(context)
 
     def skip(self, context: ApplyContext, known: int) -> None:
-        """Leave out the numbers after ``known``: they may have been given to changes now lost."""
+        """Leave out the numbers after ``known``: they may have been given to changes now lost.
+
+        They continue at the log index, which is beyond every one of those.
+        """
         self._store_chunk(context)
         self.last = max(known + 1, context.index)
         self._gaps.append((known, self.last))
@@ -250,8 +253,9 @@ class History:
         else:
             begin = self._chunk_prefix + _NUMBER.pack(start)
             chunks = (chunk for _, chunk in reader.scan(begin, self._chunk_end))
-        for chunk in chunks:
-            yield from (record for record in _records(chunk) if record.number >= start)
+        # Records are pending only while commands are applied, and a command may read them.
+        for chunk in chain(chunks, [b"".join(self._pending)]):
+            yield from _records(chunk, start)
 
     def digest(self, reader: Reader) -> bytes:
         """Return a hash over all records kept, however they are divided into chunks."""
@@ -263,7 +267,7 @@ class History:
         return total.digest()
 
 
-def _records(chunk: bytes) -> Iterator[Record]:
+def _records(chunk: bytes, first: int) -> Iterator[Record]:
     at, size = 0, len(chunk)
     while at < size:
         start = at + _HEADER_BYTES
@@ -273,4 +277,5 @@ def _records(chunk: bytes) -> Iterator[Record]:
         at = start + length
         if at > size:
             raise CorruptionError("a record of the state machine's history is cut short")
-        yield Record(number, entry_index, chunk[start:at])
+        if number >= first:
+            yield Record(number, entry_index, chunk[start:at])

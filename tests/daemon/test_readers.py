@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from raftwire import AdminError, Code, kv
 from raftwire.kv import KvWatchEvent
 from tests.harness.ctl import raftctl
-from tests.harness.processes import running_cluster
+from tests.harness.processes import running_cluster, wait_for
 
 
 def revisions(events: Iterator[KvWatchEvent], count: int) -> list[int]:
@@ -27,8 +28,18 @@ def test_a_slow_watcher_misses_no_change() -> None:
             for number in range(1, 9):
                 client.kv.put(f"s/{number}", b"x" * 400_000)
             assert revisions(events, 8) == list(range(3, 11))
-        with pytest.raises(AdminError, match="the newest is 10"):
-            next(client.kv.watch("s/0", start_revision=500))
+
+
+def test_a_watch_from_a_later_revision_waits_for_it() -> None:
+    with running_cluster(1) as cluster, cluster[1].client() as client:
+        start = client.kv.put("k", "now").revision + 3
+        with cluster[1].client() as watcher, ThreadPoolExecutor() as pool:
+            events = watcher.kv.watch("k", start_revision=start, timeout=30.0)
+            seen = pool.submit(revisions, events, 2)
+            wait_for("the watch to begin", lambda: events.revision > 0 or seen.done())
+            for number in range(4):
+                client.kv.put("k", str(number))
+            assert seen.result() == [start, start + 1]
 
 
 def test_a_watch_of_an_unchanged_prefix_survives_the_compaction_of_other_changes() -> None:

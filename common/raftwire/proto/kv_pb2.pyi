@@ -24,7 +24,7 @@ class KeyValue(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease: _Optional[int] = ...) -> None: ...
 
 class KvCommand(_message.Message):
-    __slots__ = ("put", "delete_range", "txn", "range", "lease_grant", "lease_revoke", "compact", "deny")
+    __slots__ = ("put", "delete_range", "txn", "range", "lease_grant", "lease_revoke", "compact", "deny", "cas", "delete", "scope")
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
     TXN_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,9 @@ class KvCommand(_message.Message):
     LEASE_REVOKE_FIELD_NUMBER: _ClassVar[int]
     COMPACT_FIELD_NUMBER: _ClassVar[int]
     DENY_FIELD_NUMBER: _ClassVar[int]
+    CAS_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     put: KvPut
     delete_range: KvDeleteRange
     txn: KvTxn
@@ -41,7 +44,10 @@ class KvCommand(_message.Message):
     lease_revoke: KvLeaseRevoke
     compact: KvCompact
     deny: KvDeny
-    def __init__(self, put: _Optional[_Union[KvPut, _Mapping]] = ..., delete_range: _Optional[_Union[KvDeleteRange, _Mapping]] = ..., txn: _Optional[_Union[KvTxn, _Mapping]] = ..., range: _Optional[_Union[KvRange, _Mapping]] = ..., lease_grant: _Optional[_Union[KvLeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[KvLeaseRevoke, _Mapping]] = ..., compact: _Optional[_Union[KvCompact, _Mapping]] = ..., deny: _Optional[_Union[KvDeny, _Mapping]] = ...) -> None: ...
+    cas: KvCompareAndSwap
+    delete: KvDelete
+    scope: bytes
+    def __init__(self, put: _Optional[_Union[KvPut, _Mapping]] = ..., delete_range: _Optional[_Union[KvDeleteRange, _Mapping]] = ..., txn: _Optional[_Union[KvTxn, _Mapping]] = ..., range: _Optional[_Union[KvRange, _Mapping]] = ..., lease_grant: _Optional[_Union[KvLeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[KvLeaseRevoke, _Mapping]] = ..., compact: _Optional[_Union[KvCompact, _Mapping]] = ..., deny: _Optional[_Union[KvDeny, _Mapping]] = ..., cas: _Optional[_Union[KvCompareAndSwap, _Mapping]] = ..., delete: _Optional[_Union[KvDelete, _Mapping]] = ..., scope: _Optional[bytes] = ...) -> None: ...
 
 class KvPut(_message.Message):
     __slots__ = ("key", "value", "prev_kv", "lease", "ignore_value", "ignore_lease")
@@ -143,6 +149,32 @@ class KvLeaseRevoke(_message.Message):
     term: int
     def __init__(self, id: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
 
+class KvDelete(_message.Message):
+    __slots__ = ("key", "prev_kv")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PREV_KV_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    prev_kv: bool
+    def __init__(self, key: _Optional[bytes] = ..., prev_kv: _Optional[bool] = ...) -> None: ...
+
+class KvCompareAndSwap(_message.Message):
+    __slots__ = ("key", "absent", "mod_revision", "value", "present", "put", "delete")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ABSENT_FIELD_NUMBER: _ClassVar[int]
+    MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    PRESENT_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    absent: bool
+    mod_revision: int
+    value: bytes
+    present: bool
+    put: bytes
+    delete: bool
+    def __init__(self, key: _Optional[bytes] = ..., absent: _Optional[bool] = ..., mod_revision: _Optional[int] = ..., value: _Optional[bytes] = ..., present: _Optional[bool] = ..., put: _Optional[bytes] = ..., delete: _Optional[bool] = ...) -> None: ...
+
 class KvResult(_message.Message):
     __slots__ = ("revision", "succeeded", "deleted", "prev", "parts", "range", "more", "denied")
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -164,14 +196,30 @@ class KvResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., succeeded: _Optional[bool] = ..., deleted: _Optional[int] = ..., prev: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[KvResult, _Mapping]]] = ..., range: _Optional[_Union[KvQueryResult, _Mapping]] = ..., more: _Optional[bool] = ..., denied: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class KvQuery(_message.Message):
-    __slots__ = ("get", "range", "leases")
+    __slots__ = ("get", "range", "leases", "claims", "scope")
     GET_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
+    CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
     get: KvGet
     range: KvRange
     leases: KvLeases
-    def __init__(self, get: _Optional[_Union[KvGet, _Mapping]] = ..., range: _Optional[_Union[KvRange, _Mapping]] = ..., leases: _Optional[_Union[KvLeases, _Mapping]] = ...) -> None: ...
+    claims: KvClaims
+    scope: bytes
+    def __init__(self, get: _Optional[_Union[KvGet, _Mapping]] = ..., range: _Optional[_Union[KvRange, _Mapping]] = ..., leases: _Optional[_Union[KvLeases, _Mapping]] = ..., claims: _Optional[_Union[KvClaims, _Mapping]] = ..., scope: _Optional[bytes] = ...) -> None: ...
+
+class KvClaims(_message.Message):
+    __slots__ = ("name", "max_create_revision", "descending", "limit")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MAX_CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    DESCENDING_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    max_create_revision: int
+    descending: bool
+    limit: int
+    def __init__(self, name: _Optional[bytes] = ..., max_create_revision: _Optional[int] = ..., descending: _Optional[bool] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class KvLeases(_message.Message):
     __slots__ = ("id", "after")
@@ -192,13 +240,15 @@ class KvLease(_message.Message):
     def __init__(self, id: _Optional[int] = ..., ttl: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class KvGet(_message.Message):
-    __slots__ = ("key",)
+    __slots__ = ("key", "revision")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     key: bytes
-    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+    revision: int
+    def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class KvRange(_message.Message):
-    __slots__ = ("key", "range_end", "prefix", "limit", "keys_only", "count_only", "after", "sort_target", "descending")
+    __slots__ = ("key", "range_end", "prefix", "limit", "keys_only", "count_only", "after", "sort_target", "descending", "revision", "min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision", "exact_count")
     class Target(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KEY: _ClassVar[KvRange.Target]
@@ -220,6 +270,12 @@ class KvRange(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     SORT_TARGET_FIELD_NUMBER: _ClassVar[int]
     DESCENDING_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    MIN_MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    MAX_MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    MIN_CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    MAX_CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    EXACT_COUNT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     prefix: bool
@@ -229,23 +285,31 @@ class KvRange(_message.Message):
     after: bytes
     sort_target: KvRange.Target
     descending: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., prefix: _Optional[bool] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., count_only: _Optional[bool] = ..., after: _Optional[bytes] = ..., sort_target: _Optional[_Union[KvRange.Target, str]] = ..., descending: _Optional[bool] = ...) -> None: ...
+    revision: int
+    min_mod_revision: int
+    max_mod_revision: int
+    min_create_revision: int
+    max_create_revision: int
+    exact_count: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., prefix: _Optional[bool] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., count_only: _Optional[bool] = ..., after: _Optional[bytes] = ..., sort_target: _Optional[_Union[KvRange.Target, str]] = ..., descending: _Optional[bool] = ..., revision: _Optional[int] = ..., min_mod_revision: _Optional[int] = ..., max_mod_revision: _Optional[int] = ..., min_create_revision: _Optional[int] = ..., max_create_revision: _Optional[int] = ..., exact_count: _Optional[bool] = ...) -> None: ...
 
 class KvQueryResult(_message.Message):
-    __slots__ = ("revision", "kvs", "more", "next", "count", "leases")
+    __slots__ = ("revision", "kvs", "more", "next", "count", "leases", "read_revision")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     KVS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
+    READ_REVISION_FIELD_NUMBER: _ClassVar[int]
     revision: int
     kvs: _containers.RepeatedCompositeFieldContainer[KeyValue]
     more: bool
     next: bytes
     count: int
     leases: _containers.RepeatedCompositeFieldContainer[KvLease]
-    def __init__(self, revision: _Optional[int] = ..., kvs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., more: _Optional[bool] = ..., next: _Optional[bytes] = ..., count: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[KvLease, _Mapping]]] = ...) -> None: ...
+    read_revision: int
+    def __init__(self, revision: _Optional[int] = ..., kvs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., more: _Optional[bool] = ..., next: _Optional[bytes] = ..., count: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[KvLease, _Mapping]]] = ..., read_revision: _Optional[int] = ...) -> None: ...
 
 class KvWatch(_message.Message):
     __slots__ = ("key", "range_end", "prefix", "start_revision", "prev_kv")
@@ -284,3 +348,57 @@ class KvWatchEvents(_message.Message):
     revision: int
     events: _containers.RepeatedCompositeFieldContainer[KvWatchEvent]
     def __init__(self, revision: _Optional[int] = ..., events: _Optional[_Iterable[_Union[KvWatchEvent, _Mapping]]] = ...) -> None: ...
+
+class KvCommandV1(_message.Message):
+    __slots__ = ("put", "delete_range", "txn", "range", "lease_grant", "lease_revoke", "compact", "deny")
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
+    TXN_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    LEASE_GRANT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_REVOKE_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_FIELD_NUMBER: _ClassVar[int]
+    DENY_FIELD_NUMBER: _ClassVar[int]
+    put: KvPut
+    delete_range: KvDeleteRange
+    txn: KvTxnV1
+    range: KvRange
+    lease_grant: KvLeaseGrant
+    lease_revoke: KvLeaseRevoke
+    compact: KvCompact
+    deny: KvDeny
+    def __init__(self, put: _Optional[_Union[KvPut, _Mapping]] = ..., delete_range: _Optional[_Union[KvDeleteRange, _Mapping]] = ..., txn: _Optional[_Union[KvTxnV1, _Mapping]] = ..., range: _Optional[_Union[KvRange, _Mapping]] = ..., lease_grant: _Optional[_Union[KvLeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[KvLeaseRevoke, _Mapping]] = ..., compact: _Optional[_Union[KvCompact, _Mapping]] = ..., deny: _Optional[_Union[KvDeny, _Mapping]] = ...) -> None: ...
+
+class KvTxnV1(_message.Message):
+    __slots__ = ("compare", "success", "failure")
+    COMPARE_FIELD_NUMBER: _ClassVar[int]
+    SUCCESS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    compare: _containers.RepeatedCompositeFieldContainer[KvCompare]
+    success: _containers.RepeatedCompositeFieldContainer[KvCommandV1]
+    failure: _containers.RepeatedCompositeFieldContainer[KvCommandV1]
+    def __init__(self, compare: _Optional[_Iterable[_Union[KvCompare, _Mapping]]] = ..., success: _Optional[_Iterable[_Union[KvCommandV1, _Mapping]]] = ..., failure: _Optional[_Iterable[_Union[KvCommandV1, _Mapping]]] = ...) -> None: ...
+
+class KvCommandV0(_message.Message):
+    __slots__ = ("put", "delete", "delete_range", "cas")
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
+    CAS_FIELD_NUMBER: _ClassVar[int]
+    put: KvPut
+    delete: KvDelete
+    delete_range: KvDeleteRange
+    cas: KvCompareAndSwap
+    def __init__(self, put: _Optional[_Union[KvPut, _Mapping]] = ..., delete: _Optional[_Union[KvDelete, _Mapping]] = ..., delete_range: _Optional[_Union[KvDeleteRange, _Mapping]] = ..., cas: _Optional[_Union[KvCompareAndSwap, _Mapping]] = ...) -> None: ...
+
+class KvResultV0(_message.Message):
+    __slots__ = ("revision", "succeeded", "deleted", "current")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    succeeded: bool
+    deleted: int
+    current: KeyValue
+    def __init__(self, revision: _Optional[int] = ..., succeeded: _Optional[bool] = ..., deleted: _Optional[int] = ..., current: _Optional[_Union[KeyValue, _Mapping]] = ...) -> None: ...

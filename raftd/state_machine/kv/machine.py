@@ -4,13 +4,11 @@ The store has one revision, raised by each command that changes anything, howeve
 A pair knows the revision that created it, the one that changed it last, how often it was changed
 since it was created, and the lease with which it ends.
 
-A command that is refused changes nothing. Therefore everything that can be refused is checked
-before the first write (``_check``).
+A command that is refused changes nothing: all that can be refused comes before the first write.
+At cluster version 1, results and the texts of refusals are exactly those of the release before.
 """
 
 import hashlib
-import operator
-from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
@@ -22,70 +20,67 @@ from raftd.state_machine.interface import (
     BufferedStateMachine,
     ChangePage,
     CommandRefused,
-    HistoryAhead,
     LeaseHolder,
     Reader,
 )
+from raftd.state_machine.kv import commands
+from raftd.state_machine.kv.claims import Claims
+from raftd.state_machine.kv.paging import Pager
 from raftd.state_machine.kv.ranges import (
     KEY_BYTES_MAX,
+    PAGE_BYTES_MAX,
     PAGE_PAIRS_MAX,
-    SORT_KEYS,
     check_key,
     is_sorted,
-    read_range,
-    span,
+    read_page,
+    span_of,
     watched,
 )
 from raftd.state_machine.kv.records import (
-    ABSENT,
     DENIED,
     DENIED_END,
     FULL,
     KEY,
     LEASE,
     LEASE_END,
-    META_BYTES,
+    PUT,
     REVISION,
     U64,
     fill,
     keys_of,
     pack_change,
-    pair_of,
     store,
     unpack_changes,
-    unpack_meta,
 )
-from raftd.state_machine.kv.txn import DELETE_KEYS_MAX, Change, Step, Touched
+from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.state_machine.kv.txn import DELETE_KEYS_MAX, Transaction, Version1Transaction
 from raftd.storage.kvstore import CorruptionError
+from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
 COUNT_MAX: Final = 1_000
 """Keys counted for one answer to a counting query; the client continues after ``next``."""
 
-SCAN_BYTES_MAX: Final = 4 * 1024 * 1024
+SCAN_BYTES_MAX: Final = 4 * MIB
 """Stored pairs that are read for one answer without values."""
+
+REWIND_STEPS_MAX: Final = 4
+"""Pages of the history that one query reads; the client asks again if there are more."""
 
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
 """Longest time of a lease, seconds."""
 
-_PUT: Final = pb.KvWatchEvent.PUT
-
-_parse = pb.KvCommand.FromString
-
-_RELATIONS: Final = {
-    pb.KvCompare.EQUAL: operator.eq,
-    pb.KvCompare.GREATER: operator.gt,
-    pb.KvCompare.LESS: operator.lt,
-    pb.KvCompare.NOT_EQUAL: operator.ne,
-}
-_TARGETS: Final = ("create_revision", "mod_revision", "version", "lease")
-"""The numbers that can be compared, in the order of `unpack_meta`."""
-
 
 class KvMachine(BufferedStateMachine, LeaseHolder):
-    """The state machine ``kv``; clients whose name or serial number is in `denied` are refused."""
+    """The state machine ``kv``.
+
+    Attributes:
+        lease_owners: The scope that granted a lease, for those that have one.
+        denied: Names and serial numbers of the clients that are refused.
+        pager: Reads ranges of any size in steps.
+    """
 
     name = "kv"
 
@@ -93,9 +88,12 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         # As in etcd an empty store has revision 1: clients take 0 for "from now on".
         self.revision = 1
         self.leases: dict[int, int] = {}
+        self.lease_owners: dict[int, bytes] = {}
         self.changed_leases: set[int] = set()
         self.denied: set[str] = set()
         self.history = History(b"h")
+        self.claims = Claims()
+        self.pager = Pager(self.history)
         self._stored_revision = 1
         self._was_put = pb.KvResult(succeeded=True)  # The answer to most puts.
 
@@ -103,154 +101,128 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Load the revision and the leases."""
         stored = reader.get(REVISION)
         self.revision = self._stored_revision = U64.unpack(stored)[0] if stored else 1
-        self.leases = {
-            U64.unpack_from(key, 1)[0]: U64.unpack(ttl)[0]
-            for key, ttl in reader.scan(LEASE, LEASE_END)
-        }
+        self.leases, self.lease_owners = {}, {}
+        for key, record in reader.scan(LEASE, LEASE_END):
+            (lease,) = U64.unpack_from(key, 1)
+            (self.leases[lease],) = U64.unpack_from(record)
+            if owner := record[U64.size :]:
+                self.lease_owners[lease] = owner
         self.denied = {key[1:].decode() for key, _ in reader.scan(DENIED, DENIED_END)}
         self.history.open(reader)
+        self.claims.open(reader)
+        self.pager = Pager(self.history)
 
     # -- commands --------------------------------------------------------------------------------
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Carry out a ``KvCommand``; return a ``KvResult``."""
-        try:
-            parsed = _parse(command)
-        except DecodeError:
-            raise CommandRefused("this is not a command of the state machine 'kv'") from None
+        current = context.settings.cluster_version > 1
+        parsed, form = (
+            commands.translate(command) if current else (commands.parse_version_1(command), "")
+        )
         kind = parsed.WhichOneof("command")
         if kind == "put":
             put = parsed.put
             if not (put.prev_kv or put.ignore_value or put.ignore_lease):
-                # Most commands are such a put: what follows does the same in twice the time.
+                # Most commands are such a put: a transaction does the same in twice the time.
                 key, lease, result = put.key, put.lease, self._was_put
-                if lease or not 0 < len(key) <= KEY_BYTES_MAX:
-                    self._check_put(key, lease)
+                if not 0 < len(key) <= KEY_BYTES_MAX:
+                    check_key(key)
+                if lease:
+                    self.check_lease(lease, parsed.scope if current else b"")
                 result.revision = revision = self.revision = self.revision + 1
                 record, before = store(context, key, put.value, lease, revision)
-                self.history.append(context, revision, pack_change(_PUT, key, record, before))
+                if lease or key in self.claims.names:
+                    self.claims.note(key, record)
+                self.history.append(context, revision, pack_change(PUT, key, record, before))
                 return result.SerializeToString()
+        scope = parsed.scope if current else b""
         if kind == "lease_grant":
-            result = self._grant(context, parsed.lease_grant)
+            result = self._grant(context, parsed.lease_grant, scope)
         elif kind == "lease_revoke":
-            result = self._revoke(context, parsed.lease_revoke)
+            result = self._revoke(context, parsed.lease_revoke, scope)
         elif kind == "compact":
             result = self._compact(context, parsed.compact)
         elif kind == "deny":
             result = self._deny(context, parsed.deny)
         elif kind is None or kind == "range":
-            raise CommandRefused("this is not a command that this version of 'kv' knows")
+            raise commands.unknown_command()
         else:
-            step = self._check(context, parsed, Touched())
-            change = Change(self, context)
-            result = change.carry_out(step)
-            change.finish()
+            txn = (
+                Transaction(self, context, scope) if current else Version1Transaction(self, context)
+            )
+            result = txn.run(parsed)
+            txn.commit()
         result.revision = self.revision
-        return result.SerializeToString()
+        return commands.old_cas_result(result) if form == "old_cas" else result.SerializeToString()
 
-    def _check(self, reader: Reader, command: pb.KvCommand, touched: "Touched") -> "Step":
-        """Refuse what cannot be done, before anything is written; choose a transaction's branch."""
-        kind = command.WhichOneof("command")
-        touched.count()
-        if kind == "put":
-            put = command.put
-            self._check_put(put.key, put.lease)
-            before = [record for _, record in touched.scan(reader, *span(put.key), "changed")]
-            if (put.ignore_value or put.ignore_lease) and not before:
-                raise CommandRefused("there is no such key, whose value or lease could be kept")
-            touched.put(put.key)
-            if before and (put.prev_kv or put.ignore_value):
-                touched.copy(before[0])
-            return Step(put)
-        if kind == "delete_range":
-            delete = command.delete_range
-            start, end = span(delete.key, delete.range_end, prefix=delete.prefix)
-            touched.delete(start, end)
-            keys = []
-            for key, record in touched.scan(reader, start, end, "deleted"):
-                keys.append(key[1:])
-                if delete.prev_kv:
-                    touched.copy(record)
-            return Step(delete, keys)
-        if kind == "range":
-            wanted = command.range
-            start, end = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-            if wanted.sort_target not in SORT_KEYS:
-                raise CommandRefused("this version of 'kv' cannot sort a range like that")
-            if is_sorted(wanted):
-                list(touched.scan(reader, start, end, "changed"))
-            else:
-                touched.look(reader, start, end)
-            return Step(wanted)
-        if kind == "txn":
-            txn = command.txn
-            holds = all(self._holds(reader, compare, touched) for compare in txn.compare)
-            chosen = txn.success if holds else txn.failure
-            steps = [self._check(reader, each, touched) for each in chosen]
-            return Step(txn, steps, holds)
-        raise CommandRefused("a transaction holds puts, deletes, ranges and transactions only")
+    def sees_lease(self, lease: int, scope: bytes) -> bool:
+        """Return whether a lease exists for a client with this ``scope``; empty: any client."""
+        return lease in self.leases and (not scope or self.lease_owners.get(lease) == scope)
 
-    def _check_put(self, key: bytes, lease: int) -> None:
-        check_key(key)
-        if lease and lease not in self.leases:
-            raise CommandRefused(f"there is no lease {lease}: it has ended, or never was")
+    def check_lease(self, lease: int, scope: bytes) -> None:
+        """Refuse a lease that does not exist, or is not of this scope."""
+        if not self.sees_lease(lease, scope):
+            raise refused(
+                Reason.LEASE_NOT_FOUND, f"there is no lease {lease}: it has ended, or never was"
+            )
 
-    def _holds(self, reader: Reader, compare: pb.KvCompare, touched: "Touched") -> bool:
-        touched.count()
-        start, end = span(compare.key, compare.range_end, prefix=compare.prefix)
-        target = compare.WhichOneof("target")
-        if target is None or compare.relation not in _RELATIONS:
-            raise CommandRefused("a comparison must say what it compares, and how")
-        relation, wanted = _RELATIONS[compare.relation], getattr(compare, target)
-        found = [record for _, record in touched.scan(reader, start, end, "compared")]
-        if target == "value":
-            return bool(found) and all(relation(each[META_BYTES:], wanted) for each in found)
-        number = _TARGETS.index(target)
-        return all(relation(unpack_meta(each)[number], wanted) for each in found or [ABSENT])
-
-    def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant) -> pb.KvResult:
+    def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant, scope: bytes) -> pb.KvResult:
         if not 0 < grant.id < 1 << 63:
-            raise CommandRefused("the id of a lease is a random number from 1 to 2^63-1")
+            raise refused(Reason.INVALID, "the id of a lease is a random number from 1 to 2^63-1")
         if not 0 < grant.ttl <= TTL_MAX:
-            raise CommandRefused(f"a lease lasts 1 to {TTL_MAX} seconds, not {grant.ttl}")
+            raise refused(
+                Reason.LEASE_TTL, f"a lease lasts 1 to {TTL_MAX} seconds, not {grant.ttl}"
+            )
         if grant.id in self.leases:
-            raise CommandRefused(f"lease {grant.id} exists already")
+            raise refused(Reason.LEASE_EXISTS, f"lease {grant.id} exists already")
         if len(self.leases) >= LEASES_MAX:
-            raise CommandRefused(f"there are {LEASES_MAX} leases already, and no more are allowed")
+            raise refused(
+                Reason.TOO_MANY_LEASES,
+                f"there are {LEASES_MAX} leases already, and no more are allowed",
+            )
         self.leases[grant.id] = grant.ttl
+        if scope:
+            self.lease_owners[grant.id] = scope
         self.changed_leases.add(grant.id)
-        context.put(LEASE + U64.pack(grant.id), U64.pack(grant.ttl))
+        context.put(LEASE + U64.pack(grant.id), U64.pack(grant.ttl) + scope)
         return pb.KvResult(succeeded=True)
 
-    def _revoke(self, context: ApplyContext, revoke: pb.KvLeaseRevoke) -> pb.KvResult:
-        if revoke.id not in self.leases:
-            raise CommandRefused(f"there is no lease {revoke.id}: it has ended, or never was")
+    def _revoke(self, context: ApplyContext, revoke: pb.KvLeaseRevoke, scope: bytes) -> pb.KvResult:
+        self.check_lease(revoke.id, scope)
         if revoke.term not in (0, context.term):
-            raise CommandRefused(f"lease {revoke.id} was given new time by a later leader")
+            raise refused(
+                Reason.LEASE_RENEWED, f"lease {revoke.id} was given new time by a later leader"
+            )
         keys = list(islice(keys_of(context, revoke.id), DELETE_KEYS_MAX + 1))
         more = len(keys) > DELETE_KEYS_MAX
-        change = Change(self, context)
+        txn = Transaction(self, context)
         for key in keys[:DELETE_KEYS_MAX]:
-            if not change.delete(key):
+            record = context.get(KEY + key)
+            if record is None:
                 raise CorruptionError(f"lease {revoke.id} of 'kv' has a key that does not exist")
-        change.finish()
+            txn.delete(KEY + key, record)
+        txn.commit()
         if not more:
             del self.leases[revoke.id]
+            self.lease_owners.pop(revoke.id, None)
             self.changed_leases.add(revoke.id)
             context.delete(LEASE + U64.pack(revoke.id))
         return pb.KvResult(succeeded=True, deleted=len(keys) - more, more=more)
 
     def _compact(self, context: ApplyContext, compact: pb.KvCompact) -> pb.KvResult:
         if compact.revision > self.revision:
-            raise CommandRefused(f"the newest revision is {self.revision}")
+            raise refused(Reason.FUTURE_REVISION, f"the newest revision is {self.revision}")
         if compact.revision < self.history.first:
-            raise CommandRefused(f"changes before revision {self.history.first} are forgotten")
+            raise refused(
+                Reason.COMPACTED, f"changes before revision {self.history.first} are forgotten"
+            )
         self.history.forget(context, compact.revision)
         return pb.KvResult(succeeded=True)
 
     def _deny(self, context: ApplyContext, deny: pb.KvDeny) -> pb.KvResult:
         if len(self.denied) + len(deny.names) > DENIED_MAX and not deny.allow:
-            raise CommandRefused(f"at most {DENIED_MAX} clients can be refused")
+            raise refused(Reason.TOO_MANY_DENIED, f"at most {DENIED_MAX} clients can be refused")
         for name in deny.names:
             if deny.allow:
                 self.denied.discard(name)
@@ -265,18 +237,23 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         return pb.KvCommand(lease_revoke=pb.KvLeaseRevoke(id=lease, term=term)).SerializeToString()
 
     def frees_space(self, command: bytes) -> bool:
-        """Return whether ``command`` deletes keys and sets none."""
+        """Return whether ``command`` sets no key: it is accepted while the disks are full."""
         try:
-            return _only_deletes(_parse(command))
-        except DecodeError:
+            return commands.needs_no_space(commands.parse_command(command))
+        except CommandRefused:
             return False
 
     def recorded(self, command: bytes) -> str:
         """Name the commands that delete many keys, forget changes, or refuse clients."""
         try:
-            return _recorded(_parse(command))
-        except DecodeError:
+            parsed = commands.parse_command(command)
+        except CommandRefused:
             return ""
+        return "" if parsed.HasField("put") else commands.audit_name(parsed)
+
+    def cluster_version_needed(self, command: bytes) -> int:
+        """Return the lowest cluster version that reads ``command`` as its client means it."""
+        return 2 if commands.needs_version_2(command) else 1
 
     def make_room(self, context: ApplyContext) -> None:
         """Forget the history; watchers that have not read it are told where to start again."""
@@ -306,52 +283,81 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         try:
             parsed = pb.KvQuery.FromString(request)
         except DecodeError:
-            raise CommandRefused("this is not a query of the state machine 'kv'") from None
+            raise refused(Reason.INVALID, "this is not a query of the state machine 'kv'") from None
         kind = parsed.WhichOneof("query")
-        if kind == "get":
+        if kind == "get" and parsed.get.revision:
+            result = self._page(
+                reader, pb.KvRange(key=parsed.get.key, revision=parsed.get.revision)
+            )
+        elif kind == "get":
             key = parsed.get.key
             check_key(key)
             record = reader.get(KEY + key)
             result = pb.KvQueryResult()
             if record is not None:
                 fill(result.kvs.add(), key, record)
-        elif kind == "range" and not is_sorted(parsed.range):
-            result = read_range(reader, parsed.range, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
+        elif kind == "range" and not (is_sorted(parsed.range) or commands.is_bounded(parsed.range)):
+            result = self._page(reader, parsed.range)
         elif kind == "leases":
-            result = self._leases(reader, parsed.leases)
+            result = self._leases(reader, parsed.leases, parsed.scope)
+        elif kind == "claims":
+            result = self._claims(reader, parsed.claims)
         else:
-            raise CommandRefused("this is not a query that this version of 'kv' knows")
+            raise refused(Reason.INVALID, "this is not a query that this version of 'kv' knows")
         result.revision = self.revision
         return result.SerializeToString()
 
-    def _leases(self, reader: Reader, wanted: pb.KvLeases) -> pb.KvQueryResult:
+    def _page(self, reader: Reader, wanted: pb.KvRange) -> pb.KvQueryResult:
+        if wanted.revision not in (0, self.revision):
+            reader = past = self.pager.past(reader, span_of(wanted), wanted.revision, self.revision)
+            if len(list(islice(past.prepare(), REWIND_STEPS_MAX))) == REWIND_STEPS_MAX:
+                return pb.KvQueryResult(more=True, next=wanted.after, read_revision=wanted.revision)
+        page = read_page(reader, wanted, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
+        page.read_revision = wanted.revision
+        return page
+
+    def _leases(self, reader: Reader, wanted: pb.KvLeases, scope: bytes) -> pb.KvQueryResult:
         if wanted.id:
-            if wanted.id not in self.leases:
+            if not self.sees_lease(wanted.id, scope):
                 return pb.KvQueryResult()
-            keys = list(islice(keys_of(reader, wanted.id), PAGE_PAIRS_MAX + 1))
+            keys = list(islice(keys_of(reader, wanted.id, scope), PAGE_PAIRS_MAX + 1))
             lease = pb.KvLease(id=wanted.id, ttl=self.leases[wanted.id], keys=keys[:PAGE_PAIRS_MAX])
             return pb.KvQueryResult(leases=[lease], more=len(keys) > PAGE_PAIRS_MAX)
-        ids = sorted(lease for lease in self.leases if lease > wanted.after)
+        ids = sorted(lease for lease in self.leases_of(scope) if lease > wanted.after)
         return pb.KvQueryResult(
             leases=[pb.KvLease(id=lease, ttl=self.leases[lease]) for lease in ids[:PAGE_PAIRS_MAX]],
             more=len(ids) > PAGE_PAIRS_MAX,
         )
 
-    def pairs(self, reader: Reader, key: bytes, range_end: bytes) -> Iterator[pb.KeyValue]:
-        """Yield the pairs of a range, all as they are at the first step."""
-        start, end = span(key, range_end)
-        if range_end:
-            yield from (pair_of(stored[1:], record) for stored, record in reader.scan(start, end))
-        elif (record := reader.get(start)) is not None:
-            yield pair_of(key, record)
+    def leases_of(self, scope: bytes) -> list[int]:
+        """Return the leases that exist for a client with this ``scope``; see `sees_lease`."""
+        if not scope:
+            return list(self.leases)
+        return [lease for lease, owner in self.lease_owners.items() if owner == scope]
+
+    def _claims(self, reader: Reader, wanted: pb.KvClaims) -> pb.KvQueryResult:
+        keys = self.claims.of(wanted.name, wanted.max_create_revision)
+        result, left = pb.KvQueryResult(count=len(keys)), PAGE_BYTES_MAX
+        limit = min(wanted.limit or PAGE_PAIRS_MAX, PAGE_PAIRS_MAX)
+        for key in islice(reversed(keys) if wanted.descending else keys, limit):
+            record = reader.get(KEY + key)
+            if record is None:
+                raise CorruptionError("a lease of 'kv' has a key that does not exist")
+            left -= len(key) + len(record)
+            if result.kvs and left < 0:
+                break
+            fill(result.kvs.add(), key, record)
+        result.more = len(result.kvs) < len(keys)
+        return result
 
     def changes(self, reader: Reader, request: bytes, start: int) -> ChangePage:
-        """Return what a ``KvWatch`` asks for from revision ``start`` on, as ``KvWatchEvents``."""
+        """Return what a ``KvWatch`` asks for from revision ``start`` on, as ``KvWatchEvents``.
+
+        A revision that does not exist yet has no changes so far.
+        """
         watch, low, high = watched(request)
         if start < 0:
             start = watch.start_revision or self.revision + 1
-        if start > self.revision + 1:
-            raise HistoryAhead(start, self.revision)
         page = self.history.read(reader, start)
         answer = pb.KvWatchEvents(revision=page.next - 1)
         for change in page.records:
@@ -378,18 +384,3 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             total.update(U64.pack(len(key)) + key + U64.pack(len(value)) + value)
         total.update(self.history.digest(reader))
         return total.digest()
-
-
-def _only_deletes(command: pb.KvCommand) -> bool:
-    kind = command.WhichOneof("command")
-    if kind == "txn":
-        return all(map(_only_deletes, (*command.txn.success, *command.txn.failure)))
-    return kind in ("delete_range", "lease_revoke", "range", "compact")
-
-
-def _recorded(command: pb.KvCommand) -> str:
-    kind = command.WhichOneof("command") or ""
-    if kind == "txn":
-        return next(filter(None, map(_recorded, (*command.txn.success, *command.txn.failure))), "")
-    many = kind == "delete_range" and ((keys := command.delete_range).prefix or keys.range_end)
-    return f"kv_{kind}" if many or kind in ("compact", "deny") else ""

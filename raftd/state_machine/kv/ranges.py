@@ -1,35 +1,40 @@
-"""Ranges of keys: their bounds, their order, and pages of their pairs."""
+"""Ranges of keys: their bounds, and the pairs that a request selects from them."""
 
+import heapq
 import math
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from raftd.state_machine.interface import (
-    CommandRefused,
-    Reader,
-)
-from raftd.state_machine.kv.records import (
-    KEY,
-    KEY_END,
-    META_BYTES,
-    pair_of,
-    unpack_meta,
-)
+from raftd.state_machine.interface import CommandRefused, Reader
+from raftd.state_machine.kv.commands import is_bounded
+from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, pair_of, unpack_meta
+from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.state_machine.kv.revisions import Pair
+from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as pb
 
-KEY_BYTES_MAX: Final = 16 * 1024
+KEY_BYTES_MAX: Final = 16 * KIB
 
 PAGE_PAIRS_MAX: Final = 500
-PAGE_BYTES_MAX: Final = 1024 * 1024
-"""Bounds of the pairs in one answer; at least one pair is returned."""
+PAGE_BYTES_MAX: Final = 1 * MIB
+"""Bounds of the pairs in one page; at least one pair is returned."""
 
-_TO_THE_END: Final = b"\x00"
+TO_THE_END: Final = b"\x00"
 """The end of a range that has none, as in etcd."""
 
-SORT_KEYS: Final[Mapping[int, Callable[[tuple[bytes, bytes]], Any]]] = {
+_PAIR_COST: Final = 1 * KIB
+_COUNTED_COST: Final = 256
+_STEP_COST: Final = 512 * KIB
+"""The work of one step, in bytes read: a pair that is looked at, or only counted, adds so many."""
+
+_RUN_PAIRS: Final = 500
+"""Pairs that are sorted in one step."""
+
+SORT_KEYS: Final[Mapping[int, Callable[[Pair], Any]]] = {
     pb.KvRange.KEY: operator.itemgetter(0),
     pb.KvRange.VERSION: lambda pair: unpack_meta(pair[1])[2],
     pb.KvRange.CREATE: lambda pair: unpack_meta(pair[1])[0],
@@ -38,17 +43,61 @@ SORT_KEYS: Final[Mapping[int, Callable[[tuple[bytes, bytes]], Any]]] = {
 }
 
 
+def check_key(key: bytes) -> None:
+    """Refuse a key that is empty or too long."""
+    if not 0 < len(key) <= KEY_BYTES_MAX:
+        raise refused(Reason.INVALID, f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(key)}")
+
+
+def span(key: bytes, range_end: bytes = b"", *, prefix: bool = False) -> tuple[bytes, bytes]:
+    """Return the stored keys ``[start, end)`` that a request names; one key if it names no end."""
+    if prefix:
+        if range_end:
+            raise refused(
+                Reason.INVALID, "a request names a prefix or the end of a range, not both"
+            )
+        bare = key.rstrip(b"\xff")
+        end = KEY + bare[:-1] + bytes((bare[-1] + 1,)) if bare else KEY_END
+        return KEY + key, end
+    if not range_end:
+        check_key(key)
+        return KEY + key, KEY + key + b"\x00"
+    return KEY + key, KEY_END if range_end == TO_THE_END else KEY + range_end
+
+
+def span_of(wanted: pb.KvRange) -> tuple[bytes, bytes]:
+    """Return the stored keys ``[start, end)`` that a range, or its next page, reads."""
+    start, end = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
+    return max(start, KEY + wanted.after + b"\x00") if wanted.after else start, end
+
+
+def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
+    """Return the ``KvWatch`` in a request, and the stored keys ``[start, end)`` that it names."""
+    try:
+        watch = pb.KvWatch.FromString(request)
+    except DecodeError:
+        raise refused(Reason.INVALID, "this is not a watch of the state machine 'kv'") from None
+    return watch, *span(watch.key, watch.range_end, prefix=watch.prefix)
+
+
 def is_sorted(wanted: pb.KvRange) -> bool:
+    """Return whether a range asks for another order than that of its keys."""
     return bool(wanted.sort_target or wanted.descending)
 
 
-def read_range(
+def is_reversed(wanted: pb.KvRange) -> bool:
+    """Return whether `select` wants the pairs from the last key to the first."""
+    return wanted.descending and not wanted.sort_target
+
+
+def read_page(
     reader: Reader, wanted: pb.KvRange, pairs_max: int, count_max: int, scan_bytes: float = math.inf
 ) -> pb.KvQueryResult:
-    """Return a page of pairs, or the number of keys."""
-    start, end = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-    if wanted.after:
-        start = max(start, KEY + wanted.after + b"\x00")
+    """Return a page of pairs, or the number of keys.
+
+    Transactions of cluster version 1 return what this does, so it must not change.
+    """
+    start, end = span_of(wanted)
     result = pb.KvQueryResult()
     if wanted.count_only:
         for stored, record in reader.scan(start, end, limit=count_max + 1):
@@ -63,7 +112,7 @@ def read_range(
     limit = min(wanted.limit or pairs_max, pairs_max)
     left = PAGE_BYTES_MAX
     last = wanted.after
-    if is_sorted(wanted):  # In a transaction: `_check` has counted them.
+    if is_sorted(wanted):  # In a transaction, which has counted them.
         key = SORT_KEYS[wanted.sort_target]
         found = iter(sorted(reader.scan(start, end), key=key, reverse=wanted.descending))
     else:
@@ -80,29 +129,153 @@ def read_range(
     return result
 
 
-def check_key(key: bytes) -> None:
-    if not 0 < len(key) <= KEY_BYTES_MAX:
-        raise CommandRefused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(key)}")
+@dataclass(slots=True)
+class Selection:
+    """What a range returns.
+
+    Attributes:
+        pairs: In the order that was asked for; their records may have values that were not.
+        more: Other pairs would follow.
+        count: Keys of the range that were read, whether they are within its bounds or not.
+    """
+
+    pairs: list[Pair] = field(default_factory=list)
+    more: bool = False
+    count: int = 0
 
 
-def span(key: bytes, range_end: bytes = b"", *, prefix: bool = False) -> tuple[bytes, bytes]:
-    """Return the stored keys ``[start, end)`` that a request names; one key if it names no end."""
-    if prefix:
-        if range_end:
-            raise CommandRefused("a request names a prefix or the end of a range, not both")
-        bare = key.rstrip(b"\xff")
-        end = KEY + bare[:-1] + bytes((bare[-1] + 1,)) if bare else KEY_END
-        return KEY + key, end
-    if not range_end:
-        check_key(key)
-        return KEY + key, KEY + key + b"\x00"
-    return KEY + key, KEY_END if range_end == _TO_THE_END else KEY + range_end
+def select(
+    found: Iterator[Pair],
+    wanted: pb.KvRange,
+    bytes_max: int,
+    *,
+    load: Callable[[bytes], bytes] | None = None,
+    may_cut: bool = False,
+) -> Generator[None, None, Selection]:
+    """Select the pairs that a range returns, in steps; read no more of ``found`` than that takes.
+
+    Args:
+        found: The pairs of the range, by key; see `is_reversed`.
+        wanted: The range.
+        bytes_max: Of the keys and values selected. More are refused.
+        load: Returns a record that ``found`` has left out.
+        may_cut: If the range has a limit and is in the order of its keys, return fewer pairs and
+            ``more`` instead of refusing: its client can continue after the last one.
+    """
+    selection = Selection()
+    if wanted.count_only:
+        return selection
+    matches = _bounds_of(wanted) if is_bounded(wanted) else None
+    limit, pairs = wanted.limit or math.inf, selection.pairs
+    order = _Order(wanted, bytes_max) if wanted.sort_target else None
+    bare = wanted.keys_only and wanted.sort_target != pb.KvRange.VALUE
+    cost = size = 0
+    for key, stored in found:
+        if cost >= _STEP_COST:
+            cost = 0
+            yield
+        selection.count += 1
+        if matches is None and len(pairs) == limit:
+            selection.more = True
+            break
+        record = stored if stored or load is None else load(key)
+        cost += _PAIR_COST + len(record)
+        if matches is not None and not matches(record):
+            continue
+        pair = key, record[:META_BYTES] if bare else record
+        if order is not None:
+            yield from order.add(pair)
+            continue
+        size += _size(pair)
+        if len(pairs) == limit or (size > bytes_max and pairs and may_cut and wanted.limit):
+            selection.more = True
+            break
+        if size > bytes_max:
+            raise answer_too_large()
+        pairs.append(pair)
+    if order is not None:
+        selection.pairs = yield from order.merge()
+        selection.more = order.dropped
+    return selection
 
 
-def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
-    """Return the ``KvWatch`` in a request, and the stored keys ``[start, end)`` that it names."""
-    try:
-        watch = pb.KvWatch.FromString(request)
-    except DecodeError:
-        raise CommandRefused("this is not a watch of the state machine 'kv'") from None
-    return watch, *span(watch.key, watch.range_end, prefix=watch.prefix)
+def count_rest(found: Iterator[Pair]) -> Generator[None, None, int]:
+    """Count the pairs that an iterator has left, in steps."""
+    count = cost = 0
+    for _, record in found:
+        count += 1
+        cost += _COUNTED_COST + len(record)
+        if cost >= _STEP_COST:
+            cost = 0
+            yield
+    return count
+
+
+def answer_too_large() -> CommandRefused:
+    """Return the refusal of ranges with more pairs than one answer can hold."""
+    return refused(
+        Reason.ANSWER_TOO_LARGE,
+        "the pairs are too large for one answer, and nothing was changed; set a limit, and read"
+        " the range in pages",
+    )
+
+
+def _size(pair: Pair) -> int:
+    return len(pair[0]) - len(KEY) + len(pair[1]) - META_BYTES
+
+
+def _bounds_of(wanted: pb.KvRange) -> Callable[[bytes], bool]:
+    first_created, last_created = wanted.min_create_revision, wanted.max_create_revision or math.inf
+    first_changed, last_changed = wanted.min_mod_revision, wanted.max_mod_revision or math.inf
+
+    def matches(record: bytes) -> bool:
+        created, changed, _, _ = unpack_meta(record)
+        return bool(
+            first_created <= created <= last_created and first_changed <= changed <= last_changed
+        )
+
+    return matches
+
+
+class _Order:
+    """Sorts pairs in steps, and holds at most about twice as many as its range returns.
+
+    Pairs that tie stay in the order of their keys.
+    """
+
+    def __init__(self, wanted: pb.KvRange, bytes_max: int) -> None:
+        self._key, self._reverse = SORT_KEYS[wanted.sort_target], wanted.descending
+        self._limit = wanted.limit or math.inf
+        self._bytes_max = bytes_max
+        self._runs: list[list[Pair]] = [[]]  # All but the last one are sorted.
+        self._count = self._size = 0
+        self.dropped = False
+
+    def add(self, pair: Pair) -> Generator[None]:
+        last = self._runs[-1]
+        last.append(pair)
+        self._count += 1
+        self._size += _size(pair)
+        if self._count > 2 * self._limit + _RUN_PAIRS or self._size > 2 * self._bytes_max:
+            self._runs = [(yield from self.merge()), []]
+        elif len(last) == _RUN_PAIRS:
+            last.sort(key=self._key, reverse=self._reverse)
+            self._runs.append([])
+
+    def merge(self) -> Generator[None, None, list[Pair]]:
+        """Return the first pairs, up to the limit."""
+        self._runs[-1].sort(key=self._key, reverse=self._reverse)
+        first: list[Pair] = []
+        self._size = 0
+        for pair in heapq.merge(*self._runs, key=self._key, reverse=self._reverse):
+            if len(first) == self._limit:
+                self.dropped = True
+                break
+            first.append(pair)
+            self._size += _size(pair)
+            if self._size > self._bytes_max:
+                raise answer_too_large()
+            if len(first) % _RUN_PAIRS == 0:
+                yield
+        self._count = len(first)
+        return first

@@ -1,12 +1,18 @@
 """How ``kv`` stores pairs, leases and their changes. Part of the replicated format.
 
-Records, by their first byte: ``k`` + key -> create, mod, version, lease, value; ``l`` + lease ->
-seconds; ``m`` + name -> nothing, for clients that are refused; ``a`` + lease + key -> nothing, for
-the keys of a lease; ``r`` -> the revision; ``h``... the history for watchers; ``s`` -> the last
-revision up to which keys were only deleted since the disks were full.
+Records, by their first byte:
+
+``k`` + key          create revision, mod revision, version, lease, value
+``l`` + lease        its seconds; from cluster version 2 on, then the scope that owns it, if any
+``m`` + name         nothing: a client that is denied
+``a`` + lease + key  nothing: a key of the lease
+``r``                the revision
+``h``...             the history of changes
+``s``                the last revision up to which keys were only deleted since the disks were full
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import takewhile
 from struct import Struct
 from typing import Final
 
@@ -21,8 +27,12 @@ LEASE_END: Final = b"m"
 DENIED: Final = b"m"
 DENIED_END: Final = b"n"
 ATTACHED: Final = b"a"
+ATTACHED_END: Final = b"b"
 REVISION: Final = b"r"
 FULL: Final = b"s"
+
+PUT: Final = pb.KvWatchEvent.PUT
+DELETE: Final = pb.KvWatchEvent.DELETE
 
 U64: Final = Struct(">Q")
 # Create revision, mod revision, version, lease. The value follows.
@@ -47,13 +57,29 @@ def store(
     else:
         created, _, version, old_lease = unpack_meta(before)
     if lease != old_lease:
-        if old_lease:
-            context.delete(ATTACHED + U64.pack(old_lease) + key)
-        if lease:
-            context.put(ATTACHED + U64.pack(lease) + key, b"")
+        attach(context, key, old_lease, lease)
     record = pack_meta(created, revision, version + 1, lease) + value
     context.put(stored, record)
     return record, before or b""
+
+
+def attach(context: ApplyContext, key: bytes, old_lease: int, lease: int) -> None:
+    """Move a key from one lease to another; 0: none."""
+    if old_lease:
+        context.delete(ATTACHED + U64.pack(old_lease) + key)
+    if lease:
+        context.put(ATTACHED + U64.pack(lease) + key, b"")
+
+
+def lease_of(record: bytes) -> int:
+    """Return the lease of a pair; 0: none."""
+    lease: int = unpack_meta(record)[3]
+    return lease
+
+
+def creates(kind: int, record: bytes) -> bool:
+    """Return whether a change sets a key that did not exist."""
+    return kind == PUT and unpack_meta(record)[2] == 1
 
 
 def pack_change(kind: int, key: bytes, record: bytes, before: bytes) -> bytes:
@@ -61,11 +87,12 @@ def pack_change(kind: int, key: bytes, record: bytes, before: bytes) -> bytes:
     return b"".join((_pack_event(kind, len(key), len(record), len(before)), key, record, before))
 
 
-def keys_of(reader: Reader, lease: int) -> Iterable[bytes]:
-    """Yield the keys that end with a lease."""
+def keys_of(reader: Reader, lease: int, prefix: bytes = b"") -> Iterable[bytes]:
+    """Yield the keys that are attached to a lease and start with ``prefix``."""
     start = ATTACHED + U64.pack(lease)
-    end = ATTACHED + U64.pack(lease + 1)
-    return (key[len(start) :] for key, _ in reader.scan(start, end))
+    attached = reader.scan(start + prefix, ATTACHED + U64.pack(lease + 1))
+    keys = (key[len(start) :] for key, _ in attached)
+    return takewhile(lambda key: key.startswith(prefix), keys)
 
 
 def pair_of(key: bytes, record: bytes) -> pb.KeyValue:

@@ -1,215 +1,421 @@
-"""Transactions: what their commands read and change, and how that becomes one revision."""
+"""Transactions: what their commands read and change, and how that becomes one revision.
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+A transaction collects its changes in memory and writes them at its end, so one that is refused at
+any step has changed nothing. A put or a delete by itself is a transaction of one command.
+"""
+
+import operator
+from collections.abc import Callable, Generator, Iterator
+from itertools import islice
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from raftd.state_machine.history import History
-from raftd.state_machine.interface import (
-    ApplyContext,
-    CommandRefused,
-    Reader,
+from raftd.state_machine.interface import ApplyContext, CommandRefused, Reader
+from raftd.state_machine.kv.claims import Claims
+from raftd.state_machine.kv.ranges import (
+    PAGE_BYTES_MAX,
+    PAGE_PAIRS_MAX,
+    SORT_KEYS,
+    answer_too_large,
+    check_key,
+    count_rest,
+    is_reversed,
+    is_sorted,
+    read_page,
+    select,
+    span,
+    span_of,
 )
-from raftd.state_machine.kv.ranges import PAGE_BYTES_MAX, PAGE_PAIRS_MAX, read_range
 from raftd.state_machine.kv.records import (
-    ATTACHED,
+    ABSENT,
+    DELETE,
     FULL,
     KEY,
+    KEY_END,
     META_BYTES,
+    PUT,
     U64,
+    attach,
     fill,
+    lease_of,
     pack_change,
     pack_meta,
     pair_of,
-    store,
     unpack_meta,
 )
+from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.state_machine.kv.revisions import Pair, PastReader, Rewind, check_revision, overlay, scan
+from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
+T = TypeVar("T")
+
+# Everything else waits while a command is applied, so all its work is bounded.
+
 DELETE_KEYS_MAX: Final = 10_000
-"""Keys that one command may delete, compare or count: everything else waits while it is applied."""
+"""Keys that one command may delete or compare."""
+
+READ_KEYS_MAX: Final = 50_000
+"""Keys that the ranges of one transaction may return, sort or count."""
+
+REWIND_CHANGES_MAX: Final = 20_000
+"""Changes that the ranges of one transaction may take back to read at earlier revisions."""
 
 TXN_COMMANDS_MAX: Final = 1000
 """Commands and comparisons in a transaction, with those of the transactions inside."""
 
-TXN_BYTES_MAX: Final = 64 * 1024 * 1024
+TXN_BYTES_MAX: Final = 64 * MIB
 """Stored pairs that one transaction reads."""
 
-PREVIOUS_BYTES_MAX: Final = 4 * 1024 * 1024
+TXN_ANSWER_BYTES_MAX: Final = 7 * MIB
+"""Pairs that one transaction returns: its answer must fit into a frame."""
+
+PREVIOUS_BYTES_MAX: Final = 4 * MIB
 """The history has the pairs that a command replaces or deletes only if they are no larger, all
 together: deleting must free space, also on a full disk."""
 
-_PUT: Final = pb.KvWatchEvent.PUT
-_DELETE: Final = pb.KvWatchEvent.DELETE
+_ENCODING_BYTES: Final = 16
+"""What a pair takes in an answer beyond its key and record, at most."""
+
+_RELATIONS: Final = {
+    pb.KvCompare.EQUAL: operator.eq,
+    pb.KvCompare.GREATER: operator.gt,
+    pb.KvCompare.LESS: operator.lt,
+    pb.KvCompare.NOT_EQUAL: operator.ne,
+}
+_TARGETS: Final = ("create_revision", "mod_revision", "version", "lease")
+"""The numbers that can be compared, in the order of `unpack_meta`."""
 
 
-class _Store(Protocol):
+class Store(Protocol):
+    """What a transaction needs of the state machine."""
+
     revision: int
     history: History
+    claims: Claims
+
+    def check_lease(self, lease: int, scope: bytes) -> None:
+        """Refuse a lease that does not exist, or is not of this scope."""
 
 
-class Step(NamedTuple):
-    """A command that was checked: a delete with what it deletes, a transaction with its branch."""
+def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
+    """Return the test of a comparison for a record; None stands for a range without keys."""
+    target = compare.WhichOneof("target")
+    if target is None or compare.relation not in _RELATIONS:
+        raise refused(Reason.INVALID, "a comparison must say what it compares, and how")
+    relation, wanted = _RELATIONS[compare.relation], getattr(compare, target)
+    if target == "value":
+        return lambda record: record is not None and relation(record[META_BYTES:], wanted)
+    number = _TARGETS.index(target)
+    return lambda record: bool(relation(unpack_meta(record or ABSENT)[number], wanted))
 
-    command: pb.KvPut | pb.KvDeleteRange | pb.KvRange | pb.KvTxn
-    parts: Sequence[Any] = ()
-    holds: bool = True
+
+class _Change(NamedTuple):
+    kind: int
+    record: bytes
+    old_lease: int
 
 
-class Touched:
-    """What the commands of a transaction change, and how many keys they look at."""
+class Transaction:
+    """One command, with all that is inside it; `run` it, then `commit`."""
 
-    def __init__(self) -> None:
-        self._puts: set[bytes] = set()
-        self._deletes: list[tuple[bytes, bytes]] = []
-        self._commands = 0
-        self._keys = 0
-        self._looks_left = DELETE_KEYS_MAX
-        self._read_bytes = 0
-        self._copied_bytes = 0
+    def __init__(self, store: Store, context: ApplyContext, scope: bytes = b"") -> None:
+        self._store, self._context, self._scope = store, context, scope
+        self._revision = store.revision + 1
+        self._changes: dict[bytes, _Change] = {}  # By stored key, in the order of the commands.
+        self._previous: dict[bytes, bytes] = {}
+        self._previous_bytes = 0
+        self._puts: list[bytes] = []
+        self._deleted_spans: list[tuple[bytes, bytes]] = []
+        self._rewinds: dict[int, Rewind] = {}
+        # What has been used of the limits.
+        self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
 
-    def count(self) -> None:
-        self._commands += 1
-        if self._commands > TXN_COMMANDS_MAX:
-            raise CommandRefused(
-                f"a transaction has at most {TXN_COMMANDS_MAX} commands and comparisons"
+    # -- commands --------------------------------------------------------------------------------
+
+    def run(self, command: pb.KvCommand) -> pb.KvResult:
+        """Carry out a command in memory."""
+        kind = command.WhichOneof("command")
+        self._count_command()
+        if kind == "put":
+            return self._put(command.put)
+        if kind == "delete_range":
+            return self._delete_range(command.delete_range)
+        if kind == "range":
+            wanted = command.range
+            bounds = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
+            if wanted.sort_target not in SORT_KEYS:
+                raise refused(Reason.INVALID, "this version of 'kv' cannot sort a range like that")
+            return pb.KvResult(succeeded=True, range=self._range(wanted, bounds))
+        if kind == "txn":
+            txn = command.txn
+            holds = all(map(self._holds, txn.compare))
+            parts = [self.run(each) for each in (txn.success if holds else txn.failure)]
+            return pb.KvResult(succeeded=holds, parts=parts, deleted=sum(p.deleted for p in parts))
+        raise refused(
+            Reason.INVALID, "a transaction holds puts, deletes, ranges and transactions only"
+        )
+
+    def _holds(self, compare: pb.KvCompare) -> bool:
+        """Compare with the state before the transaction."""
+        self._count_command()
+        start, end = span(compare.key, compare.range_end, prefix=compare.prefix)
+        test = satisfies(compare)
+        results = [test(record) for _, record in self._scan_stored(start, end, "compared")]
+        return all(results) if results else test(None)
+
+    def _put(self, put: pb.KvPut) -> pb.KvResult:
+        key, value, lease = put.key, put.value, put.lease
+        check_key(key)
+        if lease:
+            self._store.check_lease(lease, self._scope)
+        stored = KEY + key
+        before = self._charge_read(self._context.get(stored) or b"")
+        if (put.ignore_value or put.ignore_lease) and not before:
+            raise refused(
+                Reason.KEY_NOT_FOUND, "there is no such key, whose value or lease could be kept"
             )
+        if stored in self._changes or any(low <= stored < end for low, end in self._deleted_spans):
+            raise _changed_twice(stored)
+        self._puts.append(stored)
+        if before and (put.prev_kv or put.ignore_value):
+            self._charge_copy(stored, before)
+        created, _, version, old_lease = unpack_meta(before or ABSENT)
+        meta = pack_meta(
+            created if before else self._revision,
+            self._revision,
+            version + 1,
+            old_lease if put.ignore_lease else lease,
+        )
+        self._note(PUT, stored, meta + (before[META_BYTES:] if put.ignore_value else value), before)
+        previous = [pair_of(key, before)] if put.prev_kv and before else ()
+        return pb.KvResult(succeeded=True, prev=previous)
 
-    def put(self, key: bytes) -> None:
-        key = KEY + key
-        if key in self._puts or any(start <= key < end for start, end in self._deletes):
-            raise _changed_twice(key)
-        self._puts.add(key)
+    def _delete_range(self, delete: pb.KvDeleteRange) -> pb.KvResult:
+        start, end = span(delete.key, delete.range_end, prefix=delete.prefix)
+        for stored in self._puts:
+            if start <= stored < end:
+                raise _changed_twice(stored)
+        self._deleted_spans.append((start, end))
+        result = pb.KvResult(succeeded=True)
+        for stored, record in self._scan_stored(start, end, "deleted"):
+            if delete.prev_kv:
+                self._charge_copy(stored, record)
+            if stored not in self._changes:  # Else an earlier step has deleted it.
+                self.delete(stored, record)
+                result.deleted += 1
+                if delete.prev_kv:
+                    fill(result.prev.add(), stored[1:], record)
+        return result
 
-    def delete(self, start: bytes, end: bytes) -> None:
-        for key in self._puts:
-            if start <= key < end:
-                raise _changed_twice(key)
-        self._deletes.append((start, end))
+    def delete(self, stored: bytes, record: bytes) -> None:
+        """Delete a key that has this record."""
+        self._note(DELETE, stored, pack_meta(0, self._revision, 0, 0), record)
+
+    def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
+        """Return all pairs up to the limit of the range itself, or refuse the transaction."""
+        reader = self._reader_at(wanted.revision) if wanted.revision else self
+        found = self._charged(reader.scan(*span_of(wanted), reverse=is_reversed(wanted)))
+        selection = _at_once(select(found, wanted, TXN_ANSWER_BYTES_MAX))
+        page = pb.KvQueryResult(more=selection.more, read_revision=wanted.revision)
+        for stored, record in selection.pairs:
+            shown = record[:META_BYTES] if wanted.keys_only else record
+            self._charge_copy(stored, shown)
+            fill(page.kvs.add(), stored[1:], shown)
+        if page.more:
+            page.next = page.kvs[-1].key
+        if wanted.exact_count:
+            page.count = selection.count + _at_once(count_rest(found))
+        elif page.more and not wanted.count_only:
+            most = min(DELETE_KEYS_MAX, READ_KEYS_MAX - self._range_keys)
+            page.count = selection.count + _at_once(count_rest(islice(found, most)))
+        elif wanted.count_only:
+            most = max(0, min(DELETE_KEYS_MAX, READ_KEYS_MAX - self._range_keys - 1))
+            for stored, _ in islice(found, most):
+                page.count += 1
+                page.next = stored[1:]
+            page.more = next(found, None) is not None
+            page.next = page.next if page.more else b""
+        return page
+
+    def _reader_at(self, revision: int) -> PastReader:
+        """Return a reader of the state at a revision before this transaction."""
+        store = self._store
+        check_revision(store.history, revision, store.revision)
+        rewinds = self._rewinds
+        rewind = rewinds.setdefault(revision, Rewind(revision, KEY, KEY_END))
+        while rewind.next <= store.revision:
+            rewind.advance(store.history, self._context)
+            changes = sum(each.changes_read for each in rewinds.values())
+            size = sum(each.bytes_read for each in rewinds.values())
+            if changes > REWIND_CHANGES_MAX or size > TXN_BYTES_MAX:
+                raise refused(
+                    Reason.TOO_MANY_KEYS,
+                    f"a transaction takes back at most {REWIND_CHANGES_MAX} changes or"
+                    f" {TXN_BYTES_MAX // MIB} MiB to read at earlier revisions, and nothing was"
+                    f" changed; read revision {revision} outside the transaction",
+                )
+        return PastReader(self._context, store.history, rewind, store.revision)
+
+    # -- the state with this transaction's changes: a `Reader` ---------------------------------
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the record of a stored key, or None."""
+        return next((record for _, record in self.scan(key, key + b"\x00")), None)
 
     def scan(
-        self, reader: Reader, start: bytes, end: bytes, what: str
-    ) -> Iterator[tuple[bytes, bytes]]:
+        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
+    ) -> Iterator[Pair]:
+        """Yield the pairs of a range."""
+        end = KEY_END if end is None else end
+        changes = self._changes
         if end == start + b"\x00":
-            if (record := reader.get(start)) is not None:
-                yield start, self._read(record)
+            keys = [start] if start in changes else []
+        else:
+            keys = sorted((key for key in changes if start <= key < end), reverse=reverse)
+        changed = ((k, changes[k].record if changes[k].kind == PUT else None) for k in keys)
+        stored = scan(self._context, start, end, reverse=reverse)
+        return islice(overlay(stored, changed, reverse=reverse) if keys else stored, limit or None)
+
+    # -- limits ----------------------------------------------------------------------------------
+
+    def _count_command(self) -> None:
+        self._commands += 1
+        if self._commands > TXN_COMMANDS_MAX:
+            raise too_many_operations()
+
+    def _scan_stored(self, start: bytes, end: bytes, what: str) -> Iterator[Pair]:
+        """Yield the pairs of a range as they were before the transaction."""
+        if end == start + b"\x00":
+            if (record := self._context.get(start)) is not None:
+                yield start, self._charge_read(record)
             return
-        for key, record in reader.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
+        for key, record in self._context.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
             self._keys += 1
             if self._keys > DELETE_KEYS_MAX:
-                raise CommandRefused(
-                    f"the range holds more than {DELETE_KEYS_MAX} keys, so that nothing was {what};"
-                    " use smaller ranges"
-                )
-            yield key, self._read(record)
+                raise _too_many_keys(DELETE_KEYS_MAX, what)
+            yield key, self._charge_read(record)
 
-    def look(self, reader: Reader, start: bytes, end: bytes) -> None:
-        """Note a range that is returned or counted only as far as the limits allow."""
-        for _, record in reader.scan(start, end, limit=max(self._looks_left, 1)):
-            self._looks_left -= 1
-            self._read(record)
+    def _charged(self, found: Iterator[Pair]) -> Iterator[Pair]:
+        for key, record in found:
+            self._range_keys += 1
+            if self._range_keys > READ_KEYS_MAX:
+                raise _too_many_keys(READ_KEYS_MAX, "changed")
+            yield key, self._charge_read(record)
 
-    def _read(self, record: bytes) -> bytes:
+    def _charge_read(self, record: bytes) -> bytes:
         self._read_bytes += len(record)
         # A delete by itself reads each pair once only, and must work on a full disk.
-        if self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
-            raise CommandRefused(
-                f"a transaction reads at most {TXN_BYTES_MAX >> 20} MiB, so that nothing was"
-                " changed; use fewer keys"
+        if record and self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
+            raise refused(
+                Reason.TOO_MANY_KEYS,
+                f"a transaction reads at most {TXN_BYTES_MAX // MIB} MiB, so that nothing was"
+                " changed; use fewer keys",
             )
         return record
 
-    def copy(self, record: bytes) -> None:
-        if self._copied_bytes and self._copied_bytes + len(record) > PAGE_BYTES_MAX:
-            raise CommandRefused(
-                "the previous pairs are too many to be returned or kept, so that nothing was"
-                " changed; do not ask for them, or use fewer keys"
-            )
-        self._copied_bytes += len(record)
+    def _charge_copy(self, stored: bytes, record: bytes) -> None:
+        """Note a pair that is returned, or whose value is stored again."""
+        self._answer_bytes += len(stored) + len(record) + _ENCODING_BYTES
+        if self._answer_bytes > TXN_ANSWER_BYTES_MAX:
+            raise answer_too_large()
 
+    # -- writing ---------------------------------------------------------------------------------
 
-def _changed_twice(key: bytes) -> CommandRefused:
-    return CommandRefused(
-        f"a transaction can change a key only once, and changes {key[1:]!r} twice"
-    )
-
-
-class Change:
-    """What one command changes, as one revision."""
-
-    def __init__(self, machine: _Store, context: ApplyContext) -> None:
-        self._machine = machine
-        self._context = context
-        self._revision = machine.revision + 1
-        self._events: list[tuple[int, bytes, bytes]] = []
-        self._previous: dict[bytes, bytes] = {}
-        self._previous_bytes = 0
-        # For all ranges of a transaction together.
-        self._pairs_left = PAGE_PAIRS_MAX
-        self._bytes_left = PAGE_BYTES_MAX
-        self._counts_left = DELETE_KEYS_MAX
-
-    def carry_out(self, step: Step) -> pb.KvResult:
-        """Do what was checked."""
-        command = step.command
-        if isinstance(command, pb.KvPut):
-            key, value, lease = command.key, command.value, command.lease
-            before = self._context.get(KEY + key)
-            if before and command.ignore_value:
-                value = before[META_BYTES:]
-            if before and command.ignore_lease:
-                lease = unpack_meta(before)[3]
-            self._note(_PUT, key, *store(self._context, key, value, lease, self._revision))
-            previous = [pair_of(key, before)] if command.prev_kv and before else ()
-            return pb.KvResult(succeeded=True, prev=previous)
-        if isinstance(command, pb.KvDeleteRange):
-            result = pb.KvResult(succeeded=True)
-            for key in step.parts:
-                if before := self.delete(key):  # Unless an earlier step has deleted it.
-                    result.deleted += 1
-                    if command.prev_kv:
-                        fill(result.prev.add(), key, before)
-            return result
-        if isinstance(command, pb.KvRange):
-            pairs_max = self._pairs_left if self._bytes_left > 0 else 0
-            page = read_range(self._context, command, pairs_max, self._counts_left)
-            if page.more and not page.count:
-                command.count_only = True
-                page.count = read_range(self._context, command, 0, self._counts_left).count
-            self._counts_left -= page.count
-            self._pairs_left -= len(page.kvs)
-            self._bytes_left -= sum(len(pair.key) + len(pair.value) for pair in page.kvs)
-            return pb.KvResult(succeeded=True, range=page)
-        parts = [self.carry_out(part) for part in step.parts]
-        return pb.KvResult(succeeded=step.holds, parts=parts, deleted=sum(p.deleted for p in parts))
-
-    def delete(self, key: bytes) -> bytes | None:
-        """Delete a key; return its record, None if there was none."""
-        before = self._context.get(KEY + key)
-        if before is None:
-            return None
-        if lease := unpack_meta(before)[-1]:
-            self._context.delete(ATTACHED + U64.pack(lease) + key)
-        self._context.delete(KEY + key)
-        self._note(_DELETE, key, pack_meta(0, self._revision, 0, 0), before)
-        return before
-
-    def _note(self, kind: int, key: bytes, record: bytes, before: bytes) -> None:
-        self._events.append((kind, key, record))
-        self._previous[key] = before
+    def _note(self, kind: int, stored: bytes, record: bytes, before: bytes) -> None:
+        self._changes[stored] = _Change(kind, record, lease_of(before) if before else 0)
+        self._previous[stored] = before
         self._previous_bytes += len(before)
         if self._previous_bytes > PREVIOUS_BYTES_MAX:
             self._previous.clear()
 
-    def finish(self) -> None:
-        """Add the revision to the history, if anything has changed."""
-        if self._events:
-            full = self._context.get(FULL) == U64.pack(self._machine.revision)
-            if full and all(kind == _DELETE for kind, _, _ in self._events):
-                self._context.put(FULL, U64.pack(self._revision))
-                self._previous.clear()  # Many small deletes would fill the disk like a large one.
-            self._machine.revision = self._revision
-            payload = b"".join(
-                pack_change(kind, key, record, self._previous.get(key, b""))
-                for kind, key, record in self._events
+    def commit(self) -> None:
+        """Write the changes, if there are any, as one revision."""
+        store, context, changes = self._store, self._context, self._changes
+        if not changes:
+            return
+        if not self._puts and context.get(FULL) == U64.pack(store.revision):
+            context.put(FULL, U64.pack(self._revision))
+            self._previous.clear()  # Many small deletes would fill the disk like a large one.
+        payload = []
+        for stored, (kind, record, old_lease) in changes.items():
+            key, lease = stored[1:], lease_of(record)
+            if lease != old_lease:
+                attach(context, key, old_lease, lease)
+                store.claims.note(key, record)
+            if kind == PUT:
+                context.put(stored, record)
+            else:
+                context.delete(stored)
+            payload.append(pack_change(kind, key, record, self._previous.get(stored, b"")))
+        store.revision = self._revision
+        store.history.append(context, self._revision, b"".join(payload))
+
+
+class Version1Transaction(Transaction):
+    """A transaction at cluster version 1, whose ranges share one page and are cut at its end."""
+
+    def __init__(self, store: Store, context: ApplyContext) -> None:
+        super().__init__(store, context)
+        self._pairs_left, self._bytes_left = PAGE_PAIRS_MAX, PAGE_BYTES_MAX
+        self._counts_left = self._looks_left = DELETE_KEYS_MAX
+
+    def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
+        if is_sorted(wanted):
+            for _ in self._scan_stored(*bounds, "changed"):
+                pass
+        else:
+            for _, record in self._context.scan(*bounds, limit=max(self._looks_left, 1)):
+                self._looks_left -= 1
+                self._charge_read(record)
+        reader: Reader = self
+        pairs_max = self._pairs_left if self._bytes_left > 0 else 0
+        page = read_page(reader, wanted, pairs_max, self._counts_left)
+        if page.more and not page.count:
+            wanted.count_only = True
+            page.count = read_page(reader, wanted, 0, self._counts_left).count
+        self._counts_left -= page.count
+        self._pairs_left -= len(page.kvs)
+        self._bytes_left -= sum(len(pair.key) + len(pair.value) for pair in page.kvs)
+        return page
+
+    def _charge_copy(self, stored: bytes, record: bytes) -> None:
+        if self._answer_bytes and self._answer_bytes + len(record) > PAGE_BYTES_MAX:
+            raise refused(
+                Reason.ANSWER_TOO_LARGE,
+                "the previous pairs are too many to be returned or kept, so that nothing was"
+                " changed; do not ask for them, or use fewer keys",
             )
-            self._machine.history.append(self._context, self._revision, payload)
+        self._answer_bytes += len(record)
+
+
+def too_many_operations() -> CommandRefused:
+    """Return the refusal of a transaction that is too long."""
+    return refused(
+        Reason.TOO_MANY_OPERATIONS,
+        f"a transaction has at most {TXN_COMMANDS_MAX} commands and comparisons",
+    )
+
+
+def _too_many_keys(most: int, what: str) -> CommandRefused:
+    return refused(
+        Reason.TOO_MANY_KEYS,
+        f"the range holds more than {most} keys, so that nothing was {what}; use smaller ranges",
+    )
+
+
+def _changed_twice(stored: bytes) -> CommandRefused:
+    return refused(
+        Reason.DUPLICATE_KEY,
+        f"a transaction can change a key only once, and changes {stored[1:]!r} twice",
+    )
+
+
+def _at_once(steps: Generator[None, None, T]) -> T:
+    """Return the result of all steps."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as done:
+        result: T = done.value
+        return result

@@ -1,0 +1,170 @@
+"""Reads commands in the encodings of all releases, and classifies them.
+
+The first release numbered its commands differently. They are recognized only where no valid
+command of today has the same bytes; what remains ambiguous is read as today's, and refused.
+"""
+
+from typing import Final, cast
+
+from google.protobuf.message import DecodeError
+
+from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.refusals import Reason, refused
+from raftwire.proto import kv_pb2 as pb
+
+_FLAGS: Final = ("absent", "present", "delete")
+_BOUNDS: Final = (
+    "min_mod_revision",
+    "max_mod_revision",
+    "min_create_revision",
+    "max_create_revision",
+)
+
+
+def not_a_command() -> CommandRefused:
+    return refused(Reason.INVALID, "this is not a command of the state machine 'kv'")
+
+
+def unknown_command() -> CommandRefused:
+    return refused(Reason.INVALID, "this is not a command that this version of 'kv' knows")
+
+
+def parse_version_1(data: bytes) -> pb.KvCommand:
+    """Return a command as cluster version 1 reads it: a KvCommand without the newer fields."""
+    try:
+        return cast(pb.KvCommand, pb.KvCommandV1.FromString(data))
+    except DecodeError:
+        raise not_a_command() from None
+
+
+def parse_command(data: bytes) -> pb.KvCommand:
+    """Return a command in today's form: short forms and old encodings are translated."""
+    return translate(data)[0]
+
+
+def translate(data: bytes) -> tuple[pb.KvCommand, str]:
+    """Return what `parse_command` does, and the form that it had; empty: today's."""
+    try:
+        command = pb.KvCommand.FromString(data)
+    except DecodeError:
+        old = _first_release(data)
+        if not old.HasField("delete_range") or old.SerializeToString() != data:
+            raise not_a_command() from None
+        return _delete_range(old.delete_range), "old_delete_range"
+    kind = command.WhichOneof("command")
+    if kind == "put":
+        return command, ""
+    if kind == "cas":
+        return _compare_and_swap(command.cas, command.scope), "cas"
+    if kind == "delete":
+        return _delete(command.delete, command.scope), "delete"
+    if kind == "range":  # Never valid outside a transaction.
+        return _compare_and_swap(_first_release(data).cas, command.scope), "old_cas"
+    if kind == "delete_range" and (old := _first_release(data)).delete.prev_kv:
+        return _delete(old.delete, command.scope), "old_delete"
+    if kind == "txn" and _is_old_range(wanted := _first_release(data).delete_range, command.txn):
+        return _delete_range(wanted, command.scope), "old_delete_range"
+    return command, ""
+
+
+def _first_release(data: bytes) -> pb.KvCommandV0:
+    try:
+        return pb.KvCommandV0.FromString(data)
+    except DecodeError:
+        raise not_a_command() from None
+
+
+def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
+    """Return whether bytes that parse as both are a range to delete rather than a transaction."""
+    if wanted.prefix:  # A number, where a transaction has a message.
+        return True
+    parts = (*txn.compare, *txn.success, *txn.failure)
+    return bool(wanted.key and wanted.range_end) and not any(part.ListFields() for part in parts)
+
+
+def _delete(wanted: pb.KvDelete, scope: bytes) -> pb.KvCommand:
+    delete = pb.KvDeleteRange(key=wanted.key, prev_kv=wanted.prev_kv)
+    return pb.KvCommand(delete_range=delete, scope=scope)
+
+
+def _delete_range(wanted: pb.KvDeleteRange, scope: bytes = b"") -> pb.KvCommand:
+    if wanted.range_end == b"\x00":  # It meant no key, and means all keys today.
+        raise refused(Reason.INVALID, "the end of a range to delete must come after its start")
+    delete = pb.KvDeleteRange(key=wanted.key, range_end=wanted.range_end, prefix=wanted.prefix)
+    return pb.KvCommand(delete_range=delete, scope=scope)
+
+
+def _compare_and_swap(cas: pb.KvCompareAndSwap, scope: bytes) -> pb.KvCommand:
+    """Return the transaction that swaps, and then reads the key."""
+    key, expect, then = cas.key, cas.WhichOneof("expect"), cas.WhichOneof("then")
+    if expect is None:
+        raise refused(Reason.INVALID, "a compare-and-swap must say what it expects")
+    if any(flag in (expect, then) and not getattr(cas, flag) for flag in _FLAGS):
+        raise refused(Reason.INVALID, "absent, present and delete can only be true, or left out")
+    command = pb.KvCommand(scope=scope)
+    txn = command.txn
+    exists = pb.KvCompare.EQUAL if expect == "absent" else pb.KvCompare.GREATER
+    txn.compare.add(key=key, relation=exists, version=0)
+    if expect == "mod_revision":
+        txn.compare.add(key=key, mod_revision=cas.mod_revision)
+    elif expect == "value":
+        txn.compare.add(key=key, value=cas.value)
+    if then == "put":
+        txn.success.add(put=pb.KvPut(key=key, value=cas.put))
+    elif then == "delete":
+        txn.success.add(delete_range=pb.KvDeleteRange(key=key))
+    for branch in (txn.success, txn.failure):
+        branch.add(range=pb.KvRange(key=key))
+    return command
+
+
+def old_cas_result(result: pb.KvResult) -> bytes:
+    """Encode the result of a compare-and-swap for a client of the first release."""
+    pairs = result.parts[-1].range.kvs
+    return pb.KvResultV0(
+        revision=result.revision,
+        succeeded=result.succeeded,
+        deleted=result.deleted,
+        current=pairs[0] if pairs else None,
+    ).SerializeToString()
+
+
+def needs_version_2(data: bytes) -> bool:
+    """Return whether cluster version 1 would misread a command, or not know it."""
+    try:
+        command, form = translate(data)
+    except CommandRefused:
+        return False
+    ranges = (each.range for each in commands_in(command) if each.HasField("range"))
+    return bool(form or command.scope or any(each.revision or is_bounded(each) for each in ranges))
+
+
+def is_bounded(wanted: pb.KvRange) -> bool:
+    """Return whether a range returns only pairs of certain revisions."""
+    return any(getattr(wanted, name) for name in _BOUNDS)
+
+
+def commands_in(command: pb.KvCommand) -> list[pb.KvCommand]:
+    """Return the command, or all that a transaction holds in any branch, at any depth."""
+    if not command.HasField("txn"):
+        return [command]
+    steps = (*command.txn.success, *command.txn.failure)
+    return [each for step in steps for each in commands_in(step)]
+
+
+def needs_no_space(command: pb.KvCommand) -> bool:
+    """Return whether a command sets no key and grants no lease.
+
+    A deny does take some bytes, at most 10,000 times, but a stolen certificate cannot wait.
+    """
+    harmless = ("delete_range", "lease_revoke", "range", "compact", "deny")
+    return all(each.WhichOneof("command") in harmless for each in commands_in(command))
+
+
+def audit_name(command: pb.KvCommand) -> str:
+    """Name the commands that delete many keys, forget changes, or deny clients; else empty."""
+    for each in commands_in(command):
+        kind, keys = each.WhichOneof("command"), each.delete_range
+        if kind in ("compact", "deny") or keys.prefix or keys.range_end:
+            return f"kv_{kind}"
+    return ""

@@ -1,0 +1,141 @@
+"""Reads ranges outside transactions, at any revision, so that a page costs what it returns.
+
+Two things would otherwise be done again for each page: reading the history since its revision, and
+counting the rest of its range. Both are remembered here. Nothing that is applied depends on them.
+"""
+
+from collections.abc import Generator, Iterator
+from typing import Final
+
+from raftd.state_machine.history import History
+from raftd.state_machine.interface import CommandRefused, Reader
+from raftd.state_machine.kv.ranges import Selection, count_rest, is_reversed, select, span_of
+from raftd.state_machine.kv.records import DELETE, KEY, creates, unpack_changes
+from raftd.state_machine.kv.revisions import (
+    Pair,
+    PastReader,
+    Rewind,
+    changes_after,
+    check_revision,
+    scan,
+)
+from raftwire.proto import kv_pb2 as pb
+
+REWINDS_MAX: Final = 64
+REWIND_KEYS_MAX: Final = 100_000
+"""Rewinds that are remembered, and their keys together; the one used last is always kept."""
+
+COUNTS_MAX: Final = 256
+"""Ranges whose number of keys is remembered."""
+
+_Span = tuple[bytes, bytes]
+
+
+class Pager:
+    """Reads ranges of one store."""
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        # In both, the one used last is the last.
+        self._rewinds: list[Rewind] = []
+        self._counts: dict[_Span, tuple[int, int]] = {}  # A revision, and the keys at it.
+
+    def past(self, reader: Reader, span: _Span, revision: int, newest: int) -> PastReader:
+        """Return a reader of a range at a revision; refuse one that cannot be read."""
+        check_revision(self._history, revision, newest)
+        start, end = span
+        rewinds = self._rewinds = [
+            each for each in self._rewinds if each.revision >= self._history.first
+        ]
+        for rewind in rewinds:
+            if rewind.revision == revision and rewind.start <= start and end <= rewind.end:
+                rewinds.remove(rewind)
+                break
+        else:
+            rewind = Rewind(revision, start, end)
+        while (
+            len(rewinds) >= REWINDS_MAX or sum(len(each.keys) for each in rewinds) > REWIND_KEYS_MAX
+        ):
+            del rewinds[0]
+        rewinds.append(rewind)
+        return PastReader(reader, self._history, rewind, newest)
+
+    def read(
+        self, reader: Reader, wanted: pb.KvRange, newest: int, bytes_max: int, *, may_cut: bool
+    ) -> Generator[None, None, Selection]:
+        """Return the steps that read a range and count all of its keys; see `select`.
+
+        The answer is of the moment of this call, whatever is applied between the steps.
+        """
+        span, revision, reverse = span_of(wanted), wanted.revision or newest, is_reversed(wanted)
+        if revision == newest:
+            past, found = None, scan(reader, *span, reverse=reverse)
+        else:
+            past = self.past(reader, span, revision, newest)
+            found = past.scan_lazily(*span, reverse=reverse)
+
+        def steps() -> Generator[None, None, Selection]:
+            if past is not None:
+                yield from past.prepare()
+            load = past.load if past is not None else None
+            selection = yield from select(found, wanted, bytes_max, load=load, may_cut=may_cut)
+            if wanted.count_only or (selection.more and not wanted.sort_target):
+                yield from self._count(reader, span, revision, found, selection, reverse)
+            return selection
+
+        return steps()
+
+    def _count(
+        self,
+        reader: Reader,
+        span: _Span,
+        revision: int,
+        rest: Iterator[Pair],
+        selection: Selection,
+        reverse: bool,
+    ) -> Generator[None]:
+        """Complete the count of a selection, and remember those of the ranges that may follow."""
+        read = selection.count
+        count = yield from self._recall(reader, span, revision)
+        if count is None:
+            count = read + (yield from count_rest(rest))
+        selection.count = count
+        start, end = span
+        if end != start + b"\x00":
+            self._remember(span, revision, count)
+        # With bounds for revisions, keys may have been passed over after the last pair.
+        if selection.pairs and read == len(selection.pairs) + 1:
+            last, left = selection.pairs[-1][0], count - len(selection.pairs)
+            after = last + b"\x00"
+            self._remember((start, last) if reverse else (after, end), revision, left)
+            self._remember((start, after) if reverse else (last, end), revision, left + 1)
+
+    def _remember(self, span: _Span, revision: int, count: int) -> None:
+        self._counts.pop(span, None)
+        self._counts[span] = revision, count
+        if len(self._counts) > COUNTS_MAX:
+            del self._counts[next(iter(self._counts))]
+
+    def _recall(
+        self, reader: Reader, span: _Span, revision: int
+    ) -> Generator[None, None, int | None]:
+        """Return the keys in a range from an earlier count and the changes in between, if cheap."""
+        if span not in self._counts:
+            return None
+        counted_at, count = self._counts[span]
+        low, high = sorted((counted_at, revision))
+        if high - low > count:
+            return None
+        (start, end), position, grown = span, low + 1, 0
+        while position <= high:
+            try:
+                page = changes_after(self._history, reader, low, position)
+            except CommandRefused:
+                return None
+            for number, _, payload in page.records:
+                for kind, key, record, _ in unpack_changes(payload) if number <= high else ():
+                    if start <= KEY + key < end:
+                        grown += creates(kind, record) - (kind == DELETE)
+            position = page.next
+            yield
+        return count + (grown if revision > counted_at else -grown)
