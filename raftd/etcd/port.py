@@ -1,14 +1,31 @@
 """The client port: one server for the protocols in which etcd's API is offered."""
 
-from raftd.etcd.api import LIMITS, ClientPort
+import asyncio
+from typing import Final
+
+from raftd.etcd.call import Backend
+from raftd.etcd.gateway import Gateway
 from raftd.service.service import Service
 from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.logger import Log
-from raftd.web.server import HttpServer
+from raftd.web.server import HTTP2, Connection, HttpServer, Limits
+from raftwire.limits import MIB
+
+LIMITS: Final = Limits(connections=1024, body_bytes=6 * MIB, idle=300.0)
+"""Bodies have room for the largest proposal that can be configured, in base64."""
 
 
 def etcd_server(service: Service, log: Log) -> HttpServer:
     """Return the server of the client port; it does not listen yet."""
-    machine = service.member.applier.machine
+    machine = service.member.applier.hosted["kv"].machine
     assert isinstance(machine, KvMachine)
-    return HttpServer(ClientPort(service, machine).answer, LIMITS, log, service.member.security)
+    backend = Backend(service, machine)
+
+    def speak_grpc(connection: Connection) -> asyncio.Protocol:
+        from raftd.etcd.grpc import GrpcConnection  # h2 takes 6 MB, which most nodes do not need.
+
+        return GrpcConnection(backend, connection)
+
+    server = HttpServer(Gateway(backend).answer, LIMITS, log, service.member.security)
+    server.protocols[HTTP2] = speak_grpc
+    return server

@@ -52,7 +52,10 @@ _COMMON: Final = {
 
 @dataclass(slots=True)
 class Request:
-    """A request; header names are in lower case, the certificate is as from ``getpeercert``."""
+    """A request; header names are in lower case, the certificate is as from ``getpeercert``.
+
+    ``session`` is shared by the requests of one connection: the handler may keep things in it.
+    """
 
     method: str = ""
     path: str = ""
@@ -61,6 +64,7 @@ class Request:
     certificate: Mapping[str, Any] | None = None
     keep_alive: bool = False
     version: str = "1.1"
+    session: dict[str, Any] = field(default_factory=dict)
 
 
 class Answer(NamedTuple):
@@ -87,9 +91,9 @@ class Limits:
 
 
 class Pending(ABC):
-    """An answer that needs no task: whoever makes it calls ``send`` later, once."""
+    """An answer that needs no task: whoever makes it calls ``reply`` later, once."""
 
-    send: Callable[[Answer], None]
+    reply: Callable[[Answer], None]
     """Set by the server, before the event loop runs anything else."""
 
     @abstractmethod
@@ -137,14 +141,10 @@ class HttpServer:
     async def _shake_hands(self, sock: socket.socket) -> None:
         """Shake hands with a client, if that is wanted, and serve it."""
         context = self.security.clients
-        seconds = None
         if context is not None:
-            seconds = self.limits.request
             context.set_alpn_protocols(list(self.protocols))  # A reload makes a new context.
         try:
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: Connection(self), sock, ssl=context, ssl_handshake_timeout=seconds
-            )
+            await self.security.accept_client(sock, lambda: Connection(self), self.limits.request)
         except OSError:
             sock.close()
         except asyncio.CancelledError:
@@ -361,12 +361,14 @@ class _Http1(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
         self._request: Request | None = None  # The one that is being read.
+        self._session: dict[str, Any] = {}
         self._url, self._size, self._chunks = b"", 0, 0
         self._resumed: Request | None = None  # See `_feed`.
         self._uncounted = 0  # Bytes since the parser last reported any: it collects a whole header.
         self._refusal: Answer | None = None
         self._bad_status = 400
         self._waiting: deque[Request] = deque()  # The first one is being answered.
+        self._pending: Pending | None = None  # It may still be making the body of its answer.
         self._answering: Pending | asyncio.Future[Any] | None = None
         self._paused = False
         self._writable = asyncio.Event()
@@ -421,13 +423,15 @@ class _Http1(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._request = None  # The parser and this object refer to each other.
         self._waiting.clear()
-        if self._answering is not None:
-            self._answering.cancel()
+        for work in (self._answering, self._pending):
+            if work is not None:
+                work.cancel()
+        self._answering = self._pending = None
 
     # --- the parser ---------------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        self._request, self._url = Request(body=bytearray()), b""
+        self._request, self._url = Request(body=bytearray(), session=self._session), b""
         self._size = self._chunks = 0
         if self._answering is None:
             self._connection.abort_after(self._limits.request)
@@ -495,7 +499,7 @@ class _Http1(asyncio.Protocol):
     def _answer_next(self) -> None:
         """Begin to answer the next request, or wait for one."""
         connection = self._connection
-        self._answering = None
+        self._answering = self._pending = None
         if self._transport.is_closing():
             return
         if self._paused and not self._waiting:
@@ -520,8 +524,8 @@ class _Http1(asyncio.Protocol):
         if isinstance(answer, Answer):
             self._send(answer)
         elif isinstance(answer, Pending):
-            self._answering = answer
-            answer.send = self._send
+            self._answering = self._pending = answer
+            answer.reply = self._send
         else:
             task = self._answering = asyncio.ensure_future(answer)
             task.add_done_callback(self._task_ended)

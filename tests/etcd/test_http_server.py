@@ -118,7 +118,7 @@ def test_an_answer_without_a_task_keeps_its_place_and_ends_with_its_client():
         async with connected(handle) as (reader, writer):
             later = b"GET /later HTTP/1.1\r\n\r\n"
             writer.write(later + b"GET / HTTP/1.1\r\n\r\n" + later)
-            (await asked.get()).send(Answer(200, b"first"))
+            (await asked.get()).reply(Answer(200, b"first"))
             assert b"first" in await reader.readuntil(b"<>")
             writer.close()
             await (await asked.get()).cancelled.wait()

@@ -11,7 +11,8 @@ import random
 from asyncio import sleep
 from typing import TYPE_CHECKING, Any, Final
 
-from raftd.etcd import codec as etcd_json
+from raftd.etcd import errors
+from raftd.etcd.gateway import Gateway
 from raftd.web import server
 from raftwire import kv
 from raftwire.admin import Request, Response
@@ -27,11 +28,20 @@ LEASE_MS: Final = 300.0
 WATCHED: Final = (b"", b"p0")
 """The prefix of the keys of each watcher."""
 _MEANT: Final = (
-    etcd_json.COMPACTED[1],
-    etcd_json.FUTURE[1],
+    errors.COMPACTED[1],
+    errors.FUTURE[1],
     "etcdserver: requested lease not found",
 )
 """Correct refusals; any other error of this kind is a bug."""
+
+
+async def _post(node: EngineNode, path: str, body: bytes) -> server.Answer:
+    answer = Gateway(node.port).answer(server.Request("POST", f"/v3/{path}", body=body))
+    if isinstance(answer, server.Answer):
+        return answer
+    replied = node.port.member.loop.create_future()
+    answer.reply = lambda found: replied.done() or replied.set_result(found)
+    return await replied
 
 
 class Remote:
@@ -74,7 +84,7 @@ class Remote:
         """Return the answer; None if the request has failed."""
         path, body = asked(request)
         text = json.dumps(body | more).encode()
-        answer = await node.port.answer(server.Request("POST", f"/v3/{path}", body=text))
+        answer = await _post(node, path, text)
         assert isinstance(answer.body, bytes | bytearray)
         found = json.loads(answer.body)
         self._world.checker.count(f"port_{path}_{answer.status}")
@@ -143,7 +153,7 @@ class Remote:
         start = seen + 1 if seen else 0
         request.watch.data = kv.watch(WATCHED[number], prefix=True, start_revision=start)
         text = json.dumps(asked(request)[1]).encode()
-        answer = await node.port.answer(server.Request("POST", "/v3/watch", body=text))
+        answer = await _post(node, "watch", text)
         stream = self._streams[number] = answer.body
         assert not isinstance(stream, bytes | bytearray)
         async for line in stream:

@@ -1,0 +1,404 @@
+"""One call of etcd's API, in any protocol: its client, its turns on the event loop, its end.
+
+Short calls have no task. The node tells a call directly when its proposal is applied or its read is
+confirmed, and the call continues in the clients' next turn. Longer work is a generator that yields
+between its steps; only what waits for other clients, as a watch or a lock does, is a task.
+"""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+
+from google.protobuf.message import Message
+
+from raftd.consensus.context import Timer
+from raftd.etcd import errors
+from raftd.etcd.errors import EtcdError, Status
+from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.service.access import User
+from raftd.service.answers import refused_by_machine
+from raftd.service.budget import Account
+from raftd.service.handler import Caller, seconds_of
+from raftd.service.service import Service
+from raftd.service.watch import WatchNotifier, removed_error
+from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftd.state_machine.interface import CommandRefused, Reader
+from raftd.state_machine.kv import KvMachine
+from raftwire.admin import Request, Response, error_from_message, parse_response
+from raftwire.errors import AdminError, Code
+from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""Work that yields whenever other work should have its turn."""
+
+LONG_READS_MAX: Final = 4
+"""Reads of one client that hold pairs in memory between their steps. Others wait: they would take
+no less time together."""
+
+LEADERLESS_ELECTIONS: Final = 2
+"""Election timeouts without a leader after which calls that require one are ended."""
+
+_CHECK_SECONDS: Final = 0.5
+"""How often it is checked whether the calls that wait may go on."""
+
+
+class Responder(Protocol):
+    """The protocol's side of a call."""
+
+    def send(self, message: Message) -> Iterator[None] | None:
+        """Send a response; return the remaining steps if encoding it takes long."""
+
+    def end(self, error: EtcdError | None) -> None:
+        """End the call after what was sent; the last thing that is called."""
+
+    async def drain(self) -> None:
+        """Return when the client has taken enough of what was sent; at once if it has."""
+
+
+class Backend:
+    """What all calls on one node share."""
+
+    def __init__(self, service: Service, machine: KvMachine) -> None:
+        self.service, self.member, self.machine = service, service.member, machine
+        self.notifier = WatchNotifier(self.member)
+        self.waiting: set[Call] = set()
+        """The calls that may wait without end."""
+        self.long_reads: defaultdict[Account, deque[Call]] = defaultdict(deque)
+        """The calls of each client that want to read much; the first `LONG_READS_MAX` may."""
+        self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
+        self._timer: Timer | None = None
+        self._leader_seen = 0.0
+
+    @property
+    def reader(self) -> Reader:
+        """The records of ``kv`` as they are now."""
+        return self.member.applier.hosted["kv"].reader
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this node is connected to a leader, or is one that reaches a majority."""
+        return self.member.consensus.reads.can_ask()
+
+    def stamp(self, header: pb.ResponseHeader, revision: int = 0) -> None:
+        """Fill in the header of a response; ``revision`` 0: the newest."""
+        raft = self.member.consensus.raft
+        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, raft.id, raft.term
+        header.revision = revision or self.machine.revision
+
+    def supervise(self, call: "Call") -> None:
+        """End a call that waits as soon as its client, or this node, may no longer go on."""
+        self.waiting.add(call)
+        if self._timer is None:
+            self._leader_seen = self.member.loop.time()
+            self._timer = self.member.loop.call_at(self._leader_seen + _CHECK_SECONDS, self._check)
+
+    def _check(self) -> None:
+        loop, consensus = self.member.loop, self.member.consensus
+        now = loop.time()
+        if self.has_leader:
+            self._leader_seen = now
+        leaderless = now - self._leader_seen > LEADERLESS_ELECTIONS * consensus.election_timeout
+        removed = removed_error(self.member)
+        for call in list(self.waiting):
+            if (refused := removed or self.service.access.revoked(call.user)) is not None:
+                call.fail(refused)
+            elif leaderless and call.requires_leader:
+                call.fail(EtcdError(*errors.NO_LEADER))
+        self._timer = loop.call_at(now + _CHECK_SECONDS, self._check) if self.waiting else None
+
+
+class Call(Caller):
+    """One call. It asks the node one thing at a time.
+
+    Attributes:
+        deadline_ms: For each thing that it asks of the node; 0: the node's default.
+        requires_leader: It fails rather than wait while this node has no leader.
+        gone: It has ended; nothing more is sent.
+    """
+
+    deadline_ms = 0
+    requires_leader = False
+
+    def __init__(self, backend: Backend, user: User, responder: Responder) -> None:
+        service = backend.service
+        super().__init__(service.answers, user, service.access.account(user))
+        self.backend, self.responder = backend, responder
+        self._then: Callable[..., object] | None = None
+        self._proposed: KvCommand | None = None
+        self._long_read: Steps[Message] | None = None
+        self._own_tasks: set[asyncio.Task[None]] = set()
+
+    # --- turns --------------------------------------------------------------------------------
+
+    def start(self, work: Callable[[], object], *, costly: bool = False) -> None:
+        """Do the first step, now if it is this client's turn."""
+        if self.backend.service.rounds.over():
+            self.later(work)
+        else:
+            self._step(work, costly)
+
+    def later(self, work: Callable[[], object], *, costly: bool = False) -> None:
+        """Do a step in the clients' next turn, which is never inside a turn of the Raft loop."""
+        self.backend.service.rounds.later(partial(self._step, work, costly))
+
+    def _step(self, work: Callable[[], object], costly: bool) -> None:
+        if self.gone:
+            return
+        account, rounds = self.account, self.backend.service.rounds
+        try:
+            if not (costly or account.limited):
+                work()  # Measuring a short step would take as long as the step.
+            elif pause := account.pause():
+                rounds.later(partial(self._step, work, costly), pause)
+            else:
+                rounds.measured(work, account)
+        except Exception as error:
+            self.fail(error)
+
+    def admit(self) -> None:
+        """Refuse the call if its client is no longer accepted, or requires a leader in vain."""
+        service = self.backend.service
+        if (refused := service.access.revoked(self.user)) is not None:
+            service.record.refused(self.user, "connect")
+            raise refused
+        if self.requires_leader and not self.backend.has_leader:
+            raise EtcdError(*errors.NO_LEADER)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Run ``work`` as a task that ends with the call, and ends the call if it fails."""
+        rounds = self.backend.service.rounds
+
+        async def run() -> None:
+            try:
+                await rounds.run(work, self.account)
+            except Exception as error:
+                self.fail(error)
+
+        def ended(task: "asyncio.Task[None]") -> None:
+            work.close()  # It may never have begun.
+            self.account.running -= 1
+            self._own_tasks.remove(task)
+
+        task = self.backend.member.loop.create_task(run())
+        task.add_done_callback(ended)
+        self._own_tasks.add(task)
+        self.account.running += 1
+        self.backend.supervise(self)
+        return task
+
+    # --- asking the node ----------------------------------------------------------------------
+
+    def request(self) -> Request:
+        """Return an empty request to ``kv``."""
+        request = Request()
+        request.state_machine = "kv"
+        if self.deadline_ms:
+            request.deadline_ms = self.deadline_ms
+        return request
+
+    def authorize(self, request: Request) -> None:
+        """Refuse what the client may not ask for."""
+        service = self.backend.service
+        if (refused := service.access.check(self.user, request)) is not None:
+            service.record.refused(self.user, request.WhichOneof("body") or "")
+            raise refused
+
+    def authorize_query(self, query: KvQuery) -> None:
+        """Refuse a query that the client may not make."""
+        request = self.request()
+        request.query.data = query.SerializeToString()
+        self.authorize(request)
+
+    def propose(self, command: KvCommand, then: Callable[[KvResult], object]) -> None:
+        """Have the cluster apply a command, and continue with its result."""
+        request = self.request()
+        request.propose.data = command.SerializeToString()
+        self._then, self._proposed = then, command
+        self.backend.service.serve(self, request)
+
+    def read(self, then: Callable[[], object], *, stale: bool = False) -> None:
+        """Continue once the state holds all that was acknowledged; authorize the reads first."""
+        consensus = self.backend.member.consensus
+        if stale:
+            if (removed := removed_error(self.backend.member)) is not None:
+                raise removed
+            consensus.reads.refresh()
+            then()
+            return
+        self._then = then
+        if (refused := consensus.read(self, 0, None, seconds_of(self.request()))) is not None:
+            raise refused
+
+    def ask(self, request: Request, then: Callable[[Response], object]) -> None:
+        """Have the node serve any other request, and continue with its answer."""
+        request.id = max(self.tasks, default=0) + 1
+        self._then = then
+        self.backend.service.serve(self, request)
+
+    def _continue(self, *arguments: object) -> None:
+        then, self._then = self._then, None
+        if then is not None:
+            self.later(partial(then, *arguments))
+
+    def proposal_applied(self, request_id: int, applied: Applied) -> None:
+        if applied.outcome != ApplyOutcome.APPLIED:
+            self.request_failed(request_id, refused_by_machine(applied))
+            return
+        result = KvResult.FromString(applied.result or b"")
+        self._audit_proposal("ok", result.revision)
+        self._continue(result)
+
+    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+        self._continue()
+
+    def send(self, response: Response) -> None:
+        if response.HasField("error"):
+            self.request_failed(response.id, error_from_message(response.error))
+        else:
+            self._continue(response)
+
+    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
+        self.send(parse_response(encoded))
+
+    def request_failed(self, request_id: int, error: AdminError) -> None:
+        if error.code == Code.PERMISSION:
+            self._proposed = None  # The service has logged the refusal.
+        self._audit_proposal(str(error.code), 0)
+        self._then = None
+        self.later(partial(self.fail, error))
+
+    def _audit_proposal(self, result: str, revision: int) -> None:
+        command, self._proposed = self._proposed, None
+        if command is not None:
+            verb = command.WhichOneof("command") or ""
+            self.audit(verb, getattr(command, verb), result, revision)
+
+    def audit(self, verb: str, wanted: Message, result: str, revision: int) -> None:
+        """Log a write or a bulk read, with its keys but never its values."""
+        user = self.user
+        if (log := self.backend.service.record.sampled(user)) is not None:
+            keys = {
+                name: getattr(wanted, name)[:800].decode("utf-8", "backslashreplace")[:200]
+                for name in ("key", "range_end")
+                if getattr(wanted, name, b"")
+            }
+            facts = {"verb": verb, "result": result, "revision": revision}
+            log(role=user.role, serial=user.serial, **facts, **keys)
+
+    # --- answering ----------------------------------------------------------------------------
+
+    def answer(self, response: Message) -> None:
+        """Send the only response, and end the call."""
+        rest = self.responder.send(response)
+        if rest is None:
+            self.end()
+        else:
+            self.later(partial(self._run_steps, rest, lambda _: self.end()), costly=True)
+
+    def answer_header(self, result: KvResult) -> None:
+        """Answer with nothing but the revision of a command's result."""
+        response = pb.HeaderResponse()
+        self.backend.stamp(response.header, result.revision)
+        self.answer(response)
+
+    def answer_in_steps(self, steps: Steps[Message], *, reads: bool = True) -> None:
+        """Answer with what some steps return; if it ``reads``, once `LONG_READS_MAX` allows."""
+        if reads:
+            self._long_read = steps
+            queue = self.backend.long_reads[self.account]
+            queue.append(self)
+            if len(queue) > LONG_READS_MAX:
+                return
+        self._run_steps(steps, self.answer)
+
+    def _run_steps(self, steps: Iterator[None], then: Callable[[Any], None]) -> None:
+        try:
+            next(steps)
+        except StopIteration as done:
+            result = done.value
+        else:
+            self.later(partial(self._run_steps, steps, then), costly=True)
+            return
+        then(result)
+
+    async def emit(self, response: Message) -> None:
+        """Send one response of a stream, from a task."""
+        for _ in self.responder.send(response) or ():
+            await asyncio.sleep(0)
+
+    def fail(self, error: Exception) -> None:
+        """End the call with an error."""
+        if isinstance(error, AdminError):
+            self.end(errors.from_admin(error))
+        elif isinstance(error, CommandRefused):
+            self.end(errors.from_refusal(error))
+        elif isinstance(error, EtcdError):
+            self.end(error)
+        else:
+            self.backend.service.contain(error)
+            self.end(EtcdError(Status.INTERNAL, f"the request failed: {type(error).__name__}"))
+
+    def end(self, error: EtcdError | None = None) -> None:
+        """End the call, and tell its client."""
+        if not self.gone:
+            self.cancel()
+            self.responder.end(error)
+
+    def cancel(self) -> None:
+        """End the call in silence: its client is gone. A proposal may still be applied."""
+        self.gone = True
+        self._then = None
+        if self.tasks or self._own_tasks:
+            for task in (*self.tasks.values(), *self._own_tasks):
+                task.cancel()
+        self.backend.waiting.discard(self)
+        if self._long_read is not None:
+            self._end_long_read()
+
+    def _end_long_read(self) -> None:
+        self._long_read = None
+        reads = self.backend.long_reads[self.account]
+        was_running = reads.index(self) < LONG_READS_MAX
+        reads.remove(self)
+        if not reads:
+            del self.backend.long_reads[self.account]
+        elif was_running and len(reads) >= LONG_READS_MAX:
+            following = reads[LONG_READS_MAX - 1]
+            assert following._long_read is not None
+            work = partial(following._run_steps, following._long_read, following.answer)
+            following.later(work, costly=True)
+
+    # --- for tasks ----------------------------------------------------------------------------
+
+    def invoke(
+        self, method: Callable[["Call", Any], None], request: Message
+    ) -> "asyncio.Future[Any]":
+        """Make another call for the same client; it goes on whatever becomes of this one."""
+        awaited = _Awaited(self.backend.member.loop.create_future())
+        call = Call(self.backend, self.user, awaited)
+        call.deadline_ms = self.deadline_ms
+        call.later(partial(method, call, request))
+        return awaited.future
+
+
+class _Awaited:
+    """A responder that completes a future."""
+
+    def __init__(self, future: "asyncio.Future[Any]") -> None:
+        self.future = future
+        # Nobody may be left to look at its error.
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    def send(self, message: Message) -> None:
+        if not self.future.done():
+            self.future.set_result(message)
+
+    def end(self, error: EtcdError | None) -> None:
+        if error is not None and not self.future.done():
+            self.future.set_exception(error)
+
+    async def drain(self) -> None:
+        return

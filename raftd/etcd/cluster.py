@@ -1,0 +1,103 @@
+"""What etcd's clients may see of the cluster: members, status, alarms and health."""
+
+from typing import Final
+
+from raftd.etcd.call import Backend, Call
+from raftd.etcd.errors import EtcdError, Status
+from raftd.etcd.proto import etcd_pb2 as pb
+
+ETCD_VERSION: Final = "3.5.13"
+ETCD_CLUSTER_VERSION: Final = "3.5.0"
+"""The version whose API this is. Clients choose their paths by it, and Kubernetes relies on
+progress requests from 3.5.13 on."""
+
+
+def _authorize(call: Call, kind: str) -> None:
+    request = call.request()
+    getattr(request, kind).SetInParent()
+    call.authorize(request)
+
+
+def members(call: Call, request: pb.Empty) -> None:
+    _authorize(call, "member_list")
+    own, response = call.backend.member, pb.MemberListResponse()
+    raft, now = own.consensus.raft, own.loop.time()
+    for node_id in sorted(raft.prs.ids()):
+        link = own.outbound.link(node_id)
+        url = link.state.client_url if link is not None else ""
+        if node_id == raft.id:
+            url = own.config.client_url
+        response.members.add(
+            ID=node_id,
+            name=f"node-{node_id}",
+            peerURLs=[f"raftd://{own.book.find(node_id, now)}"],
+            clientURLs=[url] if url else [],
+            isLearner=node_id in raft.prs.learner_ids(),
+        )
+    call.backend.stamp(response.header)
+    call.answer(response)
+
+
+def status(call: Call, request: pb.Empty) -> None:
+    _authorize(call, "status")
+    backend, own = call.backend, call.backend.member
+    raft, size = own.consensus.raft, own.store.kv.disk_usage()
+    errors = [
+        f"memberID:{each.memberID} alarm:{pb.AlarmType.Name(each.alarm)}"
+        for each in _alarms(backend)
+    ]
+    response = pb.StatusResponse(
+        version=ETCD_VERSION,
+        dbSize=size,
+        dbSizeInUse=size,
+        leader=own.consensus.cluster.leader,
+        raftIndex=raft.raft_log.committed,
+        raftTerm=raft.term,
+        raftAppliedIndex=raft.raft_log.applied,
+        errors=errors if backend.has_leader else ["etcdserver: no leader", *errors],
+        isLearner=raft.id in raft.prs.learner_ids(),
+    )
+    backend.stamp(response.header)
+    call.answer(response)
+
+
+def alarms(call: Call, request: pb.AlarmRequest) -> None:
+    if request.action != pb.AlarmRequest.GET:
+        raise EtcdError(
+            Status.UNIMPLEMENTED,
+            "setting alarms is not supported: they begin and end with their cause, which"
+            " `raftctl doctor` shows",
+        )
+    _authorize(call, "health")
+    response = pb.AlarmResponse(
+        alarms=[each for each in _alarms(call.backend) if request.alarm in (pb.NONE, each.alarm)]
+    )
+    call.backend.stamp(response.header)
+    call.answer(response)
+
+
+def _alarms(backend: Backend) -> list[pb.AlarmMember]:
+    conditions = backend.member.conditions
+    causes = ((pb.NOSPACE, conditions.refusals()), (pb.CORRUPT, conditions.differing()))
+    return [
+        pb.AlarmMember(memberID=node_id, alarm=alarm)
+        for alarm, node_ids in causes
+        for node_id in sorted(node_ids)
+    ]
+
+
+def health(call: Call, request: pb.Empty) -> None:
+    _authorize(call, "health")
+    known = pb.HealthCheckResponse
+    ready = call.backend.member.health().ready
+    call.answer(known(status=known.SERVING if ready else known.NOT_SERVING))
+
+
+def auth_status(call: Call, request: pb.Empty) -> None:
+    response = pb.AuthStatusResponse(enabled=False)
+    call.backend.stamp(response.header)
+    call.answer(response)
+
+
+def authenticate(call: Call, request: pb.Empty) -> None:
+    raise EtcdError(Status.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")

@@ -1,0 +1,230 @@
+"""etcd's API as JSON over HTTP/1.1, in the form of etcd's own gateway."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from google.protobuf.message import Message
+
+from raftd.etcd import codec, errors
+from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
+from raftd.etcd.call import Backend, Call
+from raftd.etcd.cluster import ETCD_CLUSTER_VERSION, ETCD_VERSION
+from raftd.etcd.errors import EtcdError, Status, invalid
+from raftd.service.access import User
+from raftd.web.server import Answer, Pending, Request
+from raftwire.errors import AdminError
+from raftwire.limits import KIB
+
+_KIND: Final = "application/json"
+
+_SHORT_BYTES: Final = 8 * KIB
+"""Requests and responses up to this size are read and written without regard to the time."""
+
+_STEP_MESSAGES: Final = 100
+
+_QUEUED_BYTES_MAX: Final = 256 * KIB
+"""Responses of a stream that wait for its client; beyond it no more are made."""
+
+_PATHS: Final = {
+    f"/{version}/{path}": method
+    for method in METHODS
+    for path in method.json_paths.split()
+    for version in ("v3", "v3beta", "v3alpha")
+}
+
+_HTTP_STATUS: Final = {
+    Status.UNKNOWN: HTTPStatus.INTERNAL_SERVER_ERROR,
+    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Status.FAILED_PRECONDITION: HTTPStatus.BAD_REQUEST,
+    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Status.INTERNAL: HTTPStatus.INTERNAL_SERVER_ERROR,
+    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+}
+
+
+class Gateway:
+    """Answers the HTTP/1.1 requests of the client port."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def answer(self, request: Request) -> Answer | Pending:
+        """Begin the call that a request makes; the answer is never sent before this returns."""
+        try:
+            if "origin" in request.headers:
+                raise EtcdError(Status.PERMISSION_DENIED, "requests of web pages are refused")
+            user = request.session.get("user")
+            if user is None:
+                user = self._backend.service.access.client(request.certificate)
+                request.session["user"] = user
+            method = _PATHS.get(request.path.rstrip("/"))
+            if method is None or request.method != "POST":
+                return self._page(request, user, method)
+            if len(request.body) > _SHORT_BYTES:
+                self._check_size(len(request.body))
+        except AdminError as error:
+            return _refusal(errors.from_admin(error))
+        except EtcdError as error:
+            return _refusal(error)
+        return (_Stream if method.endless else _Exchange)(self._backend, user, method, request)
+
+    def _check_size(self, size: int) -> None:
+        most = self._backend.member.config.max_entry_bytes
+        if size > most * 4 // 3 + 64 * KIB:
+            raise EtcdError(*errors.TOO_LARGE, f"the limit is {most} bytes: --max-entry-bytes")
+
+    def _page(self, request: Request, user: User, method: Method | None) -> Answer:
+        if (refused := self._backend.service.access.revoked(user)) is not None:
+            raise refused
+        if method is not None:
+            raise EtcdError(Status.UNIMPLEMENTED, f"{request.method} is not supported: use POST")
+        if request.method not in ("GET", "HEAD") or request.path not in ("/version", "/health"):
+            raise unimplemented(request.path)
+        if request.path == "/version":
+            versions = {"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER_VERSION}
+            return Answer(200, _line(versions), _KIND)
+        health = self._backend.member.health()
+        reason = "; ".join(each.text for each in health.reasons)
+        found = {"health": "true" if health.ready else "false", "reason": reason}
+        return Answer(200 if health.ready else 503, _line(found), _KIND)
+
+
+class _Exchange(Pending):
+    """A call whose responses are sent together, when it ends."""
+
+    def __init__(self, backend: Backend, user: User, method: Method, request: Request) -> None:
+        self._method = method
+        self._body = bytearray()
+        self._call = call = Call(backend, user, self)
+        call.requires_leader = request.headers.get("grpc-metadata-hasleader") == "true"
+        self._starting = True
+        call.start(partial(self._begin, request.body), costly=len(request.body) > _SHORT_BYTES)
+        self._starting = False
+
+    def _begin(self, body: bytes | bytearray) -> None:
+        call, method = self._call, self._method
+        call.admit()
+        messages = codec.decode(method.request, body)
+        if method.open is not None:
+            self._deliver(method.open(call), messages)
+        elif len(messages) > 1:
+            raise invalid("the request has more than one JSON object")
+        elif method.serve is not None:
+            method.serve(call, messages[0])
+
+    def _deliver(self, receiver: Receiver, messages: list[Message]) -> None:
+        for message in messages[:_STEP_MESSAGES]:
+            receiver.receive(message)
+        if rest := messages[_STEP_MESSAGES:]:
+            self._call.later(partial(self._deliver, receiver, rest), costly=True)
+        else:
+            receiver.requests_ended()
+
+    def cancel(self) -> None:
+        self._call.cancel()
+
+    def send(self, message: Message) -> Iterator[None] | None:
+        if self._method.open is not None:
+            self._body += b'{"result":%b}\n' % codec.encode(message)
+        elif message.ByteSize() <= _SHORT_BYTES:
+            self._body += codec.encode(message) + b"\n"
+        else:
+            return self._write_in_steps(message)
+        return None
+
+    def _write_in_steps(self, message: Message) -> Iterator[None]:
+        yield from codec.encode_in_steps(message, self._body)
+        self._body += b"\n"
+
+    def end(self, error: EtcdError | None) -> None:
+        self._reply(Answer(200, self._body, _KIND) if error is None else _refusal(error))
+
+    async def drain(self) -> None:
+        return
+
+    def _reply(self, answer: Answer) -> None:
+        if self._starting:
+            self._call.backend.member.loop.call_soon(lambda: self.reply(answer))
+        else:
+            self.reply(answer)
+
+
+class _Stream(_Exchange):
+    """A call whose responses are sent as they come, one on each line."""
+
+    def __init__(self, backend: Backend, user: User, method: Method, request: Request) -> None:
+        self._lines: deque[bytes | bytearray] = deque()
+        self._queued = 0
+        self._begun = self._ended = False
+        self._has_lines, self._has_room = asyncio.Event(), asyncio.Event()
+        super().__init__(backend, user, method, request)
+
+    def send(self, message: Message) -> Iterator[None] | None:
+        if message.ByteSize() > _SHORT_BYTES:
+            return self._write_in_steps(message)
+        self._queue(b'{"result":%b}\n' % codec.encode(message))
+        return None
+
+    def _write_in_steps(self, message: Message) -> Iterator[None]:
+        line = bytearray(b'{"result":')
+        yield from codec.encode_in_steps(message, line)
+        line += b"}\n"
+        self._queue(line)
+
+    def _queue(self, line: bytes | bytearray) -> None:
+        self._lines.append(line)
+        self._queued += len(line)
+        self._has_lines.set()
+        if not self._begun:
+            self._begun = True
+            self._reply(Answer(200, self._chunks(), _KIND))
+
+    def end(self, error: EtcdError | None) -> None:
+        self._ended = True
+        if error is None:
+            self._queue(b"")
+        elif self._begun:
+            status = _HTTP_STATUS[error.status]
+            said = {"grpc_code": error.status, "http_code": status, "http_status": status.phrase}
+            self._queue(_line({"error": said | {"message": error.text}}))
+        else:
+            self._reply(_refusal(error))
+
+    async def drain(self) -> None:
+        while self._queued > _QUEUED_BYTES_MAX:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    async def _chunks(self) -> AsyncGenerator[bytes]:
+        """Yield each line by itself: some clients take a chunk for a message."""
+        try:
+            while self._lines or not self._ended:
+                self._has_lines.clear()
+                if not self._lines:
+                    await self._has_lines.wait()
+                size = len(self._lines[0])
+                yield bytes(self._lines.popleft())
+                self._queued -= size
+                self._has_room.set()
+        finally:
+            self._call.cancel()
+
+
+def _line(found: Mapping[str, object]) -> bytes:
+    return json.dumps(found, separators=(",", ":")).encode() + b"\n"
+
+
+def _refusal(error: EtcdError) -> Answer:
+    said = {"error": error.text, "code": error.status, "message": error.text}
+    reason = {"reason": error.reason} if error.reason else {}
+    return Answer(_HTTP_STATUS[error.status], _line(said | reason), _KIND)

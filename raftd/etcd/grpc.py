@@ -1,0 +1,498 @@
+"""etcd's API as gRPC: HTTP/2 by the library h2, on the node's own event loop.
+
+This module frames messages, keeps deadlines and flow control, and bounds what a client can take.
+It is imported when the first client speaks HTTP/2.
+"""
+
+import asyncio
+import re
+from collections import deque
+from struct import Struct
+from typing import Final
+from urllib.parse import quote
+
+from google.protobuf.message import DecodeError, Message
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.exceptions import ProtocolError, StreamClosedError
+from h2.settings import SettingCodes, Settings
+
+from raftd.etcd import errors
+from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
+from raftd.etcd.call import Backend, Call
+from raftd.etcd.errors import EtcdError, Status, invalid
+from raftd.service.access import User
+from raftd.service.budget import Account
+from raftd.web.server import Connection
+from raftwire.errors import AdminError
+from raftwire.limits import KIB, MIB, REQUEST_TIMEOUT_MS_MAX
+
+STREAMS_MAX: Final = 1000
+"""Calls of one connection at a time; clients queue further ones."""
+
+HEADER_BYTES_MAX: Final = 16 * KIB
+"""The headers of one call."""
+
+RESETS_MAX: Final = 2 * STREAMS_MAX
+RESETS_SECONDS: Final = 10.0
+"""A connection is closed that resets more calls in this time before they were answered."""
+
+WINDOW_BYTES: Final = 1 * MIB
+"""What a client may send ahead, on a connection and on each of its streams."""
+
+QUEUED_BYTES_MAX: Final = 256 * KIB
+"""Responses of a stream that wait for its client; beyond it no more are made, and no more of its
+requests are taken."""
+
+_READ_BYTES: Final = 2 * KIB
+_WRITE_BYTES: Final = 128 * KIB
+"""What h2 is given, and what is sent, in one step. Tiny frames take the most time."""
+
+_STEP_MESSAGES: Final = 100
+_SHORT_BYTES: Final = 8 * KIB
+
+_PATHS: Final = {method.grpc_path.encode(): method for method in METHODS}
+_PREFIX: Final = Struct(">BI")
+"""Before each message: whether it is compressed, and its length."""
+_TIMEOUT: Final = re.compile(rb"(\d{1,8})([HMSmun])")
+_UNIT_SECONDS: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_HEADERS: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_UNESCAPED: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
+
+_CONFIGURATION: Final = H2Configuration(
+    client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
+)
+
+
+class _Http2(H2Connection):
+    MAX_CLOSED_STREAMS = 4 * STREAMS_MAX  # By default it remembers 6 MB of them.
+
+    def __init__(self) -> None:
+        super().__init__(_CONFIGURATION)
+        limits = {
+            SettingCodes.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+            SettingCodes.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
+            SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
+        }
+        self.local_settings = Settings(client=False, initial_values=limits)
+        self.decoder.max_header_list_size = HEADER_BYTES_MAX
+
+
+class GrpcConnection(asyncio.Protocol):
+    """One client's HTTP/2 connection."""
+
+    def __init__(self, backend: Backend, connection: Connection) -> None:
+        self.backend, self.connection = backend, connection
+        self.h2 = _Http2()
+        self.user: User | None = None
+        self._refusal: EtcdError | None = None
+        self._account = Account(limited=True)
+        try:
+            self.user = backend.service.access.client(connection.certificate)
+            self._account = backend.service.access.account(self.user)
+        except AdminError as error:
+            self._refusal = errors.from_admin(error)
+        self._transport, self._rounds = connection.transport, backend.service.rounds
+        self._streams: dict[int, _Stream] = {}
+        self._sending: dict[_Stream, None] = {}  # Those with something to send, in turn.
+        self._unread = bytearray()
+        self._reading = self._writable = True
+        self._read_due = self._write_due = self._closed = self._greeted = False
+        self._resets, self._resets_since = 0, 0.0
+
+    # --- the transport ------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.connection.on_shutdown = self._shut_down
+        self.connection.busy = False
+        self.connection.abort_after(self.connection.server.limits.request)
+        self.h2.initiate_connection()
+        self.h2.increment_flow_control_window(WINDOW_BYTES)
+        self._transport.write(self.h2.data_to_send())
+
+    def data_received(self, data: bytes) -> None:
+        if not self._closed:
+            self._unread += data
+            if not self._read_due:
+                self._read()
+            else:
+                self._pace_reading()
+
+    def pause_writing(self) -> None:
+        self._writable = False
+        self.connection.abort_after(self.connection.server.limits.write)
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        if not self._closed:
+            self._set_deadline()
+            self.write_soon()
+            self._read_later()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closed = True
+        self._unread.clear()
+        for stream in list(self._streams.values()):
+            stream.drop()
+
+    def _set_deadline(self) -> None:
+        if self._streams:
+            self.connection.busy = True
+            if self._writable:
+                self.connection.abort_after(None)
+        elif self._writable and self._greeted:
+            self.connection.idle()  # Pings count as use.
+
+    def _shut_down(self) -> None:
+        """Tell every call that the node stops, so that its client goes to another at once."""
+        for stream in list(self._streams.values()):
+            stream.fail(EtcdError(*errors.STOPPED))
+        self._write()
+        self._close(ErrorCodes.NO_ERROR)
+
+    def _close(self, code: ErrorCodes | None) -> None:
+        """Send GOAWAY and close; ``code`` None: h2 has queued one."""
+        if self._closed:
+            return
+        if code is not None:
+            self.h2.close_connection(code)
+        self._transport.write(self.h2.data_to_send())
+        self.connection_lost(None)
+        self.connection.close()
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def _read_later(self) -> None:
+        if self._unread and not self._read_due:
+            self._read_due = True
+            self._rounds.later(self._read, self._account.pause())
+
+    def _read(self) -> None:
+        """Read frames as long as it is this client's turn, and it reads what they cause."""
+        self._read_due = False
+        account, rounds = self._account, self._rounds
+        while self._unread and self._writable and not self._closed:
+            if rounds.over() or account.pause():
+                self._read_later()
+                break
+            if account.limited:
+                rounds.measured(self._read_some, account)
+            else:
+                self._read_some()
+        if not self._closed:
+            self._pace_reading()
+            self._set_deadline()
+            self.write_soon()
+
+    def _pace_reading(self) -> None:
+        if self._reading == bool(self._unread) and not self._transport.is_closing():
+            self._reading = not self._reading
+            if self._reading:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
+    def _read_some(self) -> None:
+        data = bytes(self._unread[:_READ_BYTES])
+        del self._unread[:_READ_BYTES]
+        try:
+            for event in self.h2.receive_data(data):
+                if not self._closed:
+                    self._take(event)
+        except ProtocolError:
+            self._close(None)
+        except Exception as error:
+            self.backend.service.contain(error)
+            self._close(ErrorCodes.INTERNAL_ERROR)
+
+    def _take(self, event: events.Event) -> None:
+        stream = self._streams.get(getattr(event, "stream_id", 0))
+        if isinstance(event, events.RequestReceived):
+            stream = self._streams[event.stream_id] = _Stream(self, event.stream_id)
+            stream.open(dict(event.headers), self._refusal)
+        elif isinstance(event, events.DataReceived):
+            if stream is not None:
+                stream.data_received(event.data, event.flow_controlled_length)
+            else:
+                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
+        elif isinstance(event, events.StreamEnded) and stream is not None:
+            stream.requests_ended()
+        elif isinstance(event, events.StreamReset) and stream is not None:
+            stream.drop()
+            if not stream.answered:
+                self._count_reset()
+        elif isinstance(event, (events.WindowUpdated, events.RemoteSettingsChanged)):
+            self._greeted = True
+            waiting = self._streams.values() if stream is None else (stream,)
+            self._sending |= dict.fromkeys(each for each in waiting if each.queued)
+        elif isinstance(event, events.ConnectionTerminated):
+            self._close(None)
+
+    def _count_reset(self) -> None:
+        now = self.backend.member.loop.time()
+        if now - self._resets_since > RESETS_SECONDS:
+            self._resets, self._resets_since = 0, now
+        self._resets += 1
+        if self._resets > RESETS_MAX:
+            self._close(ErrorCodes.ENHANCE_YOUR_CALM)
+
+    # --- writing ------------------------------------------------------------------------------
+
+    def write_soon(self, stream: "_Stream | None" = None) -> None:
+        """Send what is queued, together with all that this turn adds."""
+        if stream is not None:
+            self._sending[stream] = None
+        if not self._write_due:
+            self._write_due = True
+            self._rounds.later(self._write_in_turn, self._account.pause())
+
+    def _write_in_turn(self) -> None:
+        self._write_due = False
+        if self._account.limited:
+            self._rounds.measured(self._write, self._account)
+        else:
+            self._write()
+
+    def _write(self) -> None:
+        if self._closed or self._transport.is_closing():
+            return
+        left = _WRITE_BYTES
+        while self._sending and self._writable and left > 0:
+            stream = next(iter(self._sending))
+            del self._sending[stream]
+            try:
+                left -= stream.write(left)
+            except StreamClosedError:
+                stream.drop()
+        if data := self.h2.data_to_send():
+            self._transport.write(data)
+        if self._sending and self._writable:
+            self.write_soon()
+        self._set_deadline()
+
+    def forget(self, stream: "_Stream") -> None:
+        """Note that a stream is closed."""
+        self._streams.pop(stream.id, None)
+        self._sending.pop(stream, None)
+
+
+class _Stream:
+    """One call: the `Responder` of its HTTP/2 stream.
+
+    Attributes:
+        answered: Its response headers have been sent.
+        queued: Bytes of responses that wait for the client's window.
+    """
+
+    def __init__(self, owner: GrpcConnection, stream_id: int) -> None:
+        self._owner, self._h2, self.id = owner, owner.h2, stream_id
+        self.answered = False
+        self.queued = 0
+        self._method: Method | None = None
+        self._call: Call | None = None
+        self._receiver: Receiver | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._received = bytearray()
+        self._unacknowledged = 0
+        self._served = self._requests_ended = self._take_due = self._dropped = False
+        self._out: deque[memoryview] = deque()
+        self._trailers: list[tuple[bytes, bytes]] | None = None
+        self._room: asyncio.Event | None = None
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def open(self, headers: dict[bytes, bytes], refusal: EtcdError | None) -> None:
+        """Begin the call that the headers ask for."""
+        owner, path = self._owner, headers.get(b":path", b"")
+        method = self._method = _PATHS.get(path)
+        if not headers.get(b"content-type", b"").startswith(b"application/grpc"):
+            self._refuse_other_content()
+        elif b"origin" in headers:
+            self.end(EtcdError(Status.PERMISSION_DENIED, "requests of web pages are refused"))
+        elif owner.user is None:
+            self.end(refusal)
+        elif method is None or headers.get(b":method") != b"POST":
+            self.end(unimplemented(path.decode("latin-1")))
+        else:
+            call = self._call = Call(owner.backend, owner.user, self)
+            call.requires_leader = headers.get(b"hasleader") == b"true"
+            try:
+                self._set_deadline(call, headers.get(b"grpc-timeout"))
+                call.admit()
+                if method.open is not None:
+                    self._receiver = method.open(call)
+            except (AdminError, EtcdError) as error:
+                call.fail(error)
+
+    def _refuse_other_content(self) -> None:
+        self._trailers = [(b":status", b"415"), (b"x-hint", b"use gRPC, or JSON over HTTP/1.1")]
+        self.answered = True
+        self._owner.write_soon(self)
+
+    def _set_deadline(self, call: Call, timeout: bytes | None) -> None:
+        if timeout is None:
+            return
+        if (parts := _TIMEOUT.fullmatch(timeout)) is None:
+            raise invalid("grpc-timeout is malformed")
+        seconds = int(parts[1]) * _UNIT_SECONDS[parts[2]]
+        call.deadline_ms = max(1, min(int(seconds * 1000), REQUEST_TIMEOUT_MS_MAX))
+        late = EtcdError(Status.DEADLINE_EXCEEDED, "context deadline exceeded")
+        self._timer = call.backend.member.loop.call_later(seconds, self.fail, late)
+
+    def data_received(self, data: bytes, flow_controlled: int) -> None:
+        self._unacknowledged += flow_controlled
+        if self._call is None or self._call.gone:
+            self._acknowledge()
+            return
+        self._received += data
+        self._owner.connection.hold(len(data))
+        self._take_soon(at_once=True)
+
+    def requests_ended(self) -> None:
+        self._requests_ended = True
+        self._take_soon(at_once=True)
+
+    def _take_soon(self, *, at_once: bool) -> None:
+        if self._call is not None and not self._take_due:
+            self._take_due = True
+            begin = self._call.start if at_once else self._call.later
+            begin(self._take_requests, costly=len(self._received) > _SHORT_BYTES)
+
+    def _take_requests(self) -> None:
+        """Pass on the requests that are complete, as far as the client reads their responses."""
+        call, method = self._call, self._method
+        assert call is not None
+        assert method is not None
+        self._take_due = False
+        for _ in range(_STEP_MESSAGES):
+            if self.queued > QUEUED_BYTES_MAX or call.gone:
+                return  # Its window is not opened either, so the client has to wait.
+            if (request := self._next_request(method)) is None:
+                break
+            if self._receiver is not None:
+                self._receiver.receive(request)
+            elif self._served:
+                raise invalid("this method takes one request")
+            elif method.serve is not None:
+                self._served = True
+                method.serve(call, request)
+        else:
+            self._take_soon(at_once=False)
+            return
+        self._acknowledge()
+        if self._requests_ended and not call.gone:
+            if self._received or not (self._served or self._receiver):
+                raise invalid("the request is cut short")
+            receiver, self._receiver, self._served = self._receiver, None, True
+            if receiver is not None:
+                receiver.requests_ended()
+
+    def _next_request(self, method: Method) -> Message | None:
+        received = self._received
+        if len(received) < _PREFIX.size:
+            return None
+        compressed, size = _PREFIX.unpack_from(received)
+        if compressed:
+            raise EtcdError(Status.UNIMPLEMENTED, "compressed requests are not supported")
+        most = self._owner.backend.member.config.max_entry_bytes
+        if size > most + 64 * KIB:
+            raise EtcdError(*errors.TOO_LARGE)
+        end = _PREFIX.size + size
+        if len(received) < end:
+            return None
+        data = bytes(received[_PREFIX.size : end])
+        del received[:end]
+        self._owner.connection.hold(-end)
+        try:
+            return method.request.FromString(data)
+        except DecodeError:
+            raise invalid(f"the request is no {method.request.__name__}") from None
+
+    def _acknowledge(self) -> None:
+        size, self._unacknowledged = self._unacknowledged, 0
+        if size:
+            self._h2.acknowledge_received_data(size, self.id)
+            self._owner.write_soon()
+
+    # --- responses ----------------------------------------------------------------------------
+
+    def send(self, message: Message) -> None:
+        data = message.SerializeToString()
+        prefix = _PREFIX.pack(0, len(data))
+        parts = (prefix + data,) if len(data) <= _WRITE_BYTES else (prefix, data)
+        self._out.extend(map(memoryview, parts))
+        self.queued += len(prefix) + len(data)
+        self._owner.connection.hold(len(prefix) + len(data))
+        self._owner.write_soon(self)
+
+    def end(self, error: EtcdError | None) -> None:
+        self._trailers = [(b"grpc-status", b"%d" % (error.status if error else Status.OK))]
+        if error is not None:
+            self._trailers.append((b"grpc-message", quote(error.text, _UNESCAPED).encode()))
+        self._acknowledge()
+        self._owner.write_soon(self)
+
+    def fail(self, error: EtcdError) -> None:
+        """End the call early."""
+        if self._call is not None:
+            self._call.end(error)
+
+    async def drain(self) -> None:
+        while self.queued > QUEUED_BYTES_MAX:
+            self._room = self._room or asyncio.Event()
+            await self._room.wait()
+
+    def write(self, most: int) -> int:
+        """Give h2 what the windows allow, about ``most`` bytes at most; return how many."""
+        h2, out, written = self._h2, self._out, 0
+        if out and not self.answered:
+            self.answered = True
+            h2.send_headers(self.id, _HEADERS)
+        while out and written < most:
+            room = min(h2.local_flow_control_window(self.id), h2.max_outbound_frame_size, most)
+            if room <= 0:
+                break
+            data = out.popleft()
+            if len(data) > room:
+                out.appendleft(data[room:])
+            h2.send_data(self.id, bytes(data[:room]))
+            written += min(len(data), room)
+        self._written(written)
+        if out and written >= most:
+            self._owner.write_soon(self)
+        elif not out and self._trailers is not None:
+            first = () if self.answered else _HEADERS
+            h2.send_headers(self.id, [*first, *self._trailers], end_stream=True)
+            if not self._requests_ended:
+                h2.reset_stream(self.id, ErrorCodes.NO_ERROR)  # The client may stop sending.
+            self.drop()
+        return written + _SHORT_BYTES // 8  # Each stream takes time, however little it sends.
+
+    def _written(self, size: int) -> None:
+        was_full = self.queued > QUEUED_BYTES_MAX
+        self.queued -= size
+        self._owner.connection.hold(-size)
+        if was_full and self.queued <= QUEUED_BYTES_MAX:
+            room, self._room = self._room, None
+            if room is not None:
+                room.set()
+            self._take_soon(at_once=False)
+
+    def drop(self) -> None:
+        """Forget the stream, which is closed, and end what runs for it."""
+        if self._dropped:
+            return
+        self._dropped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._call is not None:
+            self._call.cancel()
+        self._owner.connection.hold(-self.queued - len(self._received))
+        self._owner.forget(self)
+        self._acknowledge()
+        self._out.clear()
+        self._received.clear()
+        self.queued = 0
+        self._call = self._receiver = self._timer = None

@@ -1,0 +1,332 @@
+"""etcd's KV service: ranges, puts, deletes, transactions and compaction.
+
+Ranges, and transactions that only read, are answered from this node's state once the leader has
+confirmed it. They never enter the log, and take as many steps as they need.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import Message
+
+from raftd.etcd import commands, errors
+from raftd.etcd.call import Call, Steps
+from raftd.etcd.errors import EtcdError, Status
+from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.commands import commands_in
+from raftd.state_machine.kv.ranges import Selection, span
+from raftd.state_machine.kv.records import META_BYTES
+from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.state_machine.kv.txn import (
+    DELETE_KEYS_MAX,
+    TXN_COMMANDS_MAX,
+    satisfies,
+    too_many_operations,
+)
+from raftwire.limits import KIB, MIB
+from raftwire.proto import kv_pb2 as kv
+
+ANSWER_BYTES_MAX: Final = 16 * MIB
+"""Keys and values in one answer."""
+
+BULK_PAIRS: Final = 1000
+"""A read of so many pairs is logged, as writes are."""
+
+_PAIR_COST: Final = 1 * KIB
+_OPERATION_COST: Final = 8 * KIB
+_STEP_COST: Final = 512 * KIB
+"""The work of one step, in bytes copied: a pair, or an operation of a transaction, adds so many."""
+
+_READ_ATTEMPTS: Final = 3
+
+
+def range_(call: Call, request: pb.RangeRequest) -> None:
+    query = kv.KvQuery()
+    wanted = query.range
+    commands.range_(request, wanted)
+    call.authorize_query(query)
+
+    def steps() -> Steps[Message]:
+        response, reading = pb.RangeResponse(), _Reading(call)
+        yield from reading.range(wanted, response, may_cut=True)
+        return response
+
+    def one_key() -> None:
+        backend, response = call.backend, pb.RangeResponse()
+        stored, _ = span(wanted.key)
+        if (record := backend.reader.get(stored)) is not None:
+            commands.fill_pair(stored, record, response.kvs.add())
+            response.count = 1
+        backend.stamp(response.header)
+        call.answer(response)
+
+    # Most reads name nothing but a key.
+    plain = len(wanted.ListFields()) == 1
+    call.read(
+        one_key if plain else partial(call.answer_in_steps, steps()), stale=request.serializable
+    )
+
+
+def put(call: Call, request: pb.PutRequest) -> None:
+    command = kv.KvCommand()
+    commands.put(request, command.put)
+
+    def applied(result: kv.KvResult) -> None:
+        response = pb.PutResponse()
+        call.backend.stamp(response.header, result.revision)
+        if result.prev:
+            commands.copy_pair(result.prev[0], response.prev_kv)
+        call.answer(response)
+
+    call.propose(command, applied)
+
+
+def delete_range(call: Call, request: pb.DeleteRangeRequest) -> None:
+    command = kv.KvCommand()
+    commands.delete_range(request, command.delete_range)
+
+    def steps(result: kv.KvResult) -> Steps[Message]:
+        response = pb.DeleteRangeResponse()
+        yield from _Written(call, result).deleted(result, response)
+        return response
+
+    call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
+
+
+def txn(call: Call, request: pb.TxnRequest) -> None:
+    command = kv.KvCommand()
+    commands.txn(request, command.txn)
+    if all(each.HasField("range") for each in commands_in(command)):
+        _read_only_txn(call, command.txn)
+        return
+    cuts = call.backend.member.versions.current < 2
+
+    def steps(result: kv.KvResult) -> Steps[Message]:
+        response = pb.TxnResponse()
+        yield from _Written(call, result, cuts).txn(command.txn, result, response)
+        return response
+
+    call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
+
+
+def _read_only_txn(call: Call, wanted: kv.KvTxn) -> None:
+    for keys in _keys_read(wanted):
+        call.authorize_query(kv.KvQuery(range=kv.KvRange(key=keys.key, range_end=keys.range_end)))
+
+    def steps() -> Steps[Message]:
+        attempts = _READ_ATTEMPTS
+        while True:
+            response, reading = pb.TxnResponse(), _Reading(call)
+            try:
+                yield from reading.txn(wanted, response)
+                return response
+            except CommandRefused as error:
+                # The revision at which it began may have been compacted between its steps.
+                attempts -= 1
+                moved = call.backend.machine.revision != reading.revision
+                if not (error.reason == Reason.COMPACTED and moved and attempts):
+                    raise
+
+    call.read(partial(call.answer_in_steps, steps()))
+
+
+def _keys_read(wanted: kv.KvTxn) -> Iterator[kv.KvCompare | kv.KvRange]:
+    yield from wanted.compare
+    for step in (*wanted.success, *wanted.failure):
+        yield from _keys_read(step.txn) if step.HasField("txn") else (step.range,)
+
+
+def compact(call: Call, request: pb.CompactionRequest) -> None:
+    command = kv.KvCommand(compact=kv.KvCompact(revision=max(request.revision, 1)))
+    asked = call.request()
+    asked.propose.data = command.SerializeToString()
+    call.authorize(asked)
+
+    def confirmed() -> None:
+        # `kv` lets its own clients repeat a compaction; etcd does not.
+        if 1 < call.backend.machine.history.first >= request.revision:
+            raise EtcdError(*errors.COMPACTED)
+        call.propose(command, call.answer_header)
+
+    call.read(confirmed)
+
+
+class _Work:
+    """Divides work into steps of about the same cost."""
+
+    def __init__(self) -> None:
+        self._cost = 0
+
+    def _step_ends(self, cost: int) -> bool:
+        self._cost += cost
+        if self._cost < _STEP_COST:
+            return False
+        self._cost = 0
+        return True
+
+
+class _Reading(_Work):
+    """Reads that are all of the revision at which they began, and share one answer."""
+
+    def __init__(self, call: Call, revision: int = 0) -> None:
+        super().__init__()
+        self._call, self._backend = call, call.backend
+        self.revision = revision or call.backend.machine.revision
+        self._bytes_left = ANSWER_BYTES_MAX
+        self._operations = 0
+
+    def _select(self, wanted: kv.KvRange, *, may_cut: bool = False) -> Steps[Selection]:
+        machine = self._backend.machine
+        if wanted.revision > self.revision:
+            raise refused(Reason.FUTURE_REVISION, f"the newest revision is {self.revision}")
+        at = kv.KvRange(revision=self.revision)
+        at.MergeFrom(wanted)
+        reader = self._backend.reader
+        return machine.pager.read(reader, at, machine.revision, self._bytes_left, may_cut=may_cut)
+
+    def range(
+        self, wanted: kv.KvRange, response: pb.RangeResponse, *, may_cut: bool = False
+    ) -> Steps[None]:
+        selection = yield from self._select(wanted, may_cut=may_cut)
+        self._backend.stamp(response.header, self.revision)
+        response.count, response.more = selection.count, selection.more
+        pairs, keys_only = selection.pairs, wanted.keys_only
+        if len(pairs) >= BULK_PAIRS:
+            self._call.audit("range", wanted, "ok", self.revision)
+        pairs.reverse()
+        while pairs:  # Freeing many pairs takes long, too: each goes in its step.
+            stored, record = pairs.pop()
+            commands.fill_pair(stored, record, response.kvs.add(), keys_only=keys_only)
+            self._bytes_left -= len(stored) - 1 + (0 if keys_only else len(record) - META_BYTES)
+            if self._step_ends(_PAIR_COST + len(record)):
+                yield
+
+    def txn(self, wanted: kv.KvTxn, response: pb.TxnResponse) -> Steps[None]:
+        self._backend.stamp(response.header, self.revision)
+        holds = True
+        for compare in wanted.compare:
+            yield from self._next_operation(compare)
+            if not (holds := (yield from self._holds(compare))):
+                break
+        response.succeeded = holds
+        for step in wanted.success if holds else wanted.failure:
+            yield from self._next_operation(step.range)
+            if step.HasField("txn"):
+                yield from self.txn(step.txn, response.responses.add().response_txn)
+            else:
+                yield from self.range(step.range, response.responses.add().response_range)
+
+    def _next_operation(self, keys: kv.KvCompare | kv.KvRange) -> Steps[None]:
+        self._operations += 1
+        if self._operations >= TXN_COMMANDS_MAX:
+            raise too_many_operations()
+        # What an operation reads and does not return is not known here: a few may be large.
+        if self._step_ends(_STEP_COST // 4 if keys.range_end else _OPERATION_COST):
+            yield
+
+    def _holds(self, compare: kv.KvCompare) -> Steps[bool]:
+        test, numbers = satisfies(compare), not compare.HasField("value")
+        keys = kv.KvRange(key=compare.key, range_end=compare.range_end, keys_only=numbers)
+        selection = yield from self._select(keys)
+        for _, record in selection.pairs:
+            if not test(record):
+                return False
+            if self._step_ends(_PAIR_COST + len(record)):
+                yield
+        return bool(selection.pairs) or test(None)
+
+
+class _Written(_Work):
+    """Translates the result of a command that went through the log.
+
+    Args:
+        cuts: It may have been applied at cluster version 1, which cuts long ranges short.
+    """
+
+    def __init__(self, call: Call, result: kv.KvResult, cuts: bool = False) -> None:
+        super().__init__()
+        self._call, self._backend, self._cuts = call, call.backend, cuts
+        self._revision = result.revision
+        self._changes = self._changes_left = 0
+        self._counted = 0
+
+    def _stamp(self, header: pb.ResponseHeader) -> None:
+        """As in etcd, steps before the first change have the revision before the transaction."""
+        before = self._changes and self._changes_left == self._changes
+        self._backend.stamp(header, self._revision - bool(before))
+
+    def _copy(self, found: Iterable[kv.KeyValue], add: Callable[[], pb.KeyValue]) -> Steps[None]:
+        for each in found:
+            commands.copy_pair(each, add())
+            if self._step_ends(_PAIR_COST + len(each.value)):
+                yield
+
+    def deleted(self, result: kv.KvResult, response: pb.DeleteRangeResponse) -> Steps[None]:
+        self._stamp(response.header)
+        response.deleted = result.deleted
+        yield from self._copy(result.prev, response.prev_kvs.add)
+
+    def txn(self, wanted: kv.KvTxn, result: kv.KvResult, response: pb.TxnResponse) -> Steps[None]:
+        self._changes = self._changes_left = _changes_in(wanted, result)
+        yield from self._branch(wanted, result, response)
+
+    def _branch(
+        self, wanted: kv.KvTxn, result: kv.KvResult, response: pb.TxnResponse
+    ) -> Steps[None]:
+        self._backend.stamp(response.header, self._revision)
+        response.succeeded = result.succeeded
+        for step, part in _steps_of(wanted, result):
+            kind, answer = step.WhichOneof("command"), response.responses.add()
+            if kind == "put":
+                self._changes_left -= 1
+                self._stamp(answer.response_put.header)
+                if part.prev:
+                    commands.copy_pair(part.prev[0], answer.response_put.prev_kv)
+            elif kind == "delete_range":
+                self._changes_left -= part.deleted
+                yield from self.deleted(part, answer.response_delete_range)
+            elif kind == "range":
+                yield from self._range(step.range, part.range, answer.response_range)
+            else:
+                yield from self._branch(step.txn, part, answer.response_txn)
+
+    def _range(
+        self, wanted: kv.KvRange, page: kv.KvQueryResult, response: pb.RangeResponse
+    ) -> Steps[None]:
+        self._stamp(response.header)
+        self._counted += page.count
+        whole = wanted.limit and len(page.kvs) == wanted.limit and self._counted < DELETE_KEYS_MAX
+        if self._cuts and page.more and not whole:
+            yield from self._read_again(wanted, response)
+            return
+        response.count, response.more = max(page.count, len(page.kvs)), page.more
+        yield from self._copy(page.kvs, response.kvs.add)
+
+    def _read_again(self, wanted: kv.KvRange, response: pb.RangeResponse) -> Steps[None]:
+        """Read a range that was cut short, from the revision that it saw, if it saw a whole one."""
+        why = "the range stands between two changes"
+        if self._changes_left in (0, self._changes):
+            try:
+                yield from _Reading(self._call, response.header.revision).range(wanted, response)
+                return
+            except CommandRefused as error:
+                why = str(error)
+        raise EtcdError(
+            Status.UNKNOWN,
+            f"the transaction was applied, and the store had revision {self._revision} after it,"
+            f" but at cluster version 1 one of its ranges is too large to be returned: {why}",
+        )
+
+
+def _steps_of(wanted: kv.KvTxn, result: kv.KvResult) -> Iterator[tuple[kv.KvCommand, kv.KvResult]]:
+    return zip(wanted.success if result.succeeded else wanted.failure, result.parts, strict=True)
+
+
+def _changes_in(wanted: kv.KvTxn, result: kv.KvResult) -> int:
+    """Return how many keys a transaction has changed."""
+    return sum(
+        _changes_in(step.txn, part) if step.HasField("txn") else step.HasField("put") + part.deleted
+        for step, part in _steps_of(wanted, result)
+    )

@@ -1,0 +1,213 @@
+"""etcd's Lock and Election services, on the keys that raftwire's locks and etcdctl use too.
+
+Each candidate puts a claim, ``NAME/LEASE``. The one created first holds the lock or leads, and each
+of the others waits for the end of the claim before its own.
+"""
+
+import asyncio
+import contextlib
+from functools import partial
+from typing import Final
+
+from raftd.etcd import commands, errors, keys, leases
+from raftd.etcd.call import Call
+from raftd.etcd.errors import EtcdError, Status
+from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.etcd.watches import Follower, check_room
+from raftd.state_machine.interface import HistoryCompacted
+from raftd.state_machine.kv.claims import claim_key
+from raftd.state_machine.kv.records import KEY, unpack_meta
+from raftwire.proto import kv_pb2 as kv
+
+DEFAULT_TTL: Final = 60
+"""Seconds of the lease that is made for a request that names none, as in etcd."""
+
+_EXPIRED: Final = Status.UNKNOWN, "mutex: session is expired"
+
+
+def lock(call: Call, request: pb.LockRequest) -> None:
+    async def run() -> None:
+        claim = await _acquire(call, request.name, request.lease, b"")
+        response = pb.LockResponse(key=claim.key)
+        call.backend.stamp(response.header)
+        call.answer(response)
+
+    call.spawn(run())
+
+
+def unlock(call: Call, request: pb.UnlockRequest) -> None:
+    command = kv.KvCommand()
+    commands.delete_range(pb.DeleteRangeRequest(key=request.key), command.delete_range)
+    call.propose(command, call.answer_header)
+
+
+def campaign(call: Call, request: pb.CampaignRequest) -> None:
+    async def run() -> None:
+        claim = await _acquire(call, request.name, request.lease, request.value)
+        response = pb.CampaignResponse(leader=claim)
+        call.backend.stamp(response.header)
+        call.answer(response)
+
+    call.spawn(run())
+
+
+def proclaim(call: Call, request: pb.ProclaimRequest) -> None:
+    command, leader = _while_claimed(request), request.leader
+    wanted = kv.KvPut(key=leader.key, value=request.value, ignore_lease=True)
+    command.txn.success.add(put=wanted)
+
+    def applied(result: kv.KvResult) -> None:
+        if not result.succeeded:
+            raise EtcdError(Status.UNKNOWN, "election: not leader")
+        call.answer_header(result)
+
+    call.propose(command, applied)
+
+
+def resign(call: Call, request: pb.ResignRequest) -> None:
+    command = _while_claimed(request)
+    command.txn.success.add(delete_range=kv.KvDeleteRange(key=request.leader.key))
+    call.propose(command, call.answer_header)
+
+
+def _while_claimed(request: pb.ProclaimRequest | pb.ResignRequest) -> kv.KvCommand:
+    """Return a transaction that succeeds if a leader's claim still exists."""
+    key, created = request.leader.key, request.leader.rev
+    if not key or created <= 0:
+        raise EtcdError(Status.UNKNOWN, '"leader" field must be provided')
+    return kv.KvCommand(txn=kv.KvTxn(compare=[kv.KvCompare(key=key, create_revision=created)]))
+
+
+def leader(call: Call, request: pb.LeaderRequest) -> None:
+    _authorize_claims(call, request.name)
+
+    def confirmed() -> None:
+        response = _first_claim(call, request.name)
+        if response is None:
+            raise EtcdError(Status.UNKNOWN, "election: no leader")
+        call.answer(response)
+
+    call.read(confirmed)
+
+
+def observe(call: Call, request: pb.LeaderRequest) -> None:
+    _authorize_claims(call, request.name)
+    check_room(call)
+    call.read(lambda: call.spawn(_observe(call, request.name)))
+
+
+async def _observe(call: Call, name: bytes) -> None:
+    """Send each leader, and each value that it proclaims."""
+    while True:
+        await call.responder.drain()
+        start = call.backend.machine.revision + 1
+        response = _first_claim(call, name)
+        # After a compaction it begins again with the present leader.
+        with contextlib.suppress(HistoryCompacted):
+            if response is None:
+                wanted = kv.KvWatch(key=name + b"/", prefix=True, start_revision=start)
+                await _changed(Follower(call, wanted))
+                continue
+            await call.emit(response)
+            follower = Follower(call, kv.KvWatch(key=response.kv.key, start_revision=start))
+            await _send_proclamations(call, follower)
+
+
+async def _send_proclamations(call: Call, follower: Follower) -> None:
+    while True:
+        for event in await _changed(follower):
+            if event.type == kv.KvWatchEvent.DELETE:
+                return
+            response = pb.LeaderResponse()
+            call.backend.stamp(response.header, event.kv.mod_revision)
+            commands.copy_pair(event.kv, response.kv)
+            await call.emit(response)
+        await call.responder.drain()
+
+
+def _authorize_claims(call: Call, name: bytes) -> None:
+    call.authorize_query(kv.KvQuery(range=kv.KvRange(key=name + b"/", prefix=True)))
+
+
+def _first_claim(call: Call, name: bytes) -> pb.LeaderResponse | None:
+    backend = call.backend
+    for key in backend.machine.claims.of(name)[:1]:
+        response = pb.LeaderResponse()
+        backend.stamp(response.header)
+        commands.fill_pair(KEY + key, backend.reader.get(KEY + key) or b"", response.kv)
+        return response
+    return None
+
+
+async def _changed(follower: Follower) -> list[kv.KvWatchEvent]:
+    """Return the next changes that there are."""
+    while not (events := follower.read().events):
+        await follower.wait()
+    return list(events)
+
+
+async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.LeaderKey:
+    """Claim a lock and wait for it; take the claim back if the call ends before."""
+    _authorize_claims(call, name)
+    if not lease:
+        lease = (await call.invoke(leases.grant, pb.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
+    if lease < 0:
+        raise EtcdError(*errors.NO_LEASE)
+    key = claim_key(name, lease)
+    claiming = call.invoke(keys.put, pb.PutRequest(key=key, value=value, lease=lease, prev_kv=True))
+    try:
+        put: pb.PutResponse = await asyncio.shield(claiming)
+        created = put.prev_kv.create_revision or put.header.revision
+        if await _wait_until_first(call, name, key, created):
+            # The state here may be old by now, and the lease may have ended since.
+            await call.invoke(keys.range_, pb.RangeRequest(key=key))
+            _claims_before(call, name, key, created)
+    except BaseException:
+        claiming.add_done_callback(partial(_take_back, call, name, key))
+        raise
+    return pb.LeaderKey(name=name, key=key, rev=created, lease=lease)
+
+
+def _claims_before(call: Call, name: bytes, key: bytes, created: int) -> list[bytes]:
+    """Return the claims before one, by this node's state; refuse if that one has ended."""
+    backend = call.backend
+    record = backend.reader.get(KEY + key)
+    claims = backend.machine.claims.of(name, created)
+    if record is None or unpack_meta(record)[0] != created or key not in claims:
+        raise EtcdError(*_EXPIRED)
+    return claims[: claims.index(key)]
+
+
+async def _wait_until_first(call: Call, name: bytes, key: bytes, created: int) -> bool:
+    """Return once no claim is left before this one, and whether there was any."""
+    waited = False
+    while before := _claims_before(call, name, key, created):
+        waited, start = True, call.backend.machine.revision + 1
+        changes = [
+            asyncio.ensure_future(_changed(Follower(call, kv.KvWatch(key=k, start_revision=start))))
+            for k in (before[-1], key)
+        ]
+        try:
+            done, _ = await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for change in changes:
+                change.cancel()
+        for change in done:
+            with contextlib.suppress(HistoryCompacted):
+                change.result()
+    return waited
+
+
+def _take_back(
+    call: Call, name: bytes, key: bytes, claiming: "asyncio.Future[pb.PutResponse]"
+) -> None:
+    """Delete a claim, unless another call with the same lease holds it or has made it again."""
+    if claiming.cancelled() or claiming.exception() is not None:
+        return  # If it was applied after all, it ends with its lease.
+    put = claiming.result()
+    if put.HasField("prev_kv") and call.backend.machine.claims.of(name)[:1] == [key]:
+        return
+    unchanged = pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=put.header.revision)
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+    call.deadline_ms = 0
+    call.invoke(keys.txn, pb.TxnRequest(compare=[unchanged], success=[delete]))

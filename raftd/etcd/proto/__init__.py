@@ -1,0 +1,1 @@
+"""The messages of etcd's API. The code is generated: ``make proto``."""

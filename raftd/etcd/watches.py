@@ -1,0 +1,231 @@
+"""etcd's Watch service: many watches on one stream, each a task that follows the history."""
+
+import asyncio
+from typing import Final
+
+from raftd.etcd import errors
+from raftd.etcd.call import Call
+from raftd.etcd.commands import copy_pair
+from raftd.etcd.errors import EtcdError, invalid
+from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.service.watch import Pace
+from raftd.state_machine.interface import CommandRefused, HistoryCompacted
+from raftd.state_machine.kv.ranges import span
+from raftwire.errors import AdminError
+from raftwire.limits import ADMIN_TASKS_MAX, ADMIN_TASKS_READER_MAX
+from raftwire.proto import kv_pb2 as kv
+
+NO_WATCH: Final = -1
+"""The id in a response that is for no watch, or for all."""
+
+_STEP_EVENTS: Final = 500
+_PROGRESS_POLL_SECONDS: Final = 0.005
+
+
+class Follower:
+    """Reads the changes of some keys from a revision on; refuses keys that are not the client's."""
+
+    def __init__(self, call: Call, wanted: kv.KvWatch) -> None:
+        request = call.request()
+        request.watch.data = self._request = wanted.SerializeToString()
+        call.authorize(request)
+        self._backend = call.backend
+        self.position = wanted.start_revision
+        """The first revision that was not read yet."""
+        self._woken: asyncio.Future[int] | None = None
+
+    @property
+    def reached(self) -> int:
+        """The first revision that may have changes which were not read yet."""
+        if self._woken is not None and not self._woken.done():
+            return max(self.position, self._backend.notifier.position)
+        return self.position
+
+    def read(self) -> kv.KvWatchEvents:
+        """Return the next changes; there may be none. Raises HistoryCompacted."""
+        backend = self._backend
+        page = backend.machine.changes(backend.reader, self._request, self.position)
+        self.position = page.next
+        return kv.KvWatchEvents.FromString(page.data)
+
+    async def wait(self, *, told: bool = True) -> None:
+        """Return when there may be more to read; unless ``told``, also after some seconds."""
+        backend = self._backend
+        if self.position <= backend.machine.revision:
+            await asyncio.sleep(0)
+            return
+        self._woken = backend.member.loop.create_future()
+        self.position = await backend.notifier.wait(
+            backend.machine, self._request, self.position, told=told, woken=self._woken
+        )
+
+
+class _Watch:
+    """One watch of a stream."""
+
+    task: "asyncio.Task[None]"
+
+    def __init__(self, watch_id: int, request: pb.WatchCreateRequest, follower: Follower) -> None:
+        self.id, self.follower = watch_id, follower
+        self.start = follower.position
+        self.progress = request.progress_notify
+        # The numbers of the filters are those of the types of event that they leave out.
+        self.filters = {kind for kind in pb.Event.EventType.values() if kind in request.filters}
+        self.sending = False
+
+
+class WatchStream:
+    """The watches of one call."""
+
+    def __init__(self, call: Call) -> None:
+        self._call, self._backend = call, call.backend
+        self._watches: dict[int, _Watch] = {}
+        self._next_id = 0
+        self._requests_ended = False
+        self._sent_up_to = 0  # The newest revision of which an event was sent.
+        self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
+        call.backend.supervise(call)
+
+    def receive(self, request: pb.WatchRequest) -> None:
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            self._create(request.create_request)
+        elif kind == "cancel_request":
+            if (watch := self._watches.pop(request.cancel_request.watch_id, None)) is not None:
+                watch.task.cancel()
+                self._send(pb.WatchResponse(watch_id=watch.id, canceled=True))
+        elif kind == "progress_request":
+            running, self._progress_wanted = self._progress_wanted, self._backend.machine.revision
+            if not running:
+                self._call.spawn(self._report_progress())
+        else:
+            raise invalid("a watch needs a create_request")
+
+    def requests_ended(self) -> None:
+        self._requests_ended = True
+        self._end_if_idle()
+
+    def _end_if_idle(self) -> None:
+        if self._requests_ended and not self._watches and not self._progress_wanted:
+            self._call.end()
+
+    def _send(self, response: pb.WatchResponse, revision: int = 0) -> None:
+        self._backend.stamp(response.header, revision)
+        self._call.responder.send(response)
+
+    def _create(self, request: pb.WatchCreateRequest) -> None:
+        try:
+            follower = self._follower_for(request)
+        except (AdminError, CommandRefused, EtcdError) as error:
+            why = _cancel_reason(error)
+            self._send(
+                pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
+            )
+            return
+        watch_id = request.watch_id
+        if not watch_id:
+            while self._next_id in self._watches:
+                self._next_id += 1
+            watch_id, self._next_id = self._next_id, self._next_id + 1
+        watch = self._watches[watch_id] = _Watch(watch_id, request, follower)
+        self._send(pb.WatchResponse(watch_id=watch_id, created=True))
+        watch.task = self._call.spawn(self._run(watch))
+
+    def _follower_for(self, request: pb.WatchCreateRequest) -> Follower:
+        start = request.start_revision
+        wanted = kv.KvWatch(
+            key=request.key or b"\x00",  # From the first key on, unlike in other requests.
+            range_end=request.range_end,
+            prev_kv=request.prev_kv,
+            start_revision=max(start, 1) if start else self._backend.machine.revision + 1,
+        )
+        follower = Follower(self._call, wanted)
+        first, end = span(wanted.key, wanted.range_end)
+        if first >= end:
+            raise invalid("mvcc: watcher range is empty")
+        if request.watch_id and request.watch_id in self._watches:
+            raise invalid("mvcc: duplicate watch ID provided on the WatchStream")
+        if len(request.filters) > _STEP_EVENTS:
+            raise EtcdError(*errors.TOO_LARGE)
+        check_room(self._call, len(self._watches))
+        return follower
+
+    async def _run(self, watch: _Watch) -> None:
+        follower, pace = watch.follower, Pace(self._backend.member)
+        pace.told(follower.position)
+        try:
+            while True:
+                await self._call.responder.drain()
+                found = follower.read()
+                events = [each for each in found.events if each.type not in watch.filters]
+                if events:
+                    await self._send_events(watch, events, found.revision)
+                    pace.told(follower.position)
+                elif watch.progress and pace.due(follower.position):
+                    self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
+                    pace.told(follower.position)
+                del found, events  # They may be large, and the client slow.
+                waits = follower.position > self._backend.machine.revision
+                await follower.wait(told=not watch.progress or pace.knows(follower.position))
+                if waits:
+                    pace.waited()
+        except HistoryCompacted as error:
+            del self._watches[watch.id]
+            self._send(
+                pb.WatchResponse(
+                    watch_id=watch.id,
+                    canceled=True,
+                    compact_revision=error.first,
+                    cancel_reason=str(error),
+                )
+            )
+            self._end_if_idle()
+
+    async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
+        response = pb.WatchResponse(watch_id=watch.id)
+        self._backend.stamp(response.header, up_to)
+        watch.sending = True
+        for number, found in enumerate(events, 1):
+            event = response.events.add()
+            if found.type == kv.KvWatchEvent.DELETE:
+                event.type = pb.Event.DELETE
+            copy_pair(found.kv, event.kv)
+            if found.HasField("prev"):
+                copy_pair(found.prev, event.prev_kv)
+            if number % _STEP_EVENTS == 0:
+                await asyncio.sleep(0)
+        await self._call.emit(response)
+        watch.sending = False
+        self._sent_up_to = max(self._sent_up_to, events[-1].kv.mod_revision)
+
+    async def _report_progress(self) -> None:
+        """Tell a revision up to which every watch has been sent all its events, and none beyond.
+
+        Clients resume all their watches after it. So while a watch waits for a revision that does
+        not exist yet there is none to tell, and as in etcd the request is dropped.
+        """
+        machine, watches = self._backend.machine, self._watches.values()
+        while all(watch.start <= machine.revision + 1 for watch in watches):
+            revision = min([machine.revision, *(each.follower.reached - 1 for each in watches)])
+            wanted = max(self._progress_wanted, self._sent_up_to)
+            if revision >= wanted and not any(watch.sending for watch in watches):
+                self._send(pb.WatchResponse(watch_id=NO_WATCH), revision)
+                break
+            await asyncio.sleep(_PROGRESS_POLL_SECONDS)
+        self._progress_wanted = 0
+        self._end_if_idle()
+
+
+def check_room(call: Call, of_the_call: int = 0) -> None:
+    """Refuse another task that waits if the call, or a client that only reads, has too many."""
+    account = call.account
+    if of_the_call >= ADMIN_TASKS_MAX or (
+        account.limited and account.running >= ADMIN_TASKS_READER_MAX
+    ):
+        raise EtcdError(*errors.TOO_MANY_REQUESTS)
+
+
+def _cancel_reason(error: AdminError | CommandRefused | EtcdError) -> str:
+    if isinstance(error, AdminError):
+        return errors.from_admin(error).text
+    return str(error)
