@@ -7,12 +7,13 @@ is later than what this node has applied.
 """
 
 from collections.abc import Container, Mapping
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from raft import StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.context import NodeContext
-from raftd.consensus.health import Facts, MemberStatus, in_words, why_no_leader
+from raftd.consensus.health import Facts, MemberStatus, Refusal, in_words, why_no_leader
+from raftd.consensus.sync import Sync
 from raftwire.errors import AdminError, Code
 
 REMOVED_EVENT: Final = "removed from the cluster"
@@ -28,6 +29,31 @@ _ROLES: Final = {
 }
 ROLES: Final = (*_ROLES.values(), "learner", "joining", "removed")
 """Every role that `ClusterView.role` returns."""
+
+
+class Position(NamedTuple):
+    """The figures of the Raft core at one moment, for readers that must not touch the core."""
+
+    term: int
+    first_index: int
+    last_index: int
+    committed: int
+    applied: int
+    uncommitted_bytes: int
+    read_rounds: int  # Heartbeat rounds made for reads since the start.
+
+
+class Reports(Protocol):
+    """What the members say of themselves; see `raftd.consensus.conditions`."""
+
+    def refusals(self) -> dict[int, Refusal]:
+        """Return the members that refuse writes."""
+
+    def unreached(self) -> dict[int, set[int]]:
+        """Return for each member the others that it does not reach."""
+
+    def hurry(self) -> None:
+        """Report to the other members soon: something has changed."""
 
 
 class ClusterView:
@@ -47,6 +73,9 @@ class ClusterView:
         # all have, it takes no part: if its disk was lost, one of them knows.
         self.unmet: set[int] = set()
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
+        self.sync = Sync(context)
+        self.reports: Reports | None = None
+        self._linked: set[int] = set()
 
     @property
     def status(self) -> MemberStatus:
@@ -85,6 +114,19 @@ class ClusterView:
     def configuration(self) -> ConfState:
         """Return the latest configuration that this node has applied or been told of."""
         return self.told or self._raft.prs.to_conf_state()
+
+    def position(self) -> Position:
+        """Return the term and the indexes of this node's log."""
+        raft, log = self._raft, self._raft.raft_log
+        return Position(
+            term=raft.term,
+            first_index=log.first_index(),
+            last_index=log.last_index(),
+            committed=log.committed,
+            applied=log.applied,
+            uncommitted_bytes=raft.uncommitted_size,
+            read_rounds=raft.read_only.rounds_made,
+        )
 
     def summary(self) -> str:
         """Return role, leader and term in one line, for the service manager's status."""
@@ -151,6 +193,12 @@ class ClusterView:
             for voters in (state.voters, state.voters_outgoing)
             if voters
         )
+        linked = {*filter(self.reachable, self._raft.prs.ids())}
+        for member in self._linked - linked:
+            self.sync.forget(member)
+        if linked != self._linked and self.reports is not None:
+            self.reports.hurry()
+        self._linked = linked
 
     def missing(self) -> dict[int, str]:
         """Return the members that are not connected, each with the reason."""
@@ -168,7 +216,8 @@ class ClusterView:
 
     def facts(self) -> Facts:
         """Return what this node knows of leader and majority, to judge the cluster's health."""
-        missing = self.missing()
+        missing, reports = self.missing(), self.reports
+        pending = {change.kind.name for change in self._raft.membership_log}
         return Facts(
             node_id=self.id,
             term=self._raft.term,
@@ -176,6 +225,12 @@ class ClusterView:
             config=self.configuration(),
             leader=self._raft.leader_id,
             missing=missing,
+            lagging=self.sync.lagging(missing),
+            unreached={} if reports is None else reports.unreached(),
+            refusals={} if reports is None else reports.refusals(),
+            stalled_index=self.sync.stalled_index(),
+            # The end of a joint state needs no majority that is not needed already.
+            changing=not pending <= {"FINALIZE", "ROLLBACK"},
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             unmet=tuple(sorted(self.unmet)),
         )
@@ -216,7 +271,9 @@ class ClusterView:
         reason = why_no_leader(facts)
         code = Code.NO_QUORUM if reason.cause in ("no_quorum", "first_start") else Code.NO_LEADER
         text = reason.text
-        if reason.cause == "no_leader" and facts.leader == self.id:
+        if reason.cause == "no_leader" and facts.leader and self.id in facts.lagging:
+            text = f"node {self.id} {facts.lagging[self.id].text}"
+        elif reason.cause == "no_leader" and facts.leader == self.id:
             text = f"node {self.id} leads, but could not serve the request in time"
         elif reason.cause == "no_leader" and facts.leader and facts.leader not in facts.missing:
             text = f"node {self.id} could not pass the request to leader {facts.leader}"

@@ -17,16 +17,17 @@ from raftd.consensus.context import Timer
 from raftd.consensus.health import Refusal
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.quota import Quota
+from raftd.consensus.sync import REPORT_SECONDS
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
 from raftwire.proto.peer_pb2 import Condition
 
-_VALID_SECONDS: Final = 3.5
-"""What a member said counts for this long: it says it again every second."""
 _SMOOTHING: Final = 0.25
 """Weight of the newest round trip in their mean."""
 _TEXT_MAX: Final = 500
 _LOOK_SECONDS: Final = 1.0
+_HURRY_SECONDS: Final = 0.05
+"""The first of the doubling pauses between the reports that follow a change."""
 _CUT_OFF_LOOKS: Final = 3
 """Not at once: members connect to a node that has started one after the other."""
 
@@ -58,6 +59,11 @@ class Conditions:
         self._cut_off = 0  # For how many looks another member has been better connected.
         self._heard: dict[int, _Said] = {}
         self._differing: set[int] = set()
+        self._hurry: Timer | None = None
+        self._stopped = False
+        self.tell: Callable[[], None] = lambda: None
+        """Sends `own` to all members."""
+        node.cluster.reports = self
 
     def heard(self, peer_id: int, condition: Condition) -> None:
         """Take what a member says of itself. Others are not kept: anyone can name any id."""
@@ -70,6 +76,22 @@ class Conditions:
             self._heard[peer_id] = _Said(condition, now, round_trip, ahead)
             if condition.applied == self._applier.index:
                 self._compare(peer_id, condition.digest)
+            self._node.cluster.sync.heard(peer_id, condition.applied, condition.stalled_index)
+            self._node.wake()
+
+    def hurry(self) -> None:
+        """Report several times within the next second, so that health follows a change at once."""
+        if self._hurry is not None:
+            self._hurry.cancel()
+        self._report_after(_HURRY_SECONDS)
+
+    def _report_after(self, pause: float) -> None:
+        def report() -> None:
+            self.tell()
+            self._report_after(2 * pause)
+
+        due = pause < _LOOK_SECONDS / 2 and not self._stopped
+        self._hurry = self._loop.call_at(self._loop.time() + pause, report) if due else None
 
     def _said(self, peer_id: int) -> _Said:
         return self._heard.get(peer_id, _Said(Condition()))
@@ -111,7 +133,7 @@ class Conditions:
         }
 
     def _valid(self) -> dict[int, _Said]:
-        since = self._loop.time() - _VALID_SECONDS
+        since = self._loop.time() - REPORT_SECONDS
         return {peer_id: said for peer_id, said in self._heard.items() if said.at > since}
 
     @property
@@ -127,6 +149,8 @@ class Conditions:
         except Exception as error:
             self._node.fail(error)
             return
+        self._node.cluster.sync.sample()
+        self._node.wake()  # Health also changes with time alone.
         self._look_at_flushes()
         full = self._quota.error
         self._own = None
@@ -151,8 +175,10 @@ class Conditions:
 
     def stop(self) -> None:
         """Look no more."""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._stopped = True
+        for timer in (self._timer, self._hurry):
+            if timer is not None:
+                timer.cancel()
 
     def _look_at_flushes(self) -> None:
         flushes, flushing = self._node.flush_times.count, self._node.flush_waits
@@ -172,6 +198,7 @@ class Conditions:
             refusal=refusal.text,
             advice=refusal.advice,
             reaches=filter(self._node.cluster.reachable, self._node.raft.prs.ids()),
+            stalled_index=self._node.cluster.sync.stalled_index() if self._node.is_leader else 0,
             sent_us=int(now * 1e6),
             echo_us=last_us and last_us + int((now - said.at) * 1e6),
         )

@@ -1,16 +1,22 @@
 """Decides how healthy the cluster is, as one node sees it, why, and what to do about it.
 
 `judge` is the only place that decides this. `raftctl status`, `health`, `wait`, `top` and `doctor`,
-the probes, the metrics and the live page all show its answer.
+the member commands, the probes, the metrics and the live page all show its answer.
+
+"Tolerates N failures" is a promise: whichever N voters stop now, the others take a write. So a
+member counts only if it is connected, in sync (``raftd.consensus.sync``), has room for writes, and
+reaches the other voters that count.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum
 
 from raft import majority
-from raft.eraftpb import ConfState
-from raftd.transport.tls import RENEWAL
+from raft.eraftpb import ConfState, member_ids
+from raftd.consensus.sync import Lag
+from raftd.transport.tls import RENEWAL, time_left
 
 
 class MemberStatus(Enum):
@@ -31,7 +37,7 @@ class State(StrEnum):
     DEGRADED = "degraded"  # It serves reads and writes, but something needs attention.
     READ_ONLY = "read_only"  # It serves reads and refuses writes.
     UNHEALTHY = "unhealthy"
-    """It serves neither: no quorum, no leader, or this node is not a member."""
+    """It serves neither: no quorum, no leader, or this node lags or is not a member."""
 
 
 _ORDER = tuple(State)
@@ -63,6 +69,7 @@ class Health:
     tolerance: int  # Further failures of voters that the cluster survives.
     leader: int  # The leader, if it can be reached and commits entries; 0: there is none.
     reasons: tuple[Reason, ...]  # What is wrong, the worst first; empty if healthy.
+    in_sync: tuple[int, ...] = ()  # The members that count towards the tolerance.
 
     @property
     def ready(self) -> bool:
@@ -82,7 +89,13 @@ class Facts:
     commits: bool = True  # Whether, if it leads, it has committed an entry in its own term.
     # The members it is not connected to, each with the reason.
     missing: Mapping[int, str] = field(default_factory=dict)
-    # What to do about those among them that refuse this node, or that it refuses.
+    # The connected members that do not keep up with the leader, this node included.
+    lagging: Mapping[int, Lag] = field(default_factory=dict)
+    # For each other member, the members that it says it does not reach.
+    unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
+    stalled_index: int = 0  # An entry that has waited too long for its commit; 0: none.
+    changing: bool = False  # The log has an entry that changes the majorities once it is applied.
+    # What to do about the missing members that refuse this node, or that it refuses.
     remedies: Mapping[int, str] = field(default_factory=dict)
     # The first members that a new cluster waits for; empty if it has started.
     unmet: tuple[int, ...] = ()
@@ -93,12 +106,9 @@ class Facts:
     # Entries that are committed and not applied; 0: no limit.
     apply_lag: int = 0
     apply_lag_max: int = 0
-    # Days until each of the TLS files expires; see `RENEWAL`.
+    # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
+    expiring: Mapping[str, int] = field(default_factory=dict)
     expiry: Mapping[str, int] = field(default_factory=dict)
-
-
-EXPIRY_DAYS = 3
-"""A certificate that expires sooner makes the cluster degraded."""
 
 
 def judge(facts: Facts) -> Health:
@@ -108,9 +118,46 @@ def judge(facts: Facts) -> Health:
     leader = _working_leader(facts)
     reasons = sorted(_reasons(facts, leader), key=lambda r: _ORDER.index(r.state), reverse=True)
     state = reasons[0].state if reasons else State.HEALTHY
-    spare = min(len(up) - majority(len(voters)) for voters, up in _majorities(facts))
-    tolerance = 0 if state is State.UNHEALTHY or facts.differing else max(0, spare)
-    return Health(state, tolerance, leader, tuple(reasons))
+    counted = in_sync(facts)
+    spare = min(
+        len(counted & {*voters}) - majority(len(voters)) for voters, _ in _majorities(facts)
+    )
+    serves = state in (State.HEALTHY, State.DEGRADED)
+    tolerance = max(0, spare) if serves and not facts.differing and not facts.changing else 0
+    return Health(state, tolerance, leader, tuple(reasons), tuple(sorted(counted)))
+
+
+def in_sync(facts: Facts) -> set[int]:
+    """Return the members that a majority can rely on."""
+    return {*member_ids(facts.config)} - out_of_sync(facts).keys()
+
+
+def out_of_sync(facts: Facts) -> dict[int, str]:
+    """Return the members that a majority cannot rely on, each with the reason."""
+    found = {member: f"takes no writes: {why.text}" for member, why in facts.refusals.items()}
+    found |= {member: lag.text for member, lag in facts.lagging.items()}
+    found |= {member: f"is not reachable: {why}" for member, why in facts.missing.items()}
+    # Voters that do not reach each other may be unable to elect a leader once this one is gone.
+    while broken := [link for link in _broken_links(facts) if found.keys().isdisjoint(link)]:
+        counts = Counter(member for link in broken for member in link)
+        worst = max(counts, key=lambda member: (counts[member], member != facts.leader, member))
+        other = next(a + b - worst for a, b in broken if worst in (a, b))
+        found[worst] = f"has no link with node {other}"
+    return found
+
+
+def _broken_links(facts: Facts) -> list[tuple[int, int]]:
+    """Return the pairs of voters that this node reaches, and that do not reach each other."""
+    voters = {*facts.config.voters, *facts.config.voters_outgoing} - facts.missing.keys()
+    # A member that lags may not know the other one yet.
+    reporters = voters - facts.lagging.keys()
+    return sorted(
+        {
+            (min(member, other), max(member, other))
+            for member in reporters & facts.unreached.keys()
+            for other in voters.intersection(facts.unreached[member])
+        }
+    )
 
 
 def _majorities(facts: Facts) -> list[tuple[list[int], list[int]]]:
@@ -126,10 +173,65 @@ def _working_leader(facts: Facts) -> int:
     """Return the leader if, as far as this node can tell, it commits entries."""
     if facts.leader == facts.node_id:
         has_quorum = all(len(up) >= majority(len(voters)) for voters, up in _majorities(facts))
-        return facts.leader if facts.commits and has_quorum else 0
-    # A leader without a majority steps down by itself, so a connected one has a majority, also if
-    # this node is not connected to that majority itself.
-    return 0 if facts.leader in facts.missing else facts.leader
+        works = facts.commits and has_quorum
+    else:
+        # A leader without a majority steps down by itself, so a connected one has a majority, also
+        # if this node is not connected to that majority itself.
+        works = facts.leader not in facts.missing
+    return facts.leader if works and _why_no_commits(facts) is None else 0
+
+
+def _why_no_commits(facts: Facts) -> Reason | None:
+    """Return why a leader that is connected to a majority cannot commit; None if it can."""
+    behind = {member: lag.text for member, lag in facts.lagging.items() if lag.blocks_commits}
+    # The leader may reach members that this node does not.
+    lost = facts.missing.keys() & facts.unreached.get(facts.leader, facts.missing)
+    for voters, _ in _majorities(facts):
+        lagging = [voter for voter in voters if voter in behind and voter != facts.leader]
+        able, needed = len({*voters} - lost - {*lagging}), majority(len(voters))
+        if lagging and able < needed:
+            why = [f"node {voter} {behind[voter]}" for voter in lagging]
+            why += [f"node {voter} is not reachable" for voter in voters if voter in lost]
+            return Reason(
+                "no_quorum",
+                State.UNHEALTHY,
+                f"no quorum: {able} of {len(voters)} voters in sync, {needed} needed; "
+                + "; ".join(why),
+                "writes wait until a majority has caught up: stop no member, start those that are "
+                "down, and follow it with `raftctl progress`",
+            )
+    if facts.stalled_index:
+        return Reason(
+            "commit_stalled",
+            State.UNHEALTHY,
+            f"leader {facts.leader} has not committed entry {facts.stalled_index} for seconds",
+            "a majority is connected but does not store entries: `raftctl progress` shows which "
+            "members; check their disks and links",
+        )
+    return None
+
+
+def _lags(facts: Facts) -> Iterator[Reason]:
+    for member, lag in facts.lagging.items():
+        own = member == facts.node_id
+        yield Reason(
+            "catching_up" if own else "member_lagging",
+            State.UNHEALTHY if own else State.DEGRADED,
+            f"node {member} {lag.text}",
+            "stop no other member until it has caught up; follow it with `raftctl progress`. If "
+            "it does not gain, check its disk and link, and --snapshot-rate on the leader",
+        )
+
+
+def _links(facts: Facts) -> Iterator[Reason]:
+    for one, other in _broken_links(facts):
+        yield Reason(
+            "link_down",
+            State.DEGRADED,
+            f"nodes {one} and {other} do not reach each other",
+            f"`raftctl status` on nodes {one} and {other} says why; check the firewall and their "
+            "addresses",
+        )
 
 
 def _outside(facts: Facts) -> Reason:
@@ -138,19 +240,25 @@ def _outside(facts: Facts) -> Reason:
     since = f"since entry {config.config_index} the voters are {voters}"
     if facts.status is MemberStatus.REMOVED:
         return Reason(
-            "removed", State.UNHEALTHY, f"node {node} has been removed from the cluster: {since}",
+            "removed",
+            State.UNHEALTHY,
+            f"node {node} has been removed from the cluster: {since}",
             "stop this node; to use the host again, add a node with a new id and an empty data "
             "directory",
-        )  # fmt: skip
+        )
     if facts.status is MemberStatus.LEFT_OUT:
         return Reason(
-            "left_out", State.UNHEALTHY, f"node {node} is not a member any more: {since}",
+            "left_out",
+            State.UNHEALTHY,
+            f"node {node} is not a member any more: {since}",
             f"add it again, on a member: raftctl member add {node}; or stop it",
-        )  # fmt: skip
+        )
     return Reason(
-        "joining", State.UNHEALTHY, f"node {node} waits to be added to a cluster",
+        "joining",
+        State.UNHEALTHY,
+        f"node {node} waits to be added to a cluster",
         f"on a member: raftctl member add {node}",
-    )  # fmt: skip
+    )
 
 
 def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
@@ -158,12 +266,15 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield why_no_leader(facts)
     else:
         yield from _refusals(facts, leader)
+        yield from _lags(facts)
+        yield from _links(facts)
     for member in facts.differing:
         yield Reason(
-            "data_differs", State.DEGRADED,
+            "data_differs",
+            State.DEGRADED,
             f"the data of node {member} differs from that of node {facts.node_id}",
             "`raftctl verify` compares all members, and says which one to replace",
-        )  # fmt: skip
+        )
     for member, why in sorted(facts.missing.items()):
         advice = _remedy(facts, [member]) or (
             f"start node {member}, or check its address and the network; if its data is lost: "
@@ -178,25 +289,27 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield Reason("member_unreachable", State.DEGRADED, text, advice)
     if facts.config.voters_outgoing:
         yield Reason(
-            "joint", State.DEGRADED,
+            "joint",
+            State.DEGRADED,
             f"a membership change is not finished, since entry {facts.config.begin_index}",
             "`raftctl member status` says what it waits for, and how to finish or to undo it",
-        )  # fmt: skip
+        )
     if 0 < facts.apply_lag_max < facts.apply_lag:
         yield Reason(
-            "apply_lag", State.DEGRADED,
+            "apply_lag",
+            State.DEGRADED,
             f"{facts.apply_lag} entries are committed and not applied on node {facts.node_id}",
             "it catches up by itself, unless its disk or processor is too slow for the load",
-        )  # fmt: skip
-    for what, days in facts.expiry.items():
-        if days < EXPIRY_DAYS:
-            when = f"expires in {days} days; after that" if days >= 0 else "has expired:"
-            yield Reason(
-                "certificate", State.DEGRADED,
-                f"the {what} of node {facts.node_id} {when} connections are refused",
-                f"where the CA's key is: {RENEWAL[what].format(node=facts.node_id)}; copy the "
-                "files to this host, then raftctl reload; no restart is needed",
-            )  # fmt: skip
+        )
+    for what, seconds in facts.expiring.items():
+        when = f"expires in {time_left(seconds)}; after that" if seconds > 0 else "has expired:"
+        yield Reason(
+            "certificate",
+            State.DEGRADED,
+            f"the {what} of node {facts.node_id} {when} connections are refused",
+            f"where the CA's key is: {RENEWAL[what].format(node=facts.node_id)}; copy the "
+            "files to this host, then raftctl reload; no restart is needed",
+        )
 
 
 def _refusals(facts: Facts, leader: int) -> Iterator[Reason]:
@@ -232,24 +345,31 @@ def why_no_leader(facts: Facts) -> Reason:
     if facts.unmet:
         waits_for = {peer: facts.missing.get(peer, "connected") for peer in facts.unmet}
         return Reason(
-            "first_start", State.UNHEALTHY,
+            "first_start",
+            State.UNHEALTHY,
             f"a new cluster starts when all its first members have met; missing: "
             f"{in_words(waits_for)}",
-            _remedy(facts, facts.unmet) or
-            "start the missing members; if this cluster existed before, the data of this node is "
-            "lost, or its disk is not mounted: check --data-dir",
-        )  # fmt: skip
+            _remedy(facts, facts.unmet)
+            or "start the missing members; if this cluster existed before, the data of this node "
+            "is lost, or its disk is not mounted: check --data-dir",
+        )
     majorities = _majorities(facts)
     short = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
+    if not short and facts.leader and facts.leader not in facts.missing:
+        stuck = _why_no_commits(facts)
+        if stuck is not None:
+            return stuck
     if not short:
         text = f"there is no leader in term {facts.term}"
         if facts.leader in facts.missing:
             text = f"leader {facts.leader} is not reachable: {facts.missing[facts.leader]}"
         return Reason(
-            "no_leader", State.UNHEALTHY, text,
+            "no_leader",
+            State.UNHEALTHY,
+            text,
             "an election takes a few seconds; if it does not end, check that every member can "
             "connect to every other: raftctl status on each",
-        )  # fmt: skip
+        )
     missing = {
         member: why
         for member, why in sorted(facts.missing.items())
@@ -268,11 +388,15 @@ def why_no_leader(facts: Facts) -> Reason:
     )
     if joint and short == majorities[:1]:
         return Reason(
-            "no_quorum", State.UNHEALTHY, f"{text}; the new voters of a membership change are down",
+            "no_quorum",
+            State.UNHEALTHY,
+            f"{text}; the new voters of a membership change are down",
             f"undo the change with `raftctl member abort`, or start nodes {gone}",
-        )  # fmt: skip
+        )
     return Reason(
-        "no_quorum", State.UNHEALTHY, text,
-        _remedy(facts, missing) or
-        f"start nodes {gone}; only if a majority is lost permanently, follow raftctl-recover(1)",
-    )  # fmt: skip
+        "no_quorum",
+        State.UNHEALTHY,
+        text,
+        _remedy(facts, missing)
+        or f"start nodes {gone}; only if a majority is lost permanently, follow raftctl-recover(1)",
+    )

@@ -10,7 +10,7 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped, majority
 from raft.eraftpb import ConfState, member_ids
-from raftd.consensus.health import MemberStatus
+from raftd.consensus.health import MemberStatus, out_of_sync
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import LOOK_SECONDS, PlannedChange, in_words, win_for_rollback
@@ -95,8 +95,8 @@ class Membership:
         else:
             target = self._target(request, now)
             addresses = self._addresses(request, target.ids - member_ids(now))
-            missing = self._node.cluster.missing_voters()
-            unreachable = {k: why for k, why in missing.items() if k in target.voters}
+            missing = self._node.cluster.missing()
+            unreachable = {k: why for k, why in missing.items() if k in target.future_voters}
             reply = self._checked(request, now, target, addresses, unreachable)
         reply.dry_run = True
         return reply
@@ -157,7 +157,7 @@ class Membership:
         if request.kind == Kind.PROMOTE and not request.wait:
             await self._require_caught_up(request.id, deadline)
         addresses = self._addresses(request, target.ids - known)
-        unreachable = await self._reach.unreachable(target.voters | addresses.keys(), addresses)
+        unreachable = await self._reach.unreachable({*target.future_voters, *addresses}, addresses)
         reply = self._checked(request, before, target, addresses, unreachable)
         plan = MemberChangeRequest()
         plan.CopyFrom(request)
@@ -193,15 +193,20 @@ class Membership:
         unreachable: Mapping[int, str],
     ) -> MemberChangeReply:
         """Return the answer to a change as known before it begins; AdminError if it is unsafe."""
+        facts = self._node.cluster.facts()
+        uncounted = out_of_sync(facts)
+        # A new voter catches up before it votes, unless the request skips that.
+        late = {k: why for k, why in uncounted.items() if k in before.voters or request.unsafe}
+        unproven = target.voters - member_ids(before) if request.unsafe else ()
         reply = MemberChangeReply(
             phase=self.phase,
             before=configuration_message(before),
             after=configuration_message(target.state()),
-            quorum_before=quorum_of(before.voters, self._node.cluster.missing_voters()),
-            quorum_after=quorum_of(target.voters, unreachable),
+            quorum_before=quorum_of(before.voters, facts.missing, uncounted),
+            quorum_after=quorum_of(target.future_voters, unreachable, {*late, *unproven}),
             leader_leaves=self._node.id not in target.voters,
         )
-        _warn(reply, target, unreachable)
+        _warn(reply, target.future_voters, unreachable, late)
         # A change that is recorded continues in any case, and waits for the nodes that it needs.
         if not request.unsafe and not self._is_planned(request):
             require_majority(target.voters, unreachable)
@@ -363,10 +368,12 @@ class Membership:
         after = ConfState(voters=before.voters, learners=[*before.learners, *before.learners_next])
         if request.kind == Kind.ABORT:
             after = ConfState(voters=before.voters_outgoing, learners=before.learners_outgoing)
+        facts = self._node.cluster.facts()
         return MemberChangeReply(
             phase=self.phase,
             before=configuration_message(before),
             after=configuration_message(after),
+            quorum_after=quorum_of(after.voters, facts.missing, out_of_sync(facts)),
             leader_leaves=self._node.id not in after.voters,
         )
 
@@ -387,6 +394,8 @@ class Membership:
             if not reached(request, now) and self._node.cluster.status is not MemberStatus.REMOVED:
                 raise _ended_otherwise(now)
             self._filled(reply)
+            if request.kind == Kind.ADD and request.wait and reply.HasField("quorum_after"):
+                self._recount(reply, now)
 
     async def ended(
         self, request: MemberChangeRequest, before: ConfState, deadline: float
@@ -461,6 +470,17 @@ class Membership:
         self._set_addresses(reply, member_ids(state), {})
         return reply
 
+    def _recount(self, reply: MemberChangeReply, state: ConfState) -> None:
+        """Count the majority again: a node may have been started only after it was added."""
+        facts = self._node.cluster.facts()
+        voters = {*state.voters, *state.awaiting_promotion}
+        # The leader has just seen the new voters catch up; their reports may not be here yet.
+        late = {k: why for k, why in out_of_sync(facts).items() if k in reply.before.voters}
+        missing = {k: why for k, why in facts.missing.items() if k in voters}
+        reply.quorum_after.CopyFrom(quorum_of(voters, missing, late))
+        del reply.warnings[:]
+        _warn(reply, voters, missing, late)
+
 
 def _left(deadline: float) -> float:
     return deadline - asyncio.get_running_loop().time()
@@ -515,8 +535,13 @@ def _require_new_voters(new: Collection[int], unreachable: Mapping[int, str]) ->
         )
 
 
-def _warn(reply: MemberChangeReply, target: Target, unreachable: Mapping[int, str]) -> None:
-    voters = len(target.voters)
+def _warn(
+    reply: MemberChangeReply,
+    ids: Collection[int],
+    unreachable: Mapping[int, str],
+    late: Mapping[int, str],
+) -> None:
+    voters = len(ids)
     if voters - majority(voters) == 0:
         reply.warnings.append(
             f"{voters} voter{'s' if voters > 1 else ''}: the new configuration tolerates no failure"
@@ -527,6 +552,11 @@ def _warn(reply: MemberChangeReply, target: Target, unreachable: Mapping[int, st
         reply.warnings.append("the leader leaves: leadership is handed over first")
     reply.warnings.extend(
         f"node {node_id} does not answer: {why}" for node_id, why in unreachable.items()
+    )
+    reply.warnings.extend(
+        f"node {node_id} {why}"
+        for node_id, why in sorted(late.items())
+        if node_id in ids and node_id not in unreachable
     )
 
 

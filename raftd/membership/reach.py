@@ -59,12 +59,19 @@ class Reach:
         return {node_id: reason for node_id, reason in zip(unsure, answers, strict=True) if reason}
 
 
-def quorum_of(voters: Collection[int], unreachable: Collection[int]) -> Quorum:
-    """Return a majority, and what is left of it without the nodes that cannot be reached."""
+def quorum_of(
+    voters: Collection[int], unreachable: Collection[int], out_of_sync: Collection[int] = ()
+) -> Quorum:
+    """Return a majority, and how many voters beyond it are reachable and in sync."""
     count = len(voters)
     needed, reachable = majority(count), len({*voters} - {*unreachable})
+    in_sync = len({*voters} - {*unreachable} - {*out_of_sync})
     return Quorum(
-        voters=count, needed=needed, reachable=reachable, tolerance=max(0, reachable - needed)
+        voters=count,
+        needed=needed,
+        reachable=reachable,
+        in_sync=in_sync,
+        tolerance=max(0, in_sync - needed),
     )
 
 

@@ -26,6 +26,11 @@ class Target:
         """All members."""
         return self.voters | self.learners
 
+    @property
+    def future_voters(self) -> frozenset[int]:
+        """The voters once the learners that are to be promoted have caught up."""
+        return self.voters | self.promotable
+
     def state(self) -> ConfState:
         """Return the target as Raft's message."""
         return ConfState(

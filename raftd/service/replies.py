@@ -5,7 +5,7 @@ They come from this node's memory, so they can be made without a leader or a quo
 
 import os
 import resource
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from raft import ProgressState, majority
@@ -71,6 +71,10 @@ def status_reply(member: Member) -> pb.StatusReply:
     times = node.proposals.times
     reply.propose.p50_ms, reply.propose.p99_ms = (1000 * times.percentile(f) for f in (0.5, 0.99))
     reply.propose.count = times.count
+    times = member.apply_times
+    reply.apply.p50_ms, reply.apply.p99_ms = (1000 * times.percentile(f) for f in (0.5, 0.99))
+    reply.apply.count = times.count
+    reply.versions.CopyFrom(_versions(member))
     limits = reply.limits
     limits.pending, limits.pending_max = len(node.proposals), config.max_pending
     limits.apply_lag = max(0, log.committed - log.applied)
@@ -92,9 +96,28 @@ def status_reply(member: Member) -> pb.StatusReply:
         reply.tls.ca_not_after_ms = material.ends["CA certificate"]
         reply.tls.crl_not_after_ms = material.ends["revocation list"]
         reply.tls.client_ca_not_after_ms = material.ends["client CA certificate"]
+        reply.tls.due.update(material.due(reply.now_ms))
         reply.tls.loaded_ms = material.loaded_ms
         reply.tls.error = member.security.error
     return reply
+
+
+def _versions(member: Member) -> pb.VersionStatus:
+    versions, obstacles = member.versions, member.versions.obstacles()
+    return pb.VersionStatus(
+        cluster_version=versions.current,
+        cluster_version_max=versions.of(member.consensus.id).supported,
+        members=[
+            pb.MemberVersion(
+                id=node_id,
+                version=announced.software,
+                cluster_version_max=announced.supported,
+                cluster_version_allowed=announced.allowed,
+                obstacle=obstacles.get(node_id, ""),
+            )
+            for node_id, announced in versions.members().items()
+        ],
+    )
 
 
 def resident_bytes() -> int:
@@ -131,6 +154,7 @@ def health_message(found: health.Health) -> pb.Health:
     return pb.Health(
         state=found.state,
         tolerance=found.tolerance,
+        in_sync=found.in_sync,
         reasons=[
             pb.HealthReason(cause=r.cause, state=r.state, text=r.text, advice=r.advice)
             for r in found.reasons
@@ -213,12 +237,12 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
             self=node_id == node.id,
         )
         if node_id == node.id:
-            row.version = __version__
+            row.version, row.client_url = __version__, member.config.client_url
         elif link is not None:
             row.reachable = link.state.reachable
             row.since_ms = int((now - link.state.since) * 1000)
             row.error = link.state.error
-            row.version = link.state.version
+            row.version, row.client_url = link.state.version, link.state.client_url
         reply.members.append(row)
     return reply
 
@@ -240,8 +264,9 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     groups = [("incoming", state.voters)]
     if state.voters_outgoing:
         groups.append(("outgoing", state.voters_outgoing))
+    out_of_sync = health.out_of_sync(node.cluster.facts())
     for name, voters in groups:
-        acked = [v for v in sorted(voters) if _acked(member, v, pending)]
+        acked = [v for v in sorted(voters) if _acked(member, v, pending, out_of_sync)]
         needed = majority(len(voters)) if voters else 0
         reply.majorities.append(
             pb.Majority(
@@ -264,7 +289,8 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         reply.waits_for[node_id] = planned.lag(node_id) or "is about to be promoted"
     reply.waits_for.update(planned.waits_for)
     if node.cluster.status is MemberStatus.MEMBER:
-        reply.advice = _advice(phase, reply)
+        running = {k: why for k, why in out_of_sync.items() if k not in node.cluster.missing()}
+        reply.advice = _advice(phase, reply, running)
     else:
         reason = member.health().reasons[0]
         reply.advice = f"{reason.text}; {reason.advice}"
@@ -272,18 +298,25 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     return reply
 
 
-def _acked(member: Member, node_id: int, pending: int) -> bool:
+def _acked(member: Member, node_id: int, pending: int, out_of_sync: Container[int]) -> bool:
     node = member.consensus
     if pending and node.is_leader:
         progress = node.raft.prs.get(node_id)
         return progress is not None and progress.matched >= pending
-    return node_id == node.id or node.cluster.reachable(node_id)
+    return node_id not in out_of_sync and (node_id == node.id or node.cluster.reachable(node_id))
 
 
-def _advice(phase: str, reply: pb.MemberStatusReply) -> str:
+def _advice(phase: str, reply: pb.MemberStatusReply, lagging: Mapping[int, str]) -> str:
+    """Return the next step; ``lagging``: the members that run, but do not count."""
     stuck = [m for m in reply.majorities if not m.satisfied]
     missing = sorted({member for m in stuck for member in m.missing})
     names = ", ".join(map(str, missing))
+    if late := [f"node {member} {lagging[member]}" for member in missing if member in lagging]:
+        down = ", ".join(str(member) for member in missing if member not in lagging)
+        steps = ["wait, and follow it with `raftctl progress`"]
+        steps += [f"start nodes {down}"] if down else []
+        steps += ["undo the change with `raftctl member abort`"] if phase == "joint" else []
+        return f"a majority is missing: {'; '.join(late)}; {', or '.join(steps)}"
     if phase == "joint" and not stuck:
         return "finish it with `raftctl member finalize`, or undo it with `raftctl member abort`"
     if phase == "joint" and stuck:

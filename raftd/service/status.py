@@ -73,6 +73,8 @@ class StatusService(Subject):
             version=__version__,
             state_machine=self._member.identity.state_machine,
             access=caller.user.role,
+            cluster_version=self._member.versions.current,
+            state_machines=sorted(self._member.applier.hosted),
         )
 
     async def _status(self, caller: Caller, request: Request) -> Message:
@@ -96,7 +98,7 @@ class StatusService(Subject):
 
     async def _health(self, caller: Caller, request: Request) -> Message:
         found = self._member.health(request.health.max_lag)
-        return pb.HealthReply(health=replies.health_message(found), ready=found.ready)
+        return pb.HealthReply(health=replies.health_message(found), ready=found.ready, live=True)
 
     async def _member_list(self, caller: Caller, request: Request) -> pb.MemberListReply:
         return replies.member_list_reply(self._member)

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from raft.eraftpb import AddLearnerNode, MsgAppendResponse, MsgHeartbeatResponse
-from raftd.consensus.health import MemberStatus
+from raftd.consensus.health import Facts, MemberStatus
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.membership.change import Membership
@@ -50,7 +50,10 @@ class Engine:
     told = log = None
     status = MemberStatus.MEMBER
     settings = ClusterSettings()
-    missing_voters = dict[int, str]
+    missing = dict[int, str]
+
+    def facts(self) -> Facts:
+        return Facts(self.id, self.raft.term, self.status, self.raft.prs.to_conf_state())
 
     def reachable(self, node_id: int) -> bool:
         return True
