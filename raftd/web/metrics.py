@@ -9,14 +9,16 @@ import resource
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import Any, Final
 
+from raft.eraftpb import member_ids
 from raftd.consensus.cluster_view import ROLES
 from raftd.consensus.health import State
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
 from raftd.service.replies import progress_reply, resident_bytes
-from raftd.telemetry.timing import Durations
+from raftd.telemetry.timing import Durations, now_ms
 from raftd.version import __version__
 
 Samples = float | Mapping[Any, float] | Durations
@@ -38,14 +40,17 @@ _HELP: Final = {
     "raftd_commit_index": "Last entry known to be committed.",
     "raftd_applied_index": "Last entry applied.",
     "raftd_apply_lag": "Entries committed and not applied.",
-    "raftd_event_loop_stalls_total": "Times the process stood still.",
+    "raftd_event_loop_stalls_total": "Times the process stalled.",
     "raftd_watchdog_withheld_total": "Times the watchdog was not fed.",
     "raftd_members{role}": "Members by role.",
-    "raftd_joint": "Whether a membership change is under way.",
+    "raftd_joint": "Whether a membership change is in progress.",
     "raftd_config_index": "The entry that made the configuration.",
     "raftd_health{state}": "The cluster's health, as this node sees it.",
     "raftd_health_reason{cause}": "What is wrong with the cluster: how often each cause applies.",
     "raftd_failure_tolerance": "Further failures of voters that the cluster survives.",
+    "raftd_member_in_sync{member}": "Whether a member keeps up, and counts towards the tolerance.",
+    "raftd_cluster_version": "The cluster version.",
+    "raftd_cluster_version_obstacles": "Members that keep it below the highest this node supports.",
     "raftd_proposals_total{outcome}": "Proposals of this node's clients.",
     "raftd_proposals_forwarded_total": "Proposals sent to the leader.",
     "raftd_proposals_pending": "Proposals without an answer.",
@@ -66,17 +71,17 @@ _HELP: Final = {
     "raftd_peer_clock_ahead_seconds{peer}": "How far a member's clock is ahead of this node's.",
     "raftd_messages_dropped_total": "Messages dropped for want of a link.",
     "raftd_peer_match_index{peer}": "Last entry known to be on a member.",
-    "raftd_peer_lag_entries{peer}": "Entries that a member is behind the leader.",
+    "raftd_peer_lag_entries{peer}": "Entries that a member lags behind the leader.",
     "raftd_peer_inflight_messages{peer}": "Appends sent and not answered.",
     "raftd_peer_progress{peer,state}": "How entries are sent: probe, replicate or snapshot.",
-    "raftd_peer_snapshot_sent_bytes{peer}": "Bytes sent of the snapshot under way.",
+    "raftd_peer_snapshot_sent_bytes{peer}": "Bytes sent of the snapshot in flight.",
     "raftd_snapshot_index": "Last entry in the newest snapshot.",
     "raftd_snapshot_bytes": "Size of the newest snapshot.",
     "raftd_snapshot_age_seconds": "Its age.",
     "raftd_storage_bytes": "Size of the data on disk.",
     "raftd_storage_free_bytes": "Free space on its file system.",
     "raftd_storage_quota_bytes": "The limit --quota; 0: none.",
-    "raftd_storage_full": "Whether this node has no room for writes.",
+    "raftd_storage_full": "Whether this node has no free space for writes.",
     "raftd_sessions": "Idempotency keys remembered.",
     "raftd_refused_connections_total{reason}": "Connections from peers refused or closed.",
     "raftd_refused_messages_total{reason}": "Raft messages refused.",
@@ -84,9 +89,14 @@ _HELP: Final = {
     "raftd_tls_not_after_seconds": "When the certificate expires, seconds since 1970.",
     "raftd_tls_ca_not_after_seconds": "When the first CA expires, seconds since 1970.",
     "raftd_tls_crl_not_after_seconds": "When the revocation list expires, seconds since 1970.",
+    "raftd_tls_client_ca_not_after_seconds": "When the clients' CA expires, seconds since 1970.",
+    "raftd_tls_renewal_due": "TLS files in the last quarter of their life, or its last 30 days.",
+    "raftd_tls_expiring": "TLS files in the last tenth of their life, or its last 3 days.",
     "raftd_tls_reload_failed": "Whether newer TLS files could not be used.",
     "process_cpu_seconds_total": "Processor time used.",
     "process_resident_memory_bytes": "Resident memory.",
+    "process_virtual_memory_bytes": "Virtual memory.",
+    "process_start_time_seconds": "When the process started, seconds since 1970.",
     "process_max_fds": "Descriptors allowed.",
     "process_open_fds": "Descriptors open.",
 }
@@ -101,7 +111,7 @@ def _lines(name: str, samples: Samples) -> Iterator[str]:
     if isinstance(samples, Durations):
         yield f"# TYPE {name} histogram"
         for bound, count in samples.cumulative():
-            yield f'{name}_bucket{{le="{bound}"}} {count:g}'
+            yield f'{name}_bucket{{le="{bound}"}} {count:.0f}'
         yield f"{name}_count {samples.count}"
         yield f"{name}_sum {samples.total!r}"
         return
@@ -144,8 +154,8 @@ class Metrics:
     def _node(self) -> dict[str, Samples]:
         member = self._member
         node, identity = member.consensus, member.identity
-        raft, counters = node.raft, node.counters
-        log, cluster = raft.raft_log, identity.cluster_id.hex()
+        log, counters = node.cluster.position(), node.counters
+        cluster = identity.cluster_id.hex()
         build = (__version__, node.id, cluster, identity.state_machine, member.loop_name)
         return {
             "raftd_build_info": {build: 1},
@@ -156,9 +166,9 @@ class Metrics:
             "raftd_role": _one_of(ROLES, node.cluster.role),
             "raftd_leader_changes_total": counters.leader_changes,
             "raftd_elections_total": counters.elections,
-            "raftd_term": raft.term,
-            "raftd_first_index": log.first_index(),
-            "raftd_last_index": log.last_index(),
+            "raftd_term": log.term,
+            "raftd_first_index": log.first_index,
+            "raftd_last_index": log.last_index,
             "raftd_commit_index": log.committed,
             "raftd_applied_index": log.applied,
             "raftd_apply_lag": log.committed - log.applied,
@@ -167,7 +177,8 @@ class Metrics:
         }
 
     def _cluster(self) -> dict[str, Samples]:
-        state, health = self._member.consensus.raft.prs.to_conf_state(), self._member.health()
+        state, health = self._member.consensus.cluster.configuration(), self._member.health()
+        versions = self._member.versions
         voters = len({*state.voters, *state.voters_outgoing})
         return {
             "raftd_members": {"voter": voters, "learner": len(state.learners)},
@@ -176,11 +187,14 @@ class Metrics:
             "raftd_health": _one_of(State, health.state),
             "raftd_health_reason": Counter(reason.cause for reason in health.reasons),
             "raftd_failure_tolerance": health.tolerance,
+            "raftd_member_in_sync": {n: n in health.in_sync for n in sorted(member_ids(state))},
+            "raftd_cluster_version": versions.current,
+            "raftd_cluster_version_obstacles": len(versions.obstacles()),
         }
 
     def _requests(self) -> dict[str, Samples]:
         member, node = self._member, self._member.consensus
-        counters = node.counters
+        counters, position = node.counters, node.cluster.position()
         return {
             "raftd_proposals_total": {
                 "applied": counters.proposals_applied,
@@ -192,8 +206,8 @@ class Metrics:
             "raftd_proposals_pending_max": member.config.max_pending,
             "raftd_window": {"proposals": node.proposals.window, "reads": node.reads.window},
             "raftd_reads_total": counters.reads,
-            "raftd_read_rounds_total": node.raft.read_only.rounds_made,
-            "raftd_uncommitted_bytes": node.raft.uncommitted_size,
+            "raftd_read_rounds_total": position.read_rounds,
+            "raftd_uncommitted_bytes": position.uncommitted_bytes,
             "raftd_fsync_duration_seconds": node.flush_times,
             "raftd_apply_duration_seconds": member.apply_times,
             "raftd_propose_duration_seconds": node.proposals.times,
@@ -267,7 +281,13 @@ class Metrics:
         }
         if end_ms := material.ends["revocation list"]:
             found["raftd_tls_crl_not_after_seconds"] = end_ms / 1000
-        return found | {"raftd_tls_reload_failed": bool(security.error)}
+        if end_ms := material.ends["client CA certificate"]:
+            found["raftd_tls_client_ca_not_after_seconds"] = end_ms / 1000
+        return found | {
+            "raftd_tls_renewal_due": len(material.due(now_ms())),
+            "raftd_tls_expiring": len(material.expiring(now_ms())),
+            "raftd_tls_reload_failed": bool(security.error),
+        }
 
 
 def _process() -> dict[str, Samples]:
@@ -279,5 +299,10 @@ def _process() -> dict[str, Samples]:
         "process_max_fds": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
     }
     if os.path.isdir("/proc/self/fd"):
+        # After the name of the program, which may contain anything, comes field 3 of proc(5).
+        stat = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+        age = time.clock_gettime(time.CLOCK_BOOTTIME) - int(stat[19]) / os.sysconf("SC_CLK_TCK")
+        found["process_start_time_seconds"] = round(time.time() - age, 1)
+        found["process_virtual_memory_bytes"] = int(stat[20])
         found["process_open_fds"] = len(os.listdir("/proc/self/fd"))
     return found

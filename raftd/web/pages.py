@@ -1,10 +1,9 @@
 """What the HTTP port serves: metrics, probes, and a live page of the cluster.
 
 ``/livez`` concerns this process alone: a node without a quorum must not be restarted. ``/readyz``
-says whether the node serves reads and writes; it fails as soon as a stop begins.
+says whether the node is in sync and serves reads and writes; it fails as soon as a stop begins.
 """
 
-import asyncio
 import base64
 import hashlib
 import ipaddress
@@ -13,54 +12,15 @@ import re
 import socket
 from collections.abc import Callable
 from importlib import resources
-from typing import Any, Final
+from typing import Final
 
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
-from raftd.service.status import cluster_status, leader_progress
-from raftd.telemetry.events import EventLog
+from raftd.web.overview import Overview as Overview
 from raftd.web.server import Answer, Request
-from raftwire.message_json import to_dict
 
-_PATHS: Final = ("/", "/livez", "/metrics", "/readyz", "/status.json")
+_PATHS: Final = ("/", "/livez", "/metrics", "/readyz", "/status", "/status.json")
 _METRICS_KIND: Final = "text/plain; version=0.0.4; charset=utf-8"
-
-KEPT_SECONDS: Final = 0.9
-"""How long the answers of other members are kept: every open page asks once a second."""
-ASK_SECONDS: Final = 0.7
-EVENTS: Final = 60
-
-
-class Overview:
-    """Gathers the data of the live page: answers of the admin protocol, as raftctl shows them."""
-
-    def __init__(self, member: Member, events: EventLog) -> None:
-        self._member = member
-        self._events = events
-        self._asked = -KEPT_SECONDS
-        self._asking: asyncio.Task[None] | None = None
-        self._found: dict[str, Any] = {}
-
-    async def get(self) -> dict[str, Any]:
-        """Return ``status``, ``progress`` and ``events``."""
-        if self._member.loop.time() - self._asked >= KEPT_SECONDS:
-            if self._asking is None:
-                self._asking = self._member.loop.create_task(self._ask())
-            # Shielded: the client that asked first may be gone before the others.
-            await asyncio.shield(self._asking)
-        events = [event._asdict() for event in self._events.after(0)[-EVENTS:]]
-        return {**self._found, "events": events}
-
-    async def _ask(self) -> None:
-        try:
-            status, progress = await asyncio.gather(
-                cluster_status(self._member, ASK_SECONDS),
-                leader_progress(self._member, ASK_SECONDS),
-            )
-            self._found = {"status": to_dict(status), "progress": to_dict(progress)}
-            self._asked = self._member.loop.time()
-        finally:
-            self._asking = None
 
 
 class Pages:
@@ -82,7 +42,7 @@ class Pages:
         if request.method not in ("GET", "HEAD"):
             return Answer(405, b"only GET\n", headers={"Allow": "GET, HEAD"})
         host = _host(request.headers.get("host", ""))
-        if request.path in ("/", "/status.json") and not self._is_own(host):
+        if request.path in ("/", "/status", "/status.json") and not self._is_own(host):
             # A page on the internet whose name was made to lead here could read this one.
             return Answer(421, b"use this host's address, or the name in --advertise\n")
         match request.path:
@@ -96,7 +56,7 @@ class Pages:
                 return Answer(200, self._metrics().encode(), _METRICS_KIND)
             case "/readyz":
                 return self._ready()
-            case "/status.json":
+            case "/status" | "/status.json":
                 shown = await self._overview.get()
                 return Answer(200, json.dumps(shown).encode(), "application/json")
         return Answer(200, self._page, "text/html; charset=utf-8", self._policy)

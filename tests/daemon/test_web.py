@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import gc
 import http.client
@@ -12,18 +13,24 @@ import select
 import signal
 import socket
 import subprocess
+import time
+import zlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from man.tools.tables import metric_names
 from raftctl.ports import free_port
+from raftd.telemetry.events import Event, EventLog
 from raftd.telemetry.logger import new_log
+from raftd.telemetry.timing import Durations
+from raftd.web import metrics
+from raftd.web.overview import is_public, public_event
 from raftd.web.pages import load_page
 from raftd.web.server import Answer, HttpServer, Limits, Request
 from tests.harness.ctl import run_ctl
@@ -459,7 +466,7 @@ def test_the_page_has_the_data_of_raftctl_status(cluster: Watched) -> None:
     assert shown["status"]["health"] == told["health"]
     assert shown["status"]["leader"] == leader
     assert {row["state"] for row in shown["progress"]["rows"]} == {"self", "replicate"}
-    assert {"name", "kind", "level", "fields", "time_ms", "sequence"} == set(shown["events"][0])
+    assert set(shown["events"][0]) == {*Event._fields, "text"}
 
 
 @pytest.fixture(scope="module")
@@ -533,5 +540,66 @@ def test_the_page_is_drawn_in_both_schemes(cluster: Watched, profile: Path, sche
     options = ["--blink-settings=preferredColorScheme=" + ("0" if scheme == "dark" else "1")]
     options += [f"--screenshot={picture}", "--window-size=1200,900", "--hide-scrollbars"]
     browse(f"http://127.0.0.1:{cluster.web[1].port}/", profile, *options)
-    assert picture.read_bytes().startswith(b"\x89PNG")
     assert picture.stat().st_size > 20_000
+    assert (max(corner(picture.read_bytes())) < 64) == (scheme == "dark")
+
+
+def corner(png: bytes) -> bytes:
+    """Return red, green and blue of the first pixel, which no filter of PNG changes."""
+    return zlib.decompressobj().decompress(png[png.index(b"IDAT") + 4 :], 4)[1:]
+
+
+def test_each_scheme_defines_every_colour_with_enough_contrast() -> None:
+    page = load_page()[0].decode()
+    light_css, _, rest = page.partition("@media (prefers-color-scheme: dark)")
+    light, dark = (
+        dict(re.findall(r"--([\w-]+): #(\w{6})", css))
+        for css in (light_css, rest.partition("}")[0])
+    )
+    assert light.keys() == dark.keys() >= {"page", "card", "text"}
+
+    def luminance(colour: str) -> float:
+        red, green, blue = ((part / 255) ** 2.2 for part in bytes.fromhex(colour))
+        return 0.2126 * red + 0.7152 * green + 0.0722 * blue + 0.05
+
+    for name in ("text", "dim", "accent", "good", "warn", "bad"):
+        assert luminance(light["card"]) / luminance(light[name]) > 4, name
+        assert luminance(dark[name]) / luminance(dark["card"]) > 4, name
+
+
+def test_the_port_shows_nothing_that_clients_wrote() -> None:
+    port = free_port()
+    client_port = ["--client-listen", f"127.0.0.1:{port}", "--insecure-clients"]
+    with Watched(1, "--state-machine", "kv", *client_port) as cluster:
+        cluster.start()
+        key = base64.b64encode(b"secret-key").decode()
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as remote:
+            remote.request("POST", "/v3/kv/put", json.dumps({"key": key, "value": key}))
+            assert remote.getresponse().status == 200
+        with cluster.client() as client:
+            client.kv.put("secret-local", "secret-value", idempotency_key="secret-id")
+            assert "secret-key" in str(list(client.events()))
+        for path in ("/", "/status", "/status.json", "/metrics", "/readyz", "/livez"):
+            status, body, _ = cluster.web[1].get(path)
+            assert (status, b"secret" in body, key.encode() in body) == (200, False, False), path
+
+
+def test_an_event_that_may_quote_data_is_shown_without_its_text() -> None:
+    events = EventLog(lambda: 0)
+    events.take("the state machine failed at a query", "error", {"index": 7, "reason": "secret"})
+    events.take("an event of a later release", "info", {"key": "secret"})
+    assert [public_event(e)["text"] for e in events.after(0) if is_public(e)] == ["index=7"]
+
+
+def test_large_counts_of_a_histogram_keep_every_digit() -> None:
+    durations = Durations()
+    with patch.object(Durations, "cumulative", lambda _: [("+Inf", 1_234_567)]):
+        lines = list(metrics._lines("raftd_fsync_duration_seconds", durations))
+    assert 'raftd_fsync_duration_seconds_bucket{le="+Inf"} 1234567' in lines
+
+
+def test_the_start_time_is_that_of_the_process(cluster: Watched) -> None:
+    found = cluster.web[1].metrics()
+    serving_since = time.time() - found["raftd_uptime_seconds",]
+    assert serving_since - 300 < found["process_start_time_seconds",] < serving_since + 1
+    assert found["process_virtual_memory_bytes",] > found["process_resident_memory_bytes",]

@@ -4,7 +4,7 @@ groups:
   - name: raftd
     rules:
       - alert: RaftdServesNothing
-        expr: raftd_health_reason{cause=~"no_quorum|no_leader"} > 0
+        expr: raftd_health_reason{cause=~"no_quorum|no_leader|commit_stalled"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -36,7 +36,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The next failure of a voter stops the cluster of {{ $labels.instance }}"
-          description: "raftctl health says which node is missing, and how to replace it."
+          description: "raftctl health says which node is missing or lags, and what to do."
+      - alert: RaftdMemberLags
+        expr: raftd_health_reason{cause=~"catching_up|link_down"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not keep up, or two voters do not reach each other"
+          description: "raftctl health says which; raftctl progress shows whether it gains."
       - alert: RaftdMemberFull
         expr: raftd_health_reason{cause="member_full"} > 0
         for: 5m
@@ -45,10 +52,10 @@ groups:
           summary: "A member of the cluster of {{ $labels.instance }} has no room for writes"
           description: "raftctl health says which one, and which limit it has reached."
       - alert: RaftdCertificateEnds
-        expr: (raftd_tls_not_after_seconds < time() + 14 * 86400) or (raftd_tls_ca_not_after_seconds < time() + 14 * 86400) or (raftd_tls_crl_not_after_seconds < time() + 14 * 86400)
+        expr: raftd_tls_renewal_due > 0
         labels: {severity: warning}
         annotations:
-          summary: "A certificate or revocation list of {{ $labels.instance }} expires within 14 days"
+          summary: "A certificate or revocation list of {{ $labels.instance }} is due for renewal"
           description: "raftctl doctor names the command that renews it. No restart is needed."
       - alert: RaftdClockDiffers
         expr: abs(raftd_peer_clock_ahead_seconds) > 1
