@@ -94,11 +94,6 @@ def _ask(session: Session) -> Seen:
     status = session.call(admin.status(cluster=True))
     seen = Seen(status, files_max=_files_max(status.pid))
     seen.settings = {item.key: item.value for item in session.call(admin.config()).items}
-    if status.leader:
-        try:
-            seen.progress = session.call(admin.progress(), timeout=2.0)
-        except CtlError as error:
-            session.out.note(f"the leader does not say how far its followers are: {error.message}")
     seen.resolved = _resolved(peer.addr for peer in status.peers)
     return seen
 
@@ -207,8 +202,12 @@ def _settings(
     def run(*more: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(  # noqa: S603 - our own program
             command_line("raftd", *arguments, *more),
-            env=os.environ | environ, capture_output=True, text=True, timeout=30, check=False,
-        )  # fmt: skip
+            env=os.environ | environ,
+            capture_output=True,
+            text=True,
+            timeout=30,
+            check=False,
+        )
 
     checked, printed = run("--check-config"), run("--print-config", "--json")
     settings = json.loads(printed.stdout) if printed.returncode == 0 else {}
@@ -263,6 +262,8 @@ def _others(settings: Mapping[str, Any]) -> Iterator[Finding]:
         except OSError as error:
             why = error.strerror or str(error)
             yield Finding(
-                "others", WARN, f"{name} does not answer at {address}: {why.lower()}",
+                "others",
+                WARN,
+                f"{name} does not answer at {address}: {why.lower()}",
                 "is it running, and does a firewall let this host in?",
-            )  # fmt: skip
+            )

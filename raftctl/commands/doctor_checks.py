@@ -13,18 +13,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from raftctl.commands.doctor_versions import cluster_version_advice, cluster_version_text
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
 
 if TYPE_CHECKING:
-    from raftwire.proto.admin_pb2 import ProgressReply, StatusReply
+    from raftwire.proto.admin_pb2 import StatusReply
 
 OK: Final = "ok"
 WARN: Final = "warn"
 FAIL: Final = "fail"
 
-DAY_MS: Final = 24 * 3600 * 1000
-TLS_WARN_DAYS: Final = 30
+TLS_WARN_SECONDS: Final = 30 * 24 * 3600
 SKEW_WARN_MS: Final = 1000
 FSYNC_WARN_MS: Final = 25.0
 FILES_WARN: Final = 8192
@@ -56,7 +56,6 @@ class Seen:
 
     status: StatusReply  # With those of the members that answered.
     settings: Mapping[str, str] = field(default_factory=dict)
-    progress: ProgressReply | None = None  # None: there is no leader.
     files_max: int = 0  # Descriptors that its process may have; 0: not known.
     resolved: Mapping[str, str] = field(default_factory=dict)  # Addresses of members' host names.
 
@@ -64,9 +63,21 @@ class Seen:
 def running(seen: Seen) -> list[Finding]:
     """Return the findings about a running node and its cluster, health first."""
     checks = (
-        _health, _voters, _learners, _versions, _clocks, _addresses, _timeouts, _disk_speed,
-        _disk_room, _files, _load, _tls, _safety, _refused,
-    )  # fmt: skip
+        _health,
+        _voters,
+        _versions,
+        _cluster_version,
+        _clocks,
+        _addresses,
+        _timeouts,
+        _disk_speed,
+        _disk_room,
+        _files,
+        _load,
+        _tls,
+        _safety,
+        _refused,
+    )
     return [finding for check in checks for finding in check(seen)]
 
 
@@ -75,7 +86,8 @@ def _health(seen: Seen) -> Iterator[Finding]:
     health = seen.status.health
     for reason in health.reasons:
         state = WARN if reason.state == "degraded" else FAIL
-        yield Finding(reason.cause.replace("_", " "), state, reason.text, reason.advice)
+        check = "lag" if reason.cause == "member_lagging" else reason.cause.replace("_", " ")
+        yield Finding(check, state, reason.text, reason.advice)
     if not health.reasons:
         count = f"{health.tolerance} failure{'' if health.tolerance == 1 else 's'}"
         yield Finding(
@@ -87,25 +99,20 @@ def _voters(seen: Seen) -> Iterator[Finding]:
     count = len(seen.status.config.voters)
     if count == 1:
         yield Finding(
-            "voters", WARN, "there is one voter: if its disk is lost, all data is lost",
+            "voters",
+            WARN,
+            "there is one voter: if its disk is lost, all data is lost",
             "add two more: raftctl member add ID HOST:PORT",
-        )  # fmt: skip
+        )
     elif count and count % 2 == 0:
         yield Finding(
-            "voters", WARN, f"{count} voters tolerate no more failures than {count - 1}",
+            "voters",
+            WARN,
+            f"{count} voters tolerate no more failures than {count - 1}",
             "add one, or make one a learner: raftctl member demote ID",
-        )  # fmt: skip
+        )
     elif count:
         yield Finding("voters", OK, f"{count} voters, an odd number")
-
-
-def _learners(seen: Seen) -> Iterator[Finding]:
-    for row in seen.progress.rows if seen.progress is not None else ():
-        if row.lag > LAG_WARN:
-            yield Finding(
-                "lag", WARN, f"node {row.id} is {row.lag} entries behind ({row.state})",
-                "watch it catch up: raftctl progress -w; is its disk or link slower?",
-            )  # fmt: skip
 
 
 def _versions(seen: Seen) -> Iterator[Finding]:
@@ -116,11 +123,25 @@ def _versions(seen: Seen) -> Iterator[Finding]:
     words = ", ".join(f"{format_ids(ids)} run {v}" for v, ids in sorted(versions.items()))
     if len(versions) > 1:
         yield Finding(
-            "versions", WARN, f"members run different versions: {words}",
-            "finish the upgrade; a node with a newer format cannot go back",
-        )  # fmt: skip
+            "versions",
+            WARN,
+            f"members run different versions: {words}",
+            "finish the upgrade one member at a time; going back is possible at cluster version 1",
+        )
     elif versions:
         yield Finding("versions", OK, f"all members that answer run {next(iter(versions))}")
+
+
+def _cluster_version(seen: Seen) -> Iterator[Finding]:
+    # A node of an earlier release reports none; a member that it asked may.
+    statuses = (seen.status, *(member.status for member in seen.status.members))
+    versions = next((status.versions for status in statuses if status.HasField("versions")), None)
+    if versions is not None:
+        held = versions.cluster_version < versions.cluster_version_max
+        advice = cluster_version_advice(versions) if held else ""
+        yield Finding(
+            "cluster version", WARN if held else OK, cluster_version_text(versions), advice
+        )
 
 
 def _clocks(seen: Seen) -> Iterator[Finding]:
@@ -134,11 +155,12 @@ def _clocks(seen: Seen) -> Iterator[Finding]:
             for member, ms in sorted(times.items())
         )
         yield Finding(
-            "clocks", WARN,
+            "clocks",
+            WARN,
             f"the members' clocks differ by {format_ms(skew)}; UTC according to {shown}",
             "set the wrong one and run NTP there; raftd itself needs no clock, but certificates "
             "and log files do",
-        )  # fmt: skip
+        )
     else:
         yield Finding("clocks", OK, f"the members' clocks agree within {format_ms(max(skew, 1))}")
 
@@ -155,10 +177,11 @@ def _addresses(seen: Seen) -> Iterator[Finding]:
         (local if loopback else remote).append(peer.addr)
     if local and remote:
         yield Finding(
-            "addresses", FAIL,
+            "addresses",
+            FAIL,
             f"{', '.join(local)} is an address of this host itself, other members are elsewhere",
             "start that member with --advertise and an address that all members can reach",
-        )  # fmt: skip
+        )
 
 
 def _timeouts(seen: Seen) -> Iterator[Finding]:
@@ -169,11 +192,12 @@ def _timeouts(seen: Seen) -> Iterator[Finding]:
     fsync = seen.status.storage.fsync_p99_ms
     if election < 10 * (rtt + fsync):
         yield Finding(
-            "timeouts", WARN,
+            "timeouts",
+            WARN,
             f"the election timeout of {format_ms(election)} is less than ten times what an answer "
             f"takes (round trip {format_ms(rtt)}, fsync {format_ms(fsync)})",
             "raise raft.election_timeout on every member, or elections will interrupt the work",
-        )  # fmt: skip
+        )
     else:
         yield Finding("timeouts", OK, f"the election timeout of {format_ms(election)} is enough")
 
@@ -200,9 +224,11 @@ def _disk_room(seen: Seen) -> Iterator[Finding]:
     text = f"the data takes {format_bytes(storage.bytes)}"
     if quota and storage.bytes > 0.8 * quota:
         yield Finding(
-            "disk room", WARN, f"{text}; the quota is {format_bytes(quota)}",
+            "disk room",
+            WARN,
+            f"{text}; the quota is {format_bytes(quota)}",
             "above it writes are refused: delete keys, keep less history, or raise --quota",
-        )  # fmt: skip
+        )
     else:
         yield disk_room(storage.free_bytes, storage.bytes, text)
 
@@ -221,24 +247,29 @@ def disk_room(free: int, used: int, text: str) -> Finding:
 def _files(seen: Seen) -> Iterator[Finding]:
     if seen.files_max:
         yield Finding(
-            "files", WARN if seen.files_max < FILES_WARN else OK,
+            "files",
+            WARN if seen.files_max < FILES_WARN else OK,
             f"raftd may have {seen.files_max} files and sockets open",
             "give it 65536: LimitNOFILE in the unit, or ulimit -n",
-        )  # fmt: skip
+        )
 
 
 def _load(seen: Seen) -> Iterator[Finding]:
     limits = seen.status.limits
     if limits.pending_max and limits.pending > 0.8 * limits.pending_max:
         yield Finding(
-            "load", WARN, f"{limits.pending} of {limits.pending_max} proposals wait",
+            "load",
+            WARN,
+            f"{limits.pending} of {limits.pending_max} proposals wait",
             "above that they are refused (OVERLOADED): send less, or see what is slow above",
-        )  # fmt: skip
+        )
     elif limits.apply_lag > LAG_WARN:
         yield Finding(
-            "load", WARN, f"{limits.apply_lag} committed entries wait to be applied",
+            "load",
+            WARN,
+            f"{limits.apply_lag} committed entries wait to be applied",
             "the state machine or the disk is too slow for the load",
-        )  # fmt: skip
+        )
     else:
         yield Finding("load", OK, f"{limits.pending} proposals wait")
 
@@ -248,9 +279,11 @@ def _tls(seen: Seen) -> Iterator[Finding]:
     if not status.HasField("tls"):
         if seen.settings.get("listen.insecure_peers") == "true":
             yield Finding(
-                "tls", WARN, "members talk to each other unencrypted",
+                "tls",
+                WARN,
+                "members talk to each other unencrypted",
                 "make certificates with raftctl tls init and raftctl tls issue",
-            )  # fmt: skip
+            )
         return
     tls = status.tls
     if tls.error:
@@ -268,20 +301,34 @@ def _tls(seen: Seen) -> Iterator[Finding]:
     ):
         if not until:
             continue
-        days = (until - status.now_ms) // DAY_MS
-        when = f"expires in {days} days" if days >= 0 else "has expired"
+        left = (until - status.now_ms) // 1000
+        when = f"expires in {time_left(left)}" if left > 0 else "has expired"
+        # The node knows the whole life of each file; one of an earlier release does not say.
+        due = what in tls.due if status.HasField("versions") else left < TLS_WARN_SECONDS
         yield Finding(
-            "tls", WARN if days < TLS_WARN_DAYS else OK, f"the {what} {when}",
+            "tls",
+            WARN if due else OK,
+            f"the {what} {when}",
             f"{advice}, copy the files to this host, then raftctl reload",
-        )  # fmt: skip
+        )
+
+
+def time_left(seconds: int) -> str:
+    """Return a time in whole days, or in a smaller unit if it is less than two."""
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size} {unit}"
+    return f"{seconds} seconds"
 
 
 def _safety(seen: Seen) -> Iterator[Finding]:
     if seen.settings.get("storage.fsync") == "unsafe-never":
         yield Finding(
-            "safety", FAIL, "writes are acknowledged before they are durable (unsafe-never)",
+            "safety",
+            FAIL,
+            "writes are acknowledged before they are durable (unsafe-never)",
             "set storage.fsync to always and restart: a power failure would lose data",
-        )  # fmt: skip
+        )
     for key, name in (("raft.pre_vote", "PreVote"), ("raft.check_quorum", "CheckQuorum")):
         if seen.settings.get(key) == "false":
             yield Finding("safety", WARN, f"{name} is off", f"switch {key} on: it costs nothing")
@@ -292,16 +339,20 @@ def _refused(seen: Seen) -> Iterator[Finding]:
         if name.startswith(("refused_connection_", "refused_message_")) and number:
             what = name.removeprefix("refused_").replace("_", " ", 1)
             yield Finding(
-                "refused", WARN, f"{number} times {what}",
+                "refused",
+                WARN,
+                f"{number} times {what}",
                 "something that is not a member connects here, or a member has a wrong address: "
                 "raftctl events",
-            )  # fmt: skip
+            )
     stalls = seen.status.counters.get("stalls", 0)
     if stalls:
         yield Finding(
-            "stalls", WARN, f"the process stood still {stalls} times since its start",
+            "stalls",
+            WARN,
+            f"the process stalled {stalls} times since its start",
             "is the machine overloaded, or suspended now and then?",
-        )  # fmt: skip
+        )
 
 
 # --- a node that does not answer --------------------------------------------------------------
@@ -367,31 +418,39 @@ def _causes(seen: Down, start: str) -> Iterator[Finding]:
         yield Finding("settings", FAIL, problem, f"correct that, then {start}")
     if seen.data_code == "LOCKED":
         yield Finding(
-            "data", FAIL, seen.data_text,
+            "data",
+            FAIL,
+            seen.data_text,
             "it does run: wait some seconds until it has made its socket again, or name the socket "
             "with --socket PATH",
-        )  # fmt: skip
+        )
         return
     stopped = seen.stopped
     if stopped is not None and stopped["status"]:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(stopped["time_ms"] / 1000))
         yield Finding(
-            "stopped", FAIL, f"raftd stopped at {when}: {stopped['reason']}",
+            "stopped",
+            FAIL,
+            f"raftd stopped at {when}: {stopped['reason']}",
             stopped["advice"] or f"correct that; then {start}",
-        )  # fmt: skip
+        )
         return
     if seen.data_code == "MISSING":
         yield Finding(
-            "data", FAIL, f"there is no data in {seen.data_dir}",
+            "data",
+            FAIL,
+            f"there is no data in {seen.data_dir}",
             "if the node has run before: mount its disk, or name the right --data-dir; if the data "
             "is lost, replace the member, on another one: raftctl member replace ID NEW=HOST:PORT. "
             f"Only if it has never run: {start}",
-        )  # fmt: skip
+        )
     elif seen.data_code == "CORRUPT":
         yield Finding(
-            "data", FAIL, seen.data_text,
+            "data",
+            FAIL,
+            seen.data_text,
             "keep the directory, and replace the member, on another one: raftctl member replace ID "
             "NEW=HOST:PORT; if no majority is left, see raftctl-recover(1)",
-        )  # fmt: skip
+        )
     elif seen.data_code:
         yield Finding("data", FAIL, seen.data_text, f"correct that, then {start}")

@@ -243,7 +243,7 @@ def change(session: Session, /, **what: Any) -> None:
     """Change to a new cluster, from start to end.
 
     New voters first join as learners and catch up, then one joint change puts the new cluster in
-    place of the old one. Asks before members leave.
+    place of the old one. On a terminal it asks before members leave; in a script it warns.
     """
     _carry_out(session, "change", "DONE", **what)
 
@@ -320,7 +320,7 @@ def _carry_out(
     # An option that was not given is not part of the request.
     what = {name: value for name, value in what.items() if value is not None}
     preview = _ask(session, kind, dry_run=True, **what)
-    extra = {}
+    extra: dict[str, Any] = {}
     if new:
         addrs = dict(preview.addrs)
         members = ",".join(addrs[i] for i in sorted(addrs) if i != new and addrs[i])
@@ -329,20 +329,43 @@ def _carry_out(
         if not preview.unchanged:
             session.out.note(f"if it does not run yet, start it with: {extra['start']}")
     if dry_run:
-        _show(session, preview, extra=extra)
+        _show(session, preview, extra=extra | _outcome_fields(kind, preview))
         return
     leaving = _members(preview.before) - _members(preview.after)
-    # The joint state can be taken back, and its end is confirmed on a terminal.
-    if leaving and kind != "begin" and (kind != "finalize" or sys.stdin.isatty()):
-        several = len(leaving) > 1
-        session.confirm(
-            f"Node{'s' if several else ''} {format_ids(leaving)} leave{'' if several else 's'} the "
-            f"cluster permanently; {'their ids' if several else 'its id'} can never be used again. "
-            "Continue?"
-        )
+    if leaving and kind != "begin":  # The joint state can be taken back.
+        _confirm_leaving(session, kind, leaving)
     with _progress(session):
         reply = _ask(session, kind, **what)
-    _show(session, reply, headline, advice=advice, extra=extra)
+    _show(session, reply, headline, advice=advice, extra=extra | _outcome_fields(kind, reply))
+
+
+def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> None:
+    several = len(leaving) > 1
+    words = (
+        f"{'s' if several else ''} {format_ids(leaving)} leave{'' if several else 's'} the "
+        f"cluster permanently; {'their ids' if several else 'its id'} can never be used again"
+    )
+    # Scripts have always run these two without --yes.
+    if kind in ("change", "finalize") and not (sys.stdin.isatty() and session.out.live):
+        if not session.settings.yes:
+            session.out.warn(f"node{words}")
+    else:
+        session.confirm(f"Node{words}. Continue?")
+
+
+def _outcome_fields(kind: MemberKind, reply: MemberChangeReply) -> dict[str, Any]:
+    """Return the JSON fields that sum up the answer to ``add``, ``change`` and ``replace``."""
+    if kind not in ("add", "add_voter", "change", "replace"):
+        return {}
+    before, after = reply.before, reply.after
+    fields: dict[str, Any] = {"config": to_dict(after)}
+    joined = set() if reply.dry_run else {*after.voters} - {*before.voters}
+    if kind == "add" and joined:
+        fields["promoted"] = True
+    if kind == "change":
+        added = [f"added {id_} as a learner" for id_ in sorted(joined - _members(before))]
+        fields["steps"] = [*added, f"{format_ids(joined)} caught up"] if joined else []
+    return fields
 
 
 def _ask(session: Session, kind: MemberKind, **what: Any) -> MemberChangeReply:
@@ -361,10 +384,9 @@ def _ask(session: Session, kind: MemberKind, **what: Any) -> MemberChangeReply:
 def _progress(session: Session) -> Iterator[None]:
     """Show what a change waits for, as long as the caller waits for it."""
     from raftctl.progress_bar import Bars
-    from raftwire.client import Client
 
     done = threading.Event()
-    client = Client(session.sockets(), timeout=2.0)
+    client = session.new_client(timeout=2.0)
 
     def show() -> None:
         with client, Bars(session.out, "catching up") as bars:
@@ -394,7 +416,7 @@ def _show(
     headline: str = "",
     *,
     advice: str = "",
-    extra: dict[str, str] | None = None,
+    extra: dict[str, Any] | None = None,
 ) -> None:
     """Show what a change did, or in a dry run would do."""
 
@@ -444,6 +466,9 @@ def _print_difference(out: Output, reply: MemberChangeReply) -> None:
 
 def _members(config: Configuration) -> set[int]:
     return {
-        *config.voters, *config.learners, *config.voters_outgoing, *config.learners_next,
+        *config.voters,
+        *config.learners,
+        *config.voters_outgoing,
+        *config.learners_next,
         *config.learners_outgoing,
-    }  # fmt: skip
+    }

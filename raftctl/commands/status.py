@@ -6,6 +6,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from raftctl.command import command, option
+from raftctl.commands.doctor_checks import time_left
+from raftctl.commands.doctor_versions import cluster_version_text
 from raftctl.errors import CtlError, ExitCode
 from raftctl.options import FROM_ZERO, WATCH, Settings
 from raftctl.output import Styled, format_bytes, format_ms
@@ -65,7 +67,7 @@ def _show_all(session: Session) -> None:
             rows.append([*_member_cells(reply), path])
         except CtlError as error:
             items.append({"socket": path, "error": error.as_dict()})
-            rows.append(["-", Styled(error.code, "red"), *["-"] * 6, path])
+            rows.append(["-", Styled(error.code, "red"), *["-"] * 7, path])
         finally:
             one.close()
     headers = [*MEMBER_HEADERS, "SOCKET"]
@@ -73,23 +75,34 @@ def _show_all(session: Session) -> None:
 
 
 _MEMBERS = frozenset({"members"})
-MEMBER_HEADERS = ("ID", "ROLE", "LEADER", "TERM", "COMMIT", "APPLIED", "LAST", "HEALTH")
+MEMBER_HEADERS = ("ID", "ROLE", "LEADER", "TERM", "COMMIT", "APPLIED", "LAST", "HEALTH", "VERSION")
 
 
 def _member_cells(node: StatusReply) -> list[object]:
     role = Styled(node.role, "green" if node.role == "leader" else "")
     leader, health = node.leader or "none", health_text(node.health)
-    return [node.id, role, leader, node.term, node.commit, node.applied, node.last_index, health]
+    return [
+        node.id,
+        role,
+        leader,
+        node.term,
+        node.commit,
+        node.applied,
+        node.last_index,
+        health,
+        node.version,
+    ]
 
 
 def _print_members(out: Output, reply: StatusReply) -> None:
     rows = []
     for member in reply.members:
         if member.HasField("error"):
-            rows.append([member.id, Styled(member.error.code, "red"), *["-"] * 6, member.addr])
+            rows.append([member.id, Styled(member.error.code, "red"), *["-"] * 7, member.addr])
         else:
             rows.append([*_member_cells(member.status), member.addr])
     out.table([*MEMBER_HEADERS, "ADDR"], rows)
+    _print_version(out, reply)
 
 
 def _print_one(session: Session, reply: StatusReply) -> None:
@@ -118,6 +131,7 @@ def _print_one(session: Session, reply: StatusReply) -> None:
         f"applied {reply.applied}{f' ({behind} behind)' if behind else ''} · "
         f"{format_bytes(reply.storage.bytes)} on disk · up {format_ms(reply.uptime_ms)}"
     )
+    _print_version(out, reply)
     if reply.HasField("tls"):
         _print_tls(out, reply)
     if session.settings.verbose:
@@ -145,14 +159,23 @@ def _print_one(session: Session, reply: StatusReply) -> None:
     out.table(["ID", "ADDR", "ROLE", "REACHABLE", "SINCE", "RTT", "VERSION", "ERROR"], rows)
 
 
+def _print_version(out: Output, reply: StatusReply) -> None:
+    """Write the cluster version and what holds it back; earlier releases report none."""
+    if reply.HasField("versions"):
+        versions = reply.versions
+        held = versions.cluster_version < versions.cluster_version_max
+        out.line(cluster_version_text(versions), "yellow" if held else "")
+
+
 def _print_tls(out: Output, reply: StatusReply) -> None:
     """Write how long the certificates are good for; loud only when it is not long."""
     tls = reply.tls
     ends = (tls.not_after_ms, tls.ca_not_after_ms, tls.crl_not_after_ms, tls.client_ca_not_after_ms)
     end_ms = min((end for end in ends if end), default=0)
-    days = int((end_ms / 1000 - time.time()) // 86400)
-    style = "red" if days < 7 else "yellow" if days < 30 else ""
-    out.line(f"TLS {tls.name} · {f'good for {days} days' if days >= 0 else 'expired'}", style)
+    left = end_ms // 1000 - int(time.time())
+    overdue = any(reason.cause == "certificate" for reason in reply.health.reasons)
+    style = "red" if overdue or left <= 0 else "yellow" if tls.due else ""
+    out.line(f"TLS {tls.name} · {f'good for {time_left(left)}' if left > 0 else 'expired'}", style)
     if tls.error:
         out.line(f"  newer files are not used: {tls.error}", "red")
 
@@ -194,8 +217,17 @@ def progress(session: Session, watch: float | None = WATCH) -> None:
 
 _STATE_STYLES = {"self": "bold", "replicate": "green", "probe": "yellow", "snapshot": "cyan"}
 _PROGRESS_HEADERS = (
-    "ID", "STATE", "MATCH", "LAG", "INFLIGHT", "ACTIVE", "SNAPSHOT", "SENT", "RATE", "ETA"
-)  # fmt: skip
+    "ID",
+    "STATE",
+    "MATCH",
+    "LAG",
+    "INFLIGHT",
+    "ACTIVE",
+    "SNAPSHOT",
+    "SENT",
+    "RATE",
+    "ETA",
+)
 
 
 def _show_progress(session: Session) -> None:
@@ -248,9 +280,12 @@ def health(
 ) -> ExitCode | None:
     """Say how healthy the cluster is, why, and what to do.
 
-    healthy: it serves, and every member is connected. degraded: it serves, but something needs
-    attention. read-only: it refuses writes, because of a full disk. unhealthy: no quorum, no
-    leader, or the node is not a member. Exits 0 when the cluster serves reads and writes, else 7.
+    healthy: it serves, and every member is connected and in sync. degraded: it serves, but
+    something needs attention. read-only: it refuses writes, because of a full disk. unhealthy: no
+    quorum, no leader, or the node is catching up or is not a member. Exits 0 when the node serves
+    reads and writes, else 7.
+
+    Only voters that keep up with the leader count towards the tolerated failures.
     """
     reply = session.call(admin.health(max_lag))
     out = session.out

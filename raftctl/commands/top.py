@@ -90,9 +90,10 @@ class Board:
         nodes = self.nodes()
         fsync = [(node.storage.fsync_p99_ms, node.storage.fsync_p50_ms) for node in nodes]
         propose = [(n.propose.p99_ms, n.propose.p50_ms) for n in nodes if n.propose.count]
+        apply = [(n.apply.p99_ms, n.apply.p50_ms) for n in nodes if n.apply.count]
         return {
             name: {"p50": round(max(times)[1], 3), "p99": round(max(times)[0], 3)}
-            for name, times in (("fsync", fsync), ("propose", propose))
+            for name, times in (("fsync", fsync), ("propose", propose), ("apply", apply))
             if times
         }
 

@@ -42,7 +42,7 @@ def wait(
     \b
     leader             the node runs and knows a leader
     healthy            every member is reachable and up to date
-    ready              the node can serve reads and writes
+    ready              the node is up to date, and serves reads and writes
     stable-config      no membership change is in progress
     applied INDEX      the node has applied the entry
     member ID ROLE     the member is a voter, learner, or absent

@@ -97,7 +97,6 @@ def test_requests(node: FakeNode, ctl: Ctl, args: str, request_: MemberChangeReq
     [
         ("remove 3", config(1, 2), "Node 3 leaves the cluster permanently; its id"),
         ("replace 3 4", config(1, 2, 4), "Node 3 leaves the cluster permanently; its id"),
-        ("change --voters 1", config(1), "Nodes 2,3 leave the cluster permanently; their ids"),
     ],
 )
 def test_members_that_leave_are_named_and_confirmed(
@@ -108,6 +107,14 @@ def test_members_that_leave_are_named_and_confirmed(
     assert (ran.code, words in ran.err) == (2, True), ran.err
     assert [request.dry_run for request in sent(node)] == [True]
     assert ctl("member", *args.split(), "--yes").code == 0
+
+
+def test_change_in_a_script_names_the_members_that_leave(node: FakeNode, ctl: Ctl) -> None:
+    node.answer("member_change", changed(config(1)))
+    ran = ctl("member", "change", "--voters", "1")
+    assert ran.code == 0
+    assert "warning: nodes 2,3 leave the cluster permanently" in ran.err
+    assert [request.dry_run for request in sent(node)] == [True, False]
 
 
 def test_a_dry_run_and_a_change_without_effect(node: FakeNode, ctl: Ctl) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 from raftctl.commands import doctor
 from raftctl.commands.doctor_checks import (
-    DAY_MS,
     FAIL,
     OK,
     WARN,
@@ -31,14 +30,14 @@ from raftwire.proto.admin_pb2 import (
     Health,
     HealthReason,
     PeerStatus,
-    ProgressReply,
-    ProgressRow,
     StatusReply,
     StorageStatus,
     TlsStatus,
+    VersionStatus,
 )
 
 NOW = 1_800_000_000_000
+DAY_MS = 24 * 3600 * 1000
 
 
 def well() -> Seen:
@@ -105,14 +104,22 @@ def certificate(days: int, error: str = "", clients: int = 90) -> Callable[[Seen
     return lambda seen: seen.status.tls.CopyFrom(tls)
 
 
+def held(**member):
+    members = [{"id": 2, **member}]
+    versions = VersionStatus(cluster_version=1, cluster_version_max=2, members=members)
+    return lambda seen: seen.status.versions.CopyFrom(versions)
+
+
 RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
     (reason("unhealthy"), "no quorum", FAIL, "the text"),
     (reason("read_only"), "no quorum", FAIL, "the text"),
     (reason("degraded"), "no quorum", WARN, "the text"),
     (voters(1), "voters", WARN, "there is one voter"),
     (voters(1, 2), "voters", WARN, "2 voters tolerate no more failures than 1"),
-    (set_("progress", ProgressReply(rows=[ProgressRow(id=2, state="replicate", lag=50_000)])),
-     "lag", WARN, "node 2 is 50000 entries behind"),
+    (held(cluster_version_max=1, obstacle="runs raftd 0.1.0"),
+     "cluster version", WARN, "cluster version 1 of 2; held back: node 2 runs raftd 0.1.0"),
+    (held(cluster_version_max=2, obstacle="has max-cluster-version 1"),
+     "cluster version", WARN, "node 2 has max-cluster-version 1"),
     (lambda seen: setattr(seen.status.members[1].status, "version", "0.9"),
      "versions", WARN, "2 run 0.9, 1,3 run 1.0"),
     (lambda seen: setattr(seen.status.members[2].status, "now_ms", NOW + 5000),

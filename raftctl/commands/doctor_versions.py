@@ -1,0 +1,33 @@
+"""The cluster version in words, for ``raftctl status`` and ``raftctl doctor``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from raftwire.proto.admin_pb2 import VersionStatus
+
+
+def cluster_version_text(versions: VersionStatus) -> str:
+    """Return the cluster version, and which members keep it from being raised."""
+    text = f"cluster version {versions.cluster_version}"
+    if versions.cluster_version >= versions.cluster_version_max:
+        return text
+    obstacles = ", ".join(f"node {m.id} {m.obstacle}" for m in versions.members if m.obstacle)
+    why = f"held back: {obstacles}" if obstacles else "the leader raises it next"
+    return f"{text} of {versions.cluster_version_max}; {why}"
+
+
+def cluster_version_advice(versions: VersionStatus) -> str:
+    """Return the next step of an upgrade."""
+    holding = [member for member in versions.members if member.obstacle]
+    if any(not member.cluster_version_max for member in holding):
+        return "start the members that are down, or remove them; learners count too"
+    if any(member.cluster_version_max < versions.cluster_version_max for member in holding):
+        return "upgrade the other members one at a time, each after `raftctl wait healthy`"
+    if holding:
+        return (
+            "when you no longer need to go back to the earlier release, take "
+            "--max-cluster-version from every member"
+        )
+    return "it is raised as soon as the cluster has a leader"
