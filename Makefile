@@ -58,11 +58,9 @@ lock:
 	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	  --no-emit-find-links --no-header --no-annotate --quiet -c requirements.lock pyproject.toml \
 	  -o raftd/deploy/requirements.txt
-	for tests in patroni bench; do \
-	  $(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	    --no-emit-find-links --no-header --quiet tests/$$tests/requirements.txt \
-	    -o tests/$$tests/requirements.lock; \
-	done
+	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+	  --no-emit-find-links --no-header --quiet tests/patroni/requirements.txt \
+	  -o tests/patroni/requirements.lock
 
 # ---- use -----------------------------------------------------------------------------------------
 
@@ -136,6 +134,8 @@ $(eval $(call long,search,tests.search,take a change of membership through every
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and search for the harm))
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
+$(eval $(call long,kubernetes,tests.etcd.kubernetes,run a real kube-apiserver over three nodes (needs micromamba)))
+$(eval $(call long,upgrade,tests.releases.upgrade,build the releases from git$(comma) and upgrade their clusters under load))
 $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged bytes,$$(SECONDS:%=--seconds %)))
 
 .PHONY: long
@@ -145,7 +145,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too
 
 .PHONY: siege
 siege: setup
-	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py $(ARGS)
+	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py tests/etcd/test_siege_grpc.py $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege')let everyone who may connect attack at once: writes keep their rate (5 min)
 
 .PHONY: patroni
@@ -160,6 +160,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni')have Patroni lead two Po
 .PHONY: proto
 proto: setup
 	cd common && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. $(PROTOS:common/%=%)
+	$(BIN)/python -m tests.etcd.generate
 
 .PHONY: manual
 manual: setup

@@ -30,6 +30,9 @@ CONFLICTS = {
     },
 }
 
+RAISED_LIMITS = {"settings": ["limits.max_entry_bytes"]}
+"""Defaults that accept all that they did, and more."""
+
 INTERNALS = {
     # Without an underscore, but in no manual page and of no use to a program.
     "python": [
@@ -38,6 +41,8 @@ INTERNALS = {
         "raft.*(msg_type=)",
         "raft.*(reason=)",
         "raft.*.default",
+        # A protocol: a storage whose entries() takes a context is given one.
+        "raft.Storage.entries",
         # Checks of invariants.
         "raft.Inflights.check",
         "raft.Unstable.check",
@@ -46,11 +51,9 @@ INTERNALS = {
         "raft.Logger.error",
         # The core's inner state.
         "raft.Raft.departed_leader",
-        "raft.Raft.fetches_asynchronously",
         "raft.Raft.flush_appends",
         "raft.Raft.gives_leases",
         "raft.Raft.handover_tried",
-        "raft.Raft.has_messages",
         "raft.Raft.leave_requested",
         "raft.Raft.quiet_until",
         "raft.Raft.reduce_uncommitted_size",
@@ -60,6 +63,9 @@ INTERNALS = {
         "raftwire.*Client.open_connection",
         "raftwire.*Client.resumed",
         "raftwire.*Client.turn",
+        "raftwire.aio.propose_many",
+        "raftwire.lock.Lock",  # Its constructor.
+        "raftwire.lock.take",
         "raftwire.FrameError.oversized",
         # Type variables, aliases of types and constants of a module.
         "*.[PST]",

@@ -15,7 +15,7 @@ import raft
 from raftctl.ports import free_port
 from tests.harness.processes import environment
 from tests.releases import PROGRAMS, RECORDED, RELEASES
-from tests.releases.exceptions import CONFLICTS, INTERNALS
+from tests.releases.exceptions import CONFLICTS, INTERNALS, RAISED_LIMITS
 from tests.releases.programs.python_surface import attributes, signature
 
 Kind = inspect.Parameter
@@ -114,7 +114,8 @@ def section_problems(section, surface, now):
 
 
 def unexplained(release, section, problems):
-    patterns = [*CONFLICTS.get(release, {}).get(section, ()), *INTERNALS.get(section, ())]
+    lists = (CONFLICTS.get(release, {}), INTERNALS, RAISED_LIMITS)
+    patterns = [pattern for listed in lists for pattern in listed.get(section, ())]
     return [
         f"{name}: {what}"
         for name, what in problems

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.repo.tree import ROOT, project_files
+from tests.repo.tree import ROOT
 
 COMMON = ROOT / "common"
-PROTOS = sorted(path.relative_to(COMMON) for path in project_files() if path.suffix == ".proto")
+PROTOS = sorted(path.relative_to(COMMON) for path in COMMON.rglob("*.proto"))
 PROTOC = [sys.executable, "-m", "grpc_tools.protoc"]
 
 
