@@ -12,6 +12,7 @@ transport/        sockets, TLS, frames between members
 consensus/        the loop that owns the Raft core: proposals, reads, flushes, admission, compaction
 membership/       the other members, their addresses, membership changes
 snapshot/         format, making, sending, receiving, installing
+legacy/           data of release 8f384db: migration, its entries, its backups
 member.py         all of the above in one object: a member of a cluster
 offline/          work on the data of a stopped node, recovery
 service/          requests of clients: rights, budgets, forwarding, answers; the Unix socket
@@ -22,11 +23,14 @@ bootstrap.py      opening the data directory, or making one; what serves request
 objects/          objects whose methods run on every member
 replicated_object.py  the released import path of objects/
 embed/            the node inside another program
+testing/          a cluster for the tests of such programs
 check_config.py   what only shows when files and groups of the host are looked at
 daemon.py         the daemon: a member with signals, systemd and web pages
 cli.py            the command ``raftd``
 """
 
+import atexit
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -34,44 +38,114 @@ from raftd.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from raftd.config.daemon_config import ConfigError
-    from raftd.embed import BlockingNode, Node, Term
-    from raftd.replicated_object import (
+    from raftd.embed import BlockingNode, Node, NodeOptions, SharedNode, Term
+    from raftd.objects import (
+        BoundMethod,
+        Change,
+        ChangesLost,
+        Delivery,
         MethodFailed,
+        ObjectClient,
+        QueueEmpty,
         Replicated,
         ReplicatedCounter,
         ReplicatedDict,
         ReplicatedQueue,
+        ReplicatedSet,
+        Watch,
+        call_version,
+        readonly,
         replicated,
     )
-    from raftd.state_machine.interface import ApplyContext, CommandRefused, Reader, StateMachine
+    from raftd.state_machine.interface import (
+        ApplyContext,
+        CannotApply,
+        CommandRefused,
+        Reader,
+        StateMachine,
+    )
     from raftwire.errors import AdminError
 
 _HOMES = {
-    "raftd.embed": ("BlockingNode", "Node", "Term"),
-    "raftd.replicated_object": (
-        "MethodFailed", "Replicated", "ReplicatedCounter", "ReplicatedDict", "ReplicatedQueue",
+    "raftd.config.daemon_config": ("ConfigError",),
+    "raftd.embed": ("BlockingNode", "Node", "NodeOptions", "SharedNode", "Term"),
+    "raftd.objects": (
+        "BoundMethod",
+        "Change",
+        "ChangesLost",
+        "Delivery",
+        "MethodFailed",
+        "ObjectClient",
+        "QueueEmpty",
+        "Replicated",
+        "ReplicatedCounter",
+        "ReplicatedDict",
+        "ReplicatedQueue",
+        "ReplicatedSet",
+        "Watch",
+        "call_version",
+        "readonly",
         "replicated",
     ),
-    "raftd.state_machine.interface": ("ApplyContext", "CommandRefused", "Reader", "StateMachine"),
-    "raftd.config.daemon_config": ("ConfigError",),
+    "raftd.state_machine.interface": (
+        "ApplyContext",
+        "CannotApply",
+        "CommandRefused",
+        "Reader",
+        "StateMachine",
+    ),
     "raftwire.errors": ("AdminError",),
-}  # fmt: skip
+}
 """Where the public names are; each module is loaded when one of its names is first used."""
 
 __all__ = [
-    "AdminError", "ApplyContext", "BlockingNode", "CommandRefused", "ConfigError", "MethodFailed",
-    "Node", "Reader", "Replicated", "ReplicatedCounter", "ReplicatedDict", "ReplicatedQueue",
-    "StateMachine", "Term", "replicated",
-]  # fmt: skip
+    "AdminError",
+    "ApplyContext",
+    "BlockingNode",
+    "BoundMethod",
+    "CannotApply",
+    "Change",
+    "ChangesLost",
+    "CommandRefused",
+    "ConfigError",
+    "Delivery",
+    "MethodFailed",
+    "Node",
+    "NodeOptions",
+    "ObjectClient",
+    "QueueEmpty",
+    "Reader",
+    "Replicated",
+    "ReplicatedCounter",
+    "ReplicatedDict",
+    "ReplicatedQueue",
+    "ReplicatedSet",
+    "SharedNode",
+    "StateMachine",
+    "Term",
+    "Watch",
+    "call_version",
+    "readonly",
+    "replicated",
+]
 
+if not TYPE_CHECKING:  # Or type checkers would accept any name.
 
-def __getattr__(name: str) -> Any:
-    for home, names in _HOMES.items():
-        if name in names:
-            value = globals()[name] = getattr(import_module(home), name)
-            return value
-    raise AttributeError(f"module 'raftd' has no attribute {name!r}")
+    def __getattr__(name: str) -> Any:
+        for home, names in _HOMES.items():
+            if name in names:
+                value = globals()[name] = getattr(import_module(home), name)
+                return value
+        if name == "testing":
+            return import_module("raftd.testing")
+        raise AttributeError(f"module 'raftd' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
     return [*__all__, "__version__"]
+
+
+@atexit.register  # At import, so that it runs after the program's handlers, which may use a node.
+def _close_nodes() -> None:
+    if (host := sys.modules.get("raftd.embed.host")) is not None:
+        host.close_nodes()

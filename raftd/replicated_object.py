@@ -1,9 +1,13 @@
 """The released import path of `raftd.objects`."""
 
-from raftd.objects.counter import ReplicatedCounter
-from raftd.objects.dict import ReplicatedDict
-from raftd.objects.queue import ReplicatedQueue
-from raftd.objects.replicated import MethodFailed, Replicated, replicated
+from raftd.objects import (
+    MethodFailed,
+    Replicated,
+    ReplicatedCounter,
+    ReplicatedDict,
+    ReplicatedQueue,
+    replicated,
+)
 
 __all__ = [
     "MethodFailed",

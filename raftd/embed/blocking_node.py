@@ -1,13 +1,20 @@
 """A Raft node for programs with threads."""
 
 import asyncio
+import os
 import threading
-from collections.abc import Callable, Coroutine
-from typing import Any, Self, TypeVar
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Self, TypeVar, Unpack
 
-from raftd.embed.node import TIMEOUT, Node
-from raftd.objects.replicated import Replicated
-from raftwire.errors import AdminError, Code
+from raftd.embed import host
+from raftd.embed.machines import Machine
+from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
+from raftd.embed.options import NodeOptions
+from raftd.embed.term import Term
+from raftd.objects.link import CALL_TIMEOUT
+from raftwire import Client, Kv, Lock
 
 T = TypeVar("T")
 
@@ -20,14 +27,49 @@ class BlockingNode:
         with raftd.BlockingNode(1, peers, data_dir="data", state_machine=Counter()) as node:
             total = node.propose(b"5")
 
-    The arguments are those of `Node`. All methods can be called from any thread.
+    The arguments are those of `Node`. Its methods, and those of its objects, can be called from any
+    thread. If the program does not close it, it runs until all other threads and ``atexit``
+    handlers have ended.
+
+    Attributes:
+        id: This node's id.
+        client: A `raftwire.Client` of this node, for membership, snapshots and the rest.
     """
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        self._node = Node(*args, **options)
-        self._thread = threading.Thread()
-        self._lock = threading.Lock()
-        self._closing = threading.RLock()
+    def __init__(
+        self,
+        id: int,
+        peers: Mapping[int, str] | None = None,
+        *,
+        data_dir: str | os.PathLike[str],
+        state_machine: Machine | str = "log",
+        objects: Mapping[str, Machine] | None = None,
+        join: Iterable[str] = (),
+        admin_socket: str | os.PathLike[str] | None = None,
+        call_timeout: float = CALL_TIMEOUT,
+        directory_timeout: float = DIRECTORY_TIMEOUT,
+        **options: Unpack[NodeOptions],
+    ) -> None:
+        self.id = id
+        self._node = Node(
+            id,
+            peers,
+            data_dir=data_dir,
+            state_machine=state_machine,
+            objects=objects,
+            join=join,
+            admin_socket=admin_socket,
+            call_timeout=call_timeout,
+            directory_timeout=directory_timeout,
+            **options,
+        )
+        for link in self._node._machines.links:
+            link.awaited = False
+        self._wait = self._node._access.wait
+        self.client = Client(self._node._endpoint, timeout=TIMEOUT)
+        self._thread: threading.Thread | None = None
+        self._starting: Future[None] = Future()
+        self._life = threading.RLock()  # Held while the thread begins or ends.
 
     def __enter__(self) -> Self:
         self.start()
@@ -38,77 +80,113 @@ class BlockingNode:
 
     def start(self) -> None:
         """Start the node, and the thread that it runs in; see `Node.start`."""
-        self._loop, self._ending = asyncio.new_event_loop(), False
-        self._thread = threading.Thread(target=self._run, name="raftd", daemon=True)
-        self._thread.start()
+        with self._life:
+            if self._thread is not None:
+                raise RuntimeError(f"node {self.id} runs already")
+            self._loop = loop = asyncio.new_event_loop()
+            loop.set_default_executor(_Resolver(4, "raftd"))
+            self._thread = threading.Thread(target=_run, args=(loop,), name="raftd", daemon=True)
+            self._thread.start()
+            host.after_fork[self], host.at_exit[self] = self._forked, self.close
+            starting = self._starting = asyncio.run_coroutine_threadsafe(self._node.start(), loop)
         try:
-            self._wait(self._node.start())
+            starting.result()
+        except CancelledError:
+            raise self._node._access.not_running() from None  # Another thread has closed it.
         except BaseException:
             self.close()
             raise
-        # Not `atexit`: no thread can be started by then, and the node needs some to stop.
-        threading._register_atexit(self.close)  # type: ignore[attr-defined]
-        if isinstance(self._node._machine, Replicated):
-            self._node._machine.attach(self._node.id, self.propose)
 
-    def _run(self) -> None:
-        loop = self._loop
-        asyncio.set_event_loop(loop)
-        loop.run_forever()
-        while calls := asyncio.all_tasks(loop):  # Of other threads: they are refused now.
-            loop.run_until_complete(asyncio.wait(calls))
-        loop.run_until_complete(loop.shutdown_default_executor())
-        loop.close()
+    def _forked(self) -> None:
+        self._thread, self._life = None, threading.RLock()
 
     def close(self) -> None:
-        """Stop the node and its thread; see `Node.close`. The end of the program does so too."""
-        if not self._thread.is_alive():
-            return  # It is closed, or this process was forked and the node is its parent's.
-        with self._closing:
-            if self._ending:
-                return
+        """Stop the node and its thread; see `Node.close`."""
+        self._stop(self._node.close)
+
+    def _stop(self, stop: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._thread is threading.current_thread():
+            raise RuntimeError("a node cannot be closed from its own thread")
+        with self._life:
+            thread, self._thread = self._thread, None
+            if thread is None:
+                return  # It is closed, or this process was forked and the node is its parent's.
+            self._starting.cancel()  # It may wait for a member to join, or for the directory.
             try:
-                self._wait(self._node.close())
+                asyncio.run_coroutine_threadsafe(stop(), self._loop).result()
             finally:
-                with self._lock:
-                    self._ending = True
-                    self._loop.call_soon_threadsafe(self._loop.stop)
-                self._thread.join()
+                self._loop.call_soon_threadsafe(self._loop.stop)
+                thread.join()
+                self.client.close()
+                host.at_exit.pop(self, None)
+                host.after_fork.pop(self, None)
 
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
-        future = None
-        if self._thread.is_alive():  # Not after a fork, when the lock may be held for ever.
-            with self._lock:
-                if not self._ending:
-                    future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        if future is None:
-            work.close()
-            raise AdminError(
-                Code.SHUTTING_DOWN,
-                f"node {self._node.id} does not run in this process",
-                hint="start it after the program has forked; other processes use its admin socket",
-            )
-        try:
-            return future.result()
-        except BaseException:
-            future.cancel()
-            raise
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that has stopped this node; see `Node.failure`."""
+        return self._node.failure
 
-    def propose(self, command: bytes, *, key: str = "", timeout: float = TIMEOUT) -> bytes:
+    @property
+    def kv(self) -> Kv:
+        """The cluster's key-value store; see raftwire(3)."""
+        return self.client.kv
+
+    def lock(
+        self,
+        name: str,
+        value: bytes | str = b"",
+        *,
+        ttl: int = 10,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lock:
+        """Return a lock of the cluster, for ``with``; see `raftwire.Client.lock`."""
+        return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
+
+    def leadership(self) -> Iterator[Term]:
+        """Yield a `Term` each time that this node becomes the leader; see `Node.leadership`.
+
+        ::
+
+            for term in node.leadership():
+                with term:  # hands leadership over if the job raises
+                    while not term.ended.wait(60):
+                        job()
+        """
+        return self._node._leadership.blocking_terms()
+
+    def resign(self) -> None:
+        """End this node's term and hand leadership over; see `Node.resign`."""
+        self._wait(self._node.resign())
+
+    def propose(
+        self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
+    ) -> bytes:
         """Have ``command`` applied on every member; see `Node.propose`."""
-        return self._wait(self._node.propose(command, key=key, timeout=timeout))
+        return self._wait(
+            self._node.propose(command, key=key, timeout=timeout, state_machine=state_machine)
+        )
 
     def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
         """Return when this node's state is up to date; see `Node.read_barrier`."""
         self._wait(self._node.read_barrier(timeout=timeout))
 
     def query(
-        self, request: bytes, *, linearizable: bool = True, timeout: float = TIMEOUT
+        self,
+        request: bytes,
+        *,
+        linearizable: bool = True,
+        timeout: float = TIMEOUT,
+        state_machine: str = "",
     ) -> bytes:
         """Return what the state machine answers; see `Node.query`."""
-        return self._wait(self._node.query(request, linearizable=linearizable, timeout=timeout))
+        return self._wait(
+            self._node.query(
+                request, linearizable=linearizable, timeout=timeout, state_machine=state_machine
+            )
+        )
 
-    def wait_for(self, condition: Callable[["Node"], T], *, timeout: float | None = None) -> T:
+    def wait_for(self, condition: Callable[[Node], T], *, timeout: float | None = None) -> T:
         """Return the first true result of ``condition(node)``; see `Node.wait_for`."""
         return self._wait(self._node.wait_for(lambda: condition(self._node), timeout=timeout))
 
@@ -130,3 +208,27 @@ class BlockingNode:
     def members(self) -> dict[int, str]:
         """The ids and addresses of all members."""
         return self._node.members
+
+
+def _run(loop: asyncio.AbstractEventLoop) -> None:
+    asyncio.set_event_loop(loop)
+    loop.run_forever()
+    while calls := asyncio.all_tasks(loop):  # Of other threads: they are refused now.
+        loop.run_until_complete(asyncio.wait(calls))
+    with suppress(RuntimeError):  # It needs a thread, which an ending program may not start.
+        loop.run_until_complete(loop.shutdown_default_executor())
+    loop.close()
+
+
+class _Resolver(ThreadPoolExecutor):
+    """Resolves the names of members; in the caller's thread once the main thread has ended."""
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        with suppress(RuntimeError):
+            return super().submit(function, *args, **kwargs)
+        future: Future[T] = Future()
+        try:
+            future.set_result(function(*args, **kwargs))
+        except Exception as error:
+            future.set_exception(error)
+        return future

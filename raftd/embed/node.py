@@ -3,40 +3,46 @@
 import asyncio
 import math
 import os
+import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from functools import partial
-from typing import Any, Final, Self, TypeVar
+from functools import cached_property, partial
+from typing import Final, Self, TypeVar, Unpack
 
 from raftd.bootstrap import open_member
-from raftd.config.daemon_config import DaemonConfig, load
-from raftd.config.options import BY_NAME
 from raftd.config.reload import Reloader
-from raftd.consensus.pending import Awaited
+from raftd.consensus.pending import no_such_machine
+from raftd.embed import host
+from raftd.embed.access import Access
+from raftd.embed.leadership import Leadership
+from raftd.embed.machines import Machine, Machines
+from raftd.embed.options import NodeOptions, config_of
 from raftd.embed.term import Term
 from raftd.member import Member
-from raftd.objects.replicated import Replicated
+from raftd.objects.link import CALL_TIMEOUT
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
-from raftd.service.answers import refused_by_machine
+from raftd.service.answers import refused_query
+from raftd.service.connection import AdminConnection
 from raftd.service.process import ProcessService
 from raftd.service.unix_socket import AdminServer
-from raftd.state_machine.applier import Applied, ApplyOutcome
-from raftd.state_machine.interface import CommandRefused, StateMachine
-from raftd.state_machine.registry import UnknownStateMachine, create
-from raftd.storage.kvstore import StoreError
+from raftd.state_machine.interface import CommandRefused
+from raftd.storage.kvstore import LockedError, StoreError
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import new_log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
+from raftwire import AsyncClient, AsyncKv, AsyncLock, InProcess
 from raftwire.errors import AdminError, Code
-from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
 T = TypeVar("T")
 
 TIMEOUT: Final = 10.0
-"""Seconds that a call waits for its result, unless it is told otherwise."""
+"""Seconds that a command or query waits for its result, unless it is told otherwise."""
 
-_OF_THE_DAEMON: Final = ("http.listen", "log.level", "log.format", "log.file", "runtime.loop")
+DIRECTORY_TIMEOUT: Final = 10.0
+"""Seconds that a start waits for another process to release the data directory, by default."""
+
+_DIRECTORY_RETRY_SECONDS: Final = 0.1
 
 
 class Node:
@@ -58,16 +64,21 @@ class Node:
         peers: The first members with their addresses, the same on all of them.
         join: Instead of ``peers``: addresses of members, for a node that is added later.
         data_dir: Where the node keeps its data. It belongs to this node only.
-        state_machine: What committed commands are applied to, or the name of a built-in one.
-            Data of another state machine is refused.
-        admin_socket: Path of a Unix socket on which ``raftctl -s PATH`` can manage the node.
+        state_machine: A `Replicated` object, a `StateMachine`, or the name of an installed one. It
+            receives the commands without a name. Data of another state machine is refused.
+        objects: More replicated objects or state machines, by name. They can be added in a later
+            version of the program. ``log`` and ``kv`` are always there.
+        admin_socket: Path of a Unix socket for ``raftctl -s PATH`` and `ObjectClient`.
+        call_timeout: Seconds for which a call of a replicated method is retried.
+        directory_timeout: Seconds that `start` waits while another process has ``data_dir``, as
+            the old process does during a reload.
         options: Options of raftd(8), for example ``election_timeout=0.5`` (seconds),
             ``quota="10GiB"``, ``tls_cert="node.crt"``. Without TLS, addresses other than the
-            loopback interface need ``insecure_peers=True``. Log, event loop, web pages and the port
-            for clients on other hosts are the daemon's alone.
+            loopback interface need ``insecure_peers=True``. `NodeOptions` lists them.
 
     Raises:
         raftd.ConfigError: Options that cannot be used.
+        TypeError: An object has an attribute that cannot be stored.
     """
 
     def __init__(
@@ -76,31 +87,31 @@ class Node:
         peers: Mapping[int, str] | None = None,
         *,
         data_dir: str | os.PathLike[str],
-        state_machine: StateMachine | str,
+        state_machine: Machine | str = "log",
+        objects: Mapping[str, Machine] | None = None,
         join: Iterable[str] = (),
         admin_socket: str | os.PathLike[str] | None = None,
-        **options: Any,
+        call_timeout: float = CALL_TIMEOUT,
+        directory_timeout: float = DIRECTORY_TIMEOUT,
+        **options: Unpack[NodeOptions],
     ) -> None:
-        self._machine = create(state_machine) if isinstance(state_machine, str) else state_machine
-        given = {
-            "node_id": id,
-            "data_dir": os.fspath(data_dir),
-            "state_machine": self._machine.name,
-            **{name: _as_text(name, x) for name, x in options.items() if x is not None},
-        }
-        if peers:
-            given["peers"] = {str(member): address for member, address in peers.items()}
-        if join:
-            given["join"] = join if isinstance(join, str) else list(join)
-        if admin_socket is not None:
-            given["admin_socket"] = os.fspath(admin_socket)
-        self._config: DaemonConfig = load(given, {})
         self.id = id
+        self._access = Access(id)
+        self._machines = Machines(state_machine, objects or {}, self._access, call_timeout)
+        name = self._machines.default.name
+        self._config = config_of(id, peers, data_dir, name, join, admin_socket, options)
         self._has_socket = admin_socket is not None
+        self._directory_timeout = directory_timeout
         self._log = new_log(node=id)
-        self._member: Member | None = None
-        self._failure: BaseException | None = None
+        self._leadership = Leadership(self._access, self._log)
+        self._endpoint = InProcess(f"node {id}", self._connect)
+        self._tasks: set[asyncio.Task[object]] = set()
         self._closing: asyncio.Task[None] | None = None
+        self._starting = False
+        self._on_open: Callable[[Member], object] = lambda member: None  # For `raftd.testing`.
+        for warning in self._config.warnings:
+            self._log.warning("setting adjusted", reason=warning)
+        self._machines.attach()
 
     # --- life ---------------------------------------------------------------------------------
 
@@ -121,22 +132,53 @@ class Node:
                 another state machine's.
             raftd.storage.kvstore.StoreError: The data is damaged, or another process uses it.
             OSError: An address cannot be bound.
+            RuntimeError: The node runs already.
         """
-        security = Security(self._config, self._log)
-        member, admin = self._member, self._admin = await open_member(
-            self._config, security, self._log, self._failed, self._named
-        )
-        self._watching: asyncio.Task[None] | None = None
+        if self._starting or self._member is not None:
+            raise RuntimeError(f"node {self.id} runs already")
+        self._starting = True
         try:
+            if self._closing is not None and not self._closing.done():
+                await asyncio.wait({self._closing})
+            self._closing = self._access.failure = None
+            self._machines.attach()
+            await self._start(*await self._open())
+        finally:
+            self._starting = False
+
+    async def _open(self) -> tuple[Member, AdminServer]:
+        security, machines = Security(self._config, self._log), self._machines
+        deadline = asyncio.get_running_loop().time() + self._directory_timeout
+        while True:
+            try:
+                return await open_member(
+                    self._config, security, self._log, self._failed, machines.find, machines.named
+                )
+            except LockedError as error:
+                if error.pid == os.getpid() or asyncio.get_running_loop().time() >= deadline:
+                    raise
+            await asyncio.sleep(_DIRECTORY_RETRY_SECONDS)
+
+    async def _start(self, member: Member, admin: AdminServer) -> None:
+        self._admin = admin
+        host.after_fork[self] = partial(self._forked, member, os.getpid())
+        self._access.offer(member)
+        self._tasks |= self._machines.prepare()
+        try:
+            self._on_open(member)
             if self._has_socket:
                 await admin.listen()
             member.start()
             await member.peers.connect()
         except BaseException:
-            await self._close(member, admin)
+            if self._member is member:
+                self._withdraw()
+                await self._close(member, clean=self._access.failure is None)
             raise
+        if self._member is not member:
+            return  # It was closed meanwhile.
         watchdog = Watchdog(self._config, Notifier({}), member, self._log)
-        self._watching = asyncio.create_task(watchdog.run(), name="raftd watchdog")
+        self._tasks.add(asyncio.create_task(watchdog.run(), name="raftd watchdog"))
 
         def metrics() -> str:
             from raftd.web.metrics import Metrics  # Few programs need it.
@@ -146,64 +188,121 @@ class Node:
         reloader, events = Reloader(self._config, self._log), EventLog(now_ms)
         process = ProcessService(self._config, reloader, events, metrics, self._log).handlers
         admin.service.handlers |= {name: process[name] for name in ("config", "metrics")}
-        if isinstance(self._machine, Replicated):
-            self._machine.attach(self.id, self.propose)
 
-    def _named(self, name: str) -> StateMachine:
-        if name != self._machine.name:
-            raise UnknownStateMachine(
-                f"the cluster runs the state machine {name!r}, this program {self._machine.name!r}"
-            )
-        return self._machine
+    def _forked(self, member: Member, parent: int) -> None:
+        host.abandon((member, self._admin, self._tasks, self._leadership), self._config, parent)
+        self._access.forked()
+        self._tasks, self._closing = set(), None
+        self._leadership = Leadership(self._access, self._log)
 
     def _failed(self, error: BaseException) -> None:
         """Stop: after ``error`` nothing that this node says can be trusted."""
-        self._failure = error
+        self._access.failure = error
         self._log.critical("the node has failed", reason=str(error) or type(error).__name__)
         if self._member is not None:
             self._member.stop()
+        self._leadership.stop()
+        self._machines.wake()
 
     async def close(self) -> None:
-        """Hand leadership over, finish what waits, and stop.
+        """End the term, hand leadership over, finish what waits, and stop.
 
         Takes ``shutdown_timeout`` seconds at most. Nothing of the node is left running. If this
-        call is cancelled, the node stops nevertheless; another call waits for that.
+        call is cancelled, the node stops nevertheless; another call waits for that. In a forked
+        child of the node's process it does nothing.
         """
-        if self._member is not None:
-            self._closing = asyncio.create_task(self._wind_down(self._member), name="raftd closing")
-            self._member = None
+        if (member := self._member) is not None:
+            self._withdraw()
+            self._closing = asyncio.create_task(self._wind_down(member), name="raftd closing")
         if self._closing is not None:
             await asyncio.shield(self._closing)
 
+    async def _crash(self) -> None:
+        """Stop as a killed process does: nothing is handed over, finished or saved."""
+        if (member := self._member) is not None:
+            self._withdraw()
+            await self._close(member, clean=False)
+
+    def _withdraw(self) -> None:
+        self._access.withdraw()
+        self._leadership.stop()
+        self._machines.wake()
+
     async def _wind_down(self, member: Member) -> None:
         try:
-            if self._failure is None:
+            if self._access.failure is None:
                 await member.wind_down(self._config.shutdown_timeout)
         finally:
-            await self._close(member, self._admin)
+            await self._close(member, clean=self._access.failure is None)
 
-    async def _close(self, member: Member, admin: AdminServer) -> None:
-        self._member = None
-        if self._watching is not None:
-            self._watching.cancel()
-        member.stop()
-        await admin.shut_down()
-        await member.close(clean=self._failure is None)
+    async def _close(self, member: Member, *, clean: bool) -> None:
+        while self._tasks:
+            self._tasks.pop().cancel()
+        try:
+            member.stop()
+            await self._admin.shut_down()
+            if "client" in vars(self):
+                await vars(self).pop("client").aclose()
+            await member.close(clean=clean)
+        finally:
+            host.after_fork.pop(self, None)
+
+    @property
+    def _member(self) -> Member | None:
+        return self._access.member
 
     def _running(self) -> Member:
-        if self._failure is not None:
-            raise self._failure
-        if self._member is None:
-            raise AdminError(
-                Code.SHUTTING_DOWN,
-                f"node {self.id} does not run",
-                hint="it runs from start() to close(), or inside `async with`",
-            )
-        return self._member
+        return self._access.running()
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that has stopped this node, which its methods raise; None if there is none."""
+        return self._access.failure
+
+    # --- keys and locks -----------------------------------------------------------------------
+
+    def _connect(self) -> socket.socket:
+        """Return one end of a connection to this node's service; any thread may call this."""
+        near, far = socket.socketpair()
+        try:
+            self._access.submit(self._serve(far))
+        except BaseException:
+            near.close()
+            far.close()
+            raise
+        return near
+
+    async def _serve(self, sock: socket.socket) -> None:
+        if (member := self._member) is None:
+            sock.close()
+            return
+        _, connection = await member.loop.connect_accepted_socket(
+            lambda: AdminConnection(self._admin), sock
+        )
+        if self._member is not member:
+            connection.close()
+
+    @cached_property
+    def client(self) -> AsyncClient:
+        """A `raftwire.AsyncClient` of this node, for membership, snapshots and the rest."""
+        return AsyncClient(self._endpoint, timeout=TIMEOUT)
+
+    @property
+    def kv(self) -> AsyncKv:
+        """The cluster's key-value store; see raftwire(3)."""
+        return self.client.kv
+
+    def lock(
+        self, name: str, value: bytes | str = b"", *, ttl: int = 10, timeout: float | None = None
+    ) -> AsyncLock:
+        """Return a lock of the cluster, for ``async with``; see `raftwire.AsyncClient.lock`."""
+        return self.client.lock(name, value, ttl=ttl, timeout=timeout)
 
     # --- commands and queries -----------------------------------------------------------------
 
-    async def propose(self, command: bytes, *, key: str = "", timeout: float = TIMEOUT) -> bytes:
+    async def propose(
+        self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
+    ) -> bytes:
         """Have ``command`` applied on every member; return what ``apply`` returned here.
 
         When this returns, the command survives the loss of any minority of the members.
@@ -212,6 +311,7 @@ class Node:
             command: Passed to ``StateMachine.apply``.
             key: A command that is proposed again with the same key is applied only once.
             timeout: Seconds to wait; an hour at most.
+            state_machine: The name of the one that applies it, if that is not the default one.
 
         Raises:
             raftd.AdminError: It was refused, or its outcome is not known in time. ``outcome`` says
@@ -219,12 +319,7 @@ class Node:
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        client, timeout = Awaited(), min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000)
-        refused = self._running().consensus.propose(client, 0, command, key, timeout)
-        applied: Applied = await client.result(refused)
-        if applied.outcome != ApplyOutcome.APPLIED:
-            raise refused_by_machine(applied)
-        return applied.result or b""
+        return await self._access.propose(command, key, timeout, state_machine) or b""
 
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
         """Return when this node's state contains all that was acknowledged before the call.
@@ -234,11 +329,15 @@ class Node:
         Raises:
             raftd.AdminError: There is no leader, or this node lags behind.
         """
-        client = Awaited()
-        await client.result(self._running().consensus.read(client, 0, None, timeout))
+        await self._access.read_barrier(timeout)
 
     async def query(
-        self, request: bytes, *, linearizable: bool = True, timeout: float = TIMEOUT
+        self,
+        request: bytes,
+        *,
+        linearizable: bool = True,
+        timeout: float = TIMEOUT,
+        state_machine: str = "",
     ) -> bytes:
         """Return what ``StateMachine.query`` answers on this node.
 
@@ -247,6 +346,7 @@ class Node:
             linearizable: Wait for `read_barrier` first; False: take the state as it is here, which
                 also works without a leader.
             timeout: Seconds to wait.
+            state_machine: The name of the one that answers, if that is not the default one.
 
         Raises:
             raftd.AdminError: The state machine refused the request, or `read_barrier` failed.
@@ -254,10 +354,12 @@ class Node:
         if linearizable:
             await self.read_barrier(timeout=timeout)
         member = self._running()
+        if state_machine and state_machine not in member.applier.hosted:
+            raise no_such_machine(state_machine)
         try:
-            return member.applier.query(request)
+            return member.applier.named(state_machine).query(request)
         except CommandRefused as refusal:
-            raise AdminError(Code.REFUSED, str(refusal)) from None
+            raise refused_query(refusal) from None
         except StoreError as error:
             member.consensus.fail(error)  # A node that cannot read its data must not vote either.
             raise
@@ -267,10 +369,7 @@ class Node:
     @property
     def is_leader(self) -> bool:
         """Whether this node leads and has applied all that earlier leaders committed."""
-        member = self._member  # Read once: other threads ask, too.
-        if member is None or self._failure is not None:
-            return False
-        return 0 < member.consensus.leading_term == member.applier.term
+        return self._leadership.term != 0
 
     @property
     def leader(self) -> int:
@@ -292,10 +391,7 @@ class Node:
             TimeoutError: It was not true within ``timeout`` seconds.
             raftd.AdminError: The node was closed.
         """
-        async with asyncio.timeout(timeout):
-            while not (found := condition()):
-                await self._running().consensus.changed()
-            return found
+        return await self._access.wait_for(condition, timeout)
 
     async def ready(self, *, timeout: float | None = None) -> None:
         """Return when the cluster has a leader and this node's state is up to date.
@@ -320,7 +416,7 @@ class Node:
                     raise TimeoutError(str(error)) from error
                 await asyncio.sleep(error.retry_after_ms / 1000)
 
-    async def leadership(self) -> AsyncIterator["Term"]:
+    def leadership(self) -> AsyncIterator[Term]:
         """Yield a `Term` each time that this node becomes the leader.
 
         For a job that must run on one member only::
@@ -332,10 +428,18 @@ class Node:
         A leader that is cut off notices it within an election timeout, in which another one may
         already work. So pass ``int(term)`` to whatever the job changes, and have it refuse lower
         numbers than the highest it has seen.
+
+        If the job raises, the node hands leadership over, and does so whenever it is elected again
+        until the program asks for another term. The iteration ends when the node is closed.
         """
-        term: int | None = 0
-        while term := await self._next(partial(self._leads_after, term)):
-            yield Term(term, self)
+        return self._leadership.terms()
+
+    async def resign(self) -> None:
+        """End this node's term and hand leadership over; return when it no longer leads.
+
+        A node that no other member relieves steps down, and may be elected again.
+        """
+        await self._leadership.resign()
 
     async def _next(self, condition: Callable[[], T]) -> T | None:
         """Return the next true result of ``condition``; None if the node is closed before."""
@@ -345,11 +449,6 @@ class Node:
             if error.code != Code.SHUTTING_DOWN:
                 raise
             return None
-
-    def _leads_after(self, term: int | None) -> int:
-        """Return the term in which this node leads, if it is later than ``term``; else 0."""
-        now = self._running().consensus.raft.term
-        return now if self.is_leader and now > (term or 0) else 0
 
     async def membership(self) -> AsyncIterator[dict[int, str]]:
         """Yield `members` now and after every change."""
@@ -362,14 +461,4 @@ class Node:
 
     def leads_in(self, term: int) -> bool:
         """Return whether this node still leads in ``term``."""
-        return self.is_leader and self._running().consensus.raft.term == term
-
-
-def _as_text(name: str, value: Any) -> Any:
-    """Return an option as a file would write it: a number of seconds gets its unit."""
-    option = BY_NAME.get(name)
-    if option is None or option.key in _OF_THE_DAEMON or option.key.startswith("client."):
-        raise TypeError(f"Node has no option {name!r}; help(raftd.Node) tells which there are")
-    if option.kind.metavar == "DURATION" and isinstance(value, (int, float)):
-        return f"{value:.6f}s"
-    return os.fspath(value) if isinstance(value, os.PathLike) else value
+        return 0 < term == self._leadership.term

@@ -1,47 +1,92 @@
 """A term in which an embedded node leads."""
 
 import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
+
+
+@dataclass(slots=True)
+class _Block:
+    """An ``async with term`` that a task is in."""
+
+    task: "asyncio.Task[Any]"
+    cancelling: int
+    cancelled: bool = False
 
 
 class Term(int):
     """The number of a term in which this node leads; larger than all before it.
 
-    The body of ``async with term`` is cancelled when this node stops leading, and the program
-    continues after it.
+    The body of ``async with term`` is cancelled when the term ends, and the program continues after
+    it. A thread cannot be cancelled: in ``with term`` it looks at ``ended``. If the body of either
+    raises, the node hands leadership over, so that another member runs the job.
+
+    Attributes:
+        ended: A `threading.Event`, set when this node stops leading or resigns.
+        failed: Whether the body has raised.
     """
 
-    _node: Any
-    _watch: "asyncio.Task[None]"
+    ended: threading.Event
+    failed: bool
+    _resign: Callable[["Term", BaseException | None], None]
+    _blocks: list[_Block]
 
-    def __new__(cls, number: int, node: Any) -> Self:
-        """Return the term ``number`` of ``node``."""
+    def __new__(cls, number: int, resign: Callable[["Term", BaseException | None], None]) -> Self:
+        """Return the term ``number``; ``resign`` is given it, and the exception of a job."""
         term = super().__new__(cls, number)
-        term._node = node
+        term.ended, term.failed, term._resign, term._blocks = threading.Event(), False, resign, []
         return term
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return int, (int(self),)
+
+    def resign(self) -> None:
+        """End this term and hand leadership over. Returns at once; any thread may call it."""
+        self._resign(self, None)
+
+    def end(self) -> None:
+        """Stop the job; the node calls this."""
+        self.ended.set()
+        for block in list(self._blocks):
+            with suppress(RuntimeError):  # Its event loop is closed.
+                block.task.get_loop().call_soon_threadsafe(self._cancel, block)
+
+    def _cancel(self, block: _Block) -> None:
+        if any(each is block for each in self._blocks) and not block.cancelled:
+            block.cancelled = True
+            block.task.cancel()
+
+    def _leave(self, error: BaseException | None) -> None:
+        if isinstance(error, Exception) and not self.failed:
+            self.failed = True
+            self._resign(self, error)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._leave(error)
 
     async def __aenter__(self) -> Self:
         task = asyncio.current_task()
         assert task is not None
-        self._task, self._ended = task, False
-        self._watch = asyncio.create_task(self._until_it_ends(), name=f"raftd term {self:d}")
+        self._blocks.append(block := _Block(task, task.cancelling()))
+        if self.ended.is_set():
+            task.get_loop().call_soon(self._cancel, block)
         return self
-
-    async def _until_it_ends(self) -> None:
-        try:
-            await self._node.wait_for(lambda: not self._node.leads_in(self))
-        finally:
-            if not self._watch.cancelling():
-                self._ended = True
-                self._task.cancel()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> bool:
-        """Suppress the cancellation that the end of leadership has caused, and no other."""
-        self._watch.cancel()
-        if self._ended:
-            # As `asyncio.timeout`: another cancellation at the same time is not swallowed.
-            return self._task.uncancel() == 0 and kind is asyncio.CancelledError
-        return False
+        """Suppress the cancellation that the end of the term has caused, and no other."""
+        task = asyncio.current_task()
+        block = next(each for each in reversed(self._blocks) if each.task is task)
+        self._blocks = [each for each in self._blocks if each is not block]
+        self._leave(error)
+        # As `asyncio.timeout`: another cancellation at the same time is not swallowed.
+        own = block.cancelled and block.task.uncancel() <= block.cancelling
+        return own and kind is asyncio.CancelledError

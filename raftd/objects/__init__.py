@@ -1,1 +1,40 @@
-"""Replicated objects: Python objects whose methods run on every member."""
+"""Replicated objects: Python objects whose methods run on every member.
+
+A call takes this path:
+
+methods.py      the decorators; a call becomes a `Call` (calls.py, codec.py), which goes to a link
+link.py         local.py runs it here; embed/ proposes it to a node; client.py sends it to a socket
+machine.py      applies a committed call: version1.py at cluster version 1, else
+runner.py       runs the method on a working copy, in a transaction (transaction.py, views.py)
+persist.py      stores the rows that changed (tables.py)
+publish.py      shows them to the program, and to watchers (state.py, history.py, watch.py)
+"""
+
+from raftd.objects.client import ObjectClient
+from raftd.objects.counter import ReplicatedCounter
+from raftd.objects.dict import ReplicatedDict
+from raftd.objects.failures import MethodFailed
+from raftd.objects.methods import BoundMethod, call_version, readonly, replicated
+from raftd.objects.object import Replicated
+from raftd.objects.queue import Delivery, QueueEmpty, ReplicatedQueue
+from raftd.objects.set import ReplicatedSet
+from raftd.objects.watch import Change, ChangesLost, Watch
+
+__all__ = [
+    "BoundMethod",
+    "Change",
+    "ChangesLost",
+    "Delivery",
+    "MethodFailed",
+    "ObjectClient",
+    "QueueEmpty",
+    "Replicated",
+    "ReplicatedCounter",
+    "ReplicatedDict",
+    "ReplicatedQueue",
+    "ReplicatedSet",
+    "Watch",
+    "call_version",
+    "readonly",
+    "replicated",
+]

@@ -1,16 +1,53 @@
-"""A replicated counter."""
+"""A replicated number."""
 
-from raftd.objects.replicated import Replicated, replicated
+from typing import TYPE_CHECKING, Generic
+
+from raftd.objects.base import built_in
+from raftd.objects.methods import Marker, readonly, replicated
+from raftd.objects.object import Replicated
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    N = TypeVar("N", bound=float, default=int)
+else:
+    from typing import TypeVar
+
+    N = TypeVar("N")
 
 
-class ReplicatedCounter(Replicated):
-    """A number that all members share: ``value``."""
+@built_in
+class ReplicatedCounter(Replicated, Generic[N]):
+    """A number that all members share. ``int(counter)`` and ``float(counter)`` read it.
 
-    def __init__(self) -> None:
-        self.value = 0
+    Attributes:
+        value: The number.
+    """
+
+    def __init__(self, value: N = 0) -> None:  # type: ignore[assignment]
+        self.value: N = value
 
     @replicated
-    def add(self, amount: int = 1) -> int:
+    def add(self, amount: N = 1) -> N:  # type: ignore[assignment]
         """Add ``amount``, and return the new value."""
-        self.value += amount
+        self.value += amount  # type: ignore[assignment]
         return self.value
+
+    @Marker(cluster_version=2)
+    def set(self, value: N) -> N:
+        """Set the number, and return the one before."""
+        if not isinstance(value, (int, float)):
+            raise TypeError(f"a counter holds a number, not {type(value).__name__}")
+        before, self.value = self.value, value
+        return before
+
+    @readonly
+    def get(self) -> N:
+        """Return the number."""
+        return self.value
+
+    def __int__(self) -> int:
+        return int(self.value)
+
+    def __float__(self) -> float:
+        return float(self.value)

@@ -1,22 +1,141 @@
 """A replicated dict."""
 
-from typing import Any
+from __future__ import annotations
 
-from raftd.objects.replicated import Replicated, replicated
+import builtins
+from collections.abc import ItemsView, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic
+
+from raftd.objects.base import ItemTable, built_in
+from raftd.objects.codec import string_key
+from raftd.objects.methods import Marker, readonly, replicated
+from raftd.objects.object import Replicated
+from raftd.objects.tables import DICT
+from raftd.objects.views import Items
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    V = TypeVar("V", default=Any)
+
+    class _Items(dict[str, V]):
+        def __call__(self) -> ItemsView[str, V]: ...
+
+else:
+    from typing import TypeVar
+
+    V = TypeVar("V")
 
 
-class ReplicatedDict(Replicated):
-    """A dict that all members share: ``items``. Keys are strings."""
+@built_in
+class ReplicatedDict(Replicated, Generic[V]):
+    """A dict with string keys that all members share; ``ReplicatedDict[int]`` holds numbers.
 
-    def __init__(self) -> None:
-        self.items: dict[str, Any] = {}
+    ``d[key]``, ``key in d``, ``len(d)``, iteration and ``d.items()`` read it, in the order of
+    insertion. ``d[key] = value`` and ``del d[key]`` are `set` and `delete` for code that may block.
+
+    Inside a replicated method, a list or dict that is read from it can be changed in place.
+    Elsewhere it is a copy.
+
+    Args:
+        items: The first items. They count only if the cluster has not stored the dict yet.
+
+    Attributes:
+        items: All items as a dict, which outside a replicated method is a copy.
+    """
+
+    items: _Items[V] = ItemTable(DICT)  # type: ignore[assignment]
+
+    def __init__(self, items: Mapping[str, V] | None = None) -> None:
+        first = {} if items is None else {_key(key): value for key, value in items.items()}
+        self.items = Items(first)  # type: ignore[assignment]
 
     @replicated
-    def set(self, key: str, value: Any) -> None:
+    def set(self, key: str, value: V) -> None:
         """Set ``key`` to ``value``."""
         self.items[key] = value
 
-    @replicated
-    def pop(self, key: str, default: Any = None) -> Any:
-        """Remove ``key``, and return its value."""
+    @Marker(frees_space=True)
+    def pop(self, key: str, default: V | None = None) -> V | None:
+        """Remove ``key``, and return its value, or ``default`` if it has none."""
         return self.items.pop(key, default)
+
+    @Marker(cluster_version=2, frees_space=True)
+    def delete(self, key: str) -> None:
+        """Remove ``key``; KeyError if it is absent."""
+        del self.items[key]
+
+    @Marker(cluster_version=2)
+    def setdefault(self, key: str, default: V) -> V:
+        """Set ``key`` to ``default`` if it is absent; return its value."""
+        return self.items.setdefault(key, default)
+
+    @Marker(cluster_version=2)
+    def update(self, items: Mapping[str, V]) -> None:
+        """Set several keys in one call."""
+        self.items.update(items)
+
+    @Marker(cluster_version=2, frees_space=True)
+    def clear(self) -> None:
+        """Remove all items."""
+        self.items.clear()
+
+    @readonly
+    def get(self, key: str, default: V | None = None) -> V | None:
+        """Return the value of ``key``, or ``default``."""
+        return self.items.get(_key(key), default)
+
+    @readonly
+    def keys(self) -> list[str]:
+        """Return all keys."""
+        return list(self.items)
+
+    @readonly
+    def values(self) -> list[V]:
+        """Return all values."""
+        return list(self.items.values())
+
+    @readonly
+    def copy(self) -> builtins.dict[str, V]:
+        """Return all items, as they are at one moment."""
+        return self.items.copy()
+
+    @readonly
+    def size(self) -> int:
+        """Return the number of items."""
+        return len(self.items)
+
+    @readonly
+    def _lookup(self, key: str) -> V:
+        return self.items[_key(key)]
+
+    @readonly
+    def _has(self, key: str) -> bool:
+        return _key(key) in self.items
+
+    def __getitem__(self, key: str) -> V:
+        return self._lookup(key)
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self.set.blocking(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        self.delete.blocking(key)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, (str, int, float)) and self._has(_key(key))
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(ReplicatedDict.keys(self))
+
+    def __len__(self) -> int:
+        return ReplicatedDict.size(self)
+
+    def __eq__(self, other: object) -> bool:
+        return ReplicatedDict.copy(self) == other if isinstance(other, dict) else NotImplemented
+
+    __hash__ = object.__hash__
+
+
+def _key(key: object) -> str:
+    return key if type(key) is str else string_key(key, "a ReplicatedDict")

@@ -1,22 +1,287 @@
-"""A replicated queue."""
+"""A replicated queue, whose items can be delivered until they are acknowledged.
 
-from typing import Any
+No clock is part of the state. Each member notes when it applied a delivery, by its own monotonic
+clock. A consumer asks its member which deliveries have had their time, and names them in its call.
+A member applies a delivery after it was made, so none ends early.
+"""
 
-from raftd.objects.replicated import Replicated, replicated
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
+
+from raftd.objects.base import ItemTable, Place, Scope, built_in
+from raftd.objects.calls import Call, join
+from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
+from raftd.objects.local import place_of
+from raftd.objects.methods import Marker, check_timeout, readonly, replicated, waiting
+from raftd.objects.object import Replicated
+from raftd.objects.tables import DICT, LIST
+from raftwire.errors import AdminError, Outcome
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    T = TypeVar("T", default=Any)
+else:
+    from typing import TypeVar
+
+    T = TypeVar("T")
+
+ACK_TIMEOUT: Final = 30.0
+"""Seconds after which an item that was not acknowledged is delivered again, by default."""
+
+_PAUSE_SECONDS: Final = 1.0
 
 
-class ReplicatedQueue(Replicated):
-    """A queue that all members share: ``items``, the oldest first."""
+class QueueEmpty(IndexError):
+    """A queue had no item within the time."""
 
-    def __init__(self) -> None:
-        self.items: list[Any] = []
+
+class Delivery(NamedTuple, Generic[T]):
+    """An item that a consumer has taken from a `ReplicatedQueue`.
+
+    Attributes:
+        item: What was put into the queue.
+        receipt: Names this delivery, for ``ack``, ``release`` and ``extend``.
+        attempt: 1 for the first delivery of the item.
+    """
+
+    item: T
+    receipt: str
+    attempt: int
+
+
+@built_in
+class ReplicatedQueue(Replicated, Generic[T]):
+    """A first-in, first-out queue that all members share.
+
+    ::
+
+        delivery = jobs.take()
+        work(delivery.item)
+        jobs.ack(delivery.receipt)
+
+    An item from `take` is delivered again unless it is acknowledged in time, so it is processed at
+    least once. An item from `get` is gone at once. ``len(q)`` and iteration read the items that
+    wait for their first delivery.
+
+    Args:
+        items: The first items. They count only if the cluster has not stored the queue yet.
+
+    Attributes:
+        items: The waiting items as a list, oldest first; outside a replicated method a copy.
+    """
+
+    items: list[T] = ItemTable(LIST)  # type: ignore[assignment]
+    # By receipt: the item and the number of its deliveries.
+    _taken: dict[str, list[Any]] = ItemTable(DICT)  # type: ignore[assignment]
+    # By receipt: the seconds that the consumer has, and how often they were set.
+    _timers: dict[str, list[Any]] = ItemTable(DICT, timed=True)  # type: ignore[assignment]
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        """Make the private tables here: a subclass need not call ``__init__``."""
+        queue = super().__new__(cls)
+        vars(queue).update(_taken={}, _timers={})
+        return queue
+
+    def __init__(self, items: Iterable[T] = ()) -> None:
+        self.items = list(items)
 
     @replicated
-    def put(self, item: Any) -> None:
+    def put(self, item: T) -> None:
         """Append ``item``."""
         self.items.append(item)
 
-    @replicated
-    def get(self) -> Any:
-        """Remove the oldest item, and return it; IndexError if the queue is empty."""
+    @Marker(cluster_version=2)
+    def put_many(self, items: list[T]) -> None:
+        """Append several items in one call."""
+        self.items.extend(items)
+
+    @Marker(frees_space=True)
+    def _get(self) -> T:
         return self.items.pop(0)
+
+    @waiting(_get)
+    def get(self, timeout: float | None = 0) -> Callable[[Call], Procedure[T]]:
+        """Remove the oldest item, and return it. If the caller dies then, the item is lost.
+
+        Args:
+            timeout: Seconds to wait for an item; None: without limit.
+
+        Raises:
+            IndexError: There is none; after waiting, it is a `QueueEmpty`.
+        """
+
+        def attempt(call: Call, overdue: list[Any]) -> Procedure[list[T]]:
+            try:
+                return [(yield call)]
+            except IndexError:
+                if timeout == 0:
+                    raise
+                return []
+
+        return lambda call: self._wait(call, attempt, timeout, redeliver=False)
+
+    @Marker(cluster_version=2, frees_space=True)
+    def _take(self, ack_timeout: float = ACK_TIMEOUT, overdue: Any = ()) -> list[Any]:
+        """Deliver an overdue item, or else the oldest; return the fields of its `Delivery`."""
+        check_timeout(ack_timeout)
+        for receipt, count in overdue:
+            # It may have been acknowledged or extended since the consumer looked.
+            if receipt in self._timers and self._timers[receipt][1] == count:
+                del self._timers[receipt]
+                item, attempts = self._taken.pop(receipt)
+                break
+        else:
+            if not self.items:
+                return []
+            item, attempts = self.items.pop(0), 0
+        assert isinstance(self._raftd, Scope)
+        receipt = self._raftd.unique_id()
+        self._taken[receipt] = [item, attempts + 1]
+        self._timers[receipt] = [ack_timeout, 0]
+        return [item, receipt, attempts + 1]
+
+    @waiting(None)
+    def take(
+        self, timeout: float | None = None, *, ack_timeout: float = ACK_TIMEOUT
+    ) -> Callable[[Call], Procedure[Delivery[T]]]:
+        """Wait for an item, which stays in the queue until `ack`. Overdue items come first.
+
+        Args:
+            timeout: Seconds to wait for an item; None: without limit.
+            ack_timeout: Seconds after which the item is delivered again.
+
+        Raises:
+            QueueEmpty: There was none within ``timeout``.
+        """
+        check_timeout(ack_timeout)
+
+        def attempt(call: Call, overdue: list[Any]) -> Procedure[list[Delivery[T]]]:
+            if call.idempotency_key:
+                raise ValueError("take() has no idempotency key: a lost delivery is repeated")
+            spec = ReplicatedQueue._take._raftd_spec
+            path = call.name.rpartition(".")[0]
+            try:
+                fields = yield Call(spec, path, (ack_timeout, overdue), {}, timeout=call.timeout)
+            except AdminError as error:
+                if error.outcome is not Outcome.UNKNOWN or call.timeout != math.inf:
+                    raise
+                return []  # If an item was taken, it is delivered again.
+            return [Delivery(*fields)] if fields else []
+
+        return lambda call: self._wait(call, attempt, timeout, redeliver=True)
+
+    def _wait(
+        self,
+        call: Call,
+        attempt: Callable[[Call, list[Any]], Procedure[list[Any]]],
+        timeout: float | None,
+        *,
+        redeliver: bool,
+    ) -> Procedure[Any]:
+        """Make attempts whenever the queue seems to have an item, until one succeeds."""
+        if timeout == 0 and not redeliver:
+            return (yield from attempt(call, []))[0]
+        if timeout is not None and not timeout >= 0:
+            raise ValueError(f"a timeout is None or a number of seconds, not {timeout!r}")
+        if call.idempotency_key and not redeliver:
+            raise ValueError("get() with an idempotency key cannot wait: it has one result")
+        state, path = place_of(self)
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        given, checked = call.timeout, time.monotonic()
+        while True:
+            left = deadline - time.monotonic()
+            # A loss of quorum ends the wait no earlier than an empty queue would.
+            call.timeout = given or max(left, state.link.timeout)
+            look = Call(ReplicatedQueue._look._raftd_spec, path, (), {}, timeout=call.timeout)
+            if fresh := left <= 0 or time.monotonic() - checked > IDLE_SECONDS:
+                checked = time.monotonic()
+            revision, waiting_items, overdue, due_in = yield Read(look, fresh)
+            if waiting_items or (redeliver and overdue):
+                if found := (yield from attempt(call, overdue)):
+                    return found[0]
+                # Another consumer was quicker, and this member has applied that by now.
+                continue
+            if left <= 0:
+                raise QueueEmpty(f"the queue had no item within {timeout:g} s")
+            yield Pause(revision, min(left, due_in if redeliver else left, _PAUSE_SECONDS))
+
+    @readonly
+    def _look(self) -> list[Any]:
+        """Return the revision, the size, overdue deliveries, and the seconds to the next one."""
+        assert isinstance(self._raftd, Place)
+        state, path = self._raftd
+        table = state.tables.get(join(path, "_timers"))
+        overdue, due_in = [], _PAUSE_SECONDS
+        if table is not None and table.timers is not None:
+            receipts, due_in = table.timers.overdue(_PAUSE_SECONDS)
+            overdue = [[receipt, self._timers[receipt][1]] for receipt in receipts]
+        return [state.history.revision, len(self.items), overdue, due_in]
+
+    @Marker(cluster_version=2, frees_space=True)
+    def ack(self, receipt: str) -> bool:
+        """Remove a delivered item for good.
+
+        Returns:
+            False if it was acknowledged before, or has been delivered again since.
+        """
+        _check_receipt(receipt)
+        self._timers.pop(receipt, None)
+        return self._taken.pop(receipt, None) is not None
+
+    @Marker(cluster_version=2)
+    def extend(self, receipt: str, ack_timeout: float = ACK_TIMEOUT) -> bool:
+        """Give the consumer ``ack_timeout`` seconds from now; return as `ack` does."""
+        check_timeout(ack_timeout)
+        return self._set_timer(receipt, ack_timeout)
+
+    @Marker(cluster_version=2)
+    def release(self, receipt: str, delay: float = 0) -> bool:
+        """Have an item delivered again after ``delay`` seconds; return as `ack` does."""
+        if delay != 0:
+            check_timeout(delay)
+        return self._set_timer(receipt, delay)
+
+    def _set_timer(self, receipt: str, seconds: float) -> bool:
+        _check_receipt(receipt)
+        if receipt not in self._timers:
+            return False
+        self._timers[receipt] = [seconds, self._timers[receipt][1] + 1]
+        return True
+
+    @readonly
+    def size(self) -> int:
+        """Return the number of items that wait for their first delivery."""
+        return len(self.items)
+
+    @readonly
+    def unacknowledged(self) -> int:
+        """Return the number of items that were delivered and not acknowledged."""
+        return len(self._taken)
+
+    @readonly
+    def copy(self) -> list[T]:
+        """Return the items that wait for their first delivery."""
+        return self.items.copy()
+
+    @readonly
+    def _item(self, index: int) -> T:
+        return self.items[index]
+
+    def __getitem__(self, index: int) -> T:
+        return self._item(index)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(ReplicatedQueue.copy(self))
+
+    def __len__(self) -> int:
+        return ReplicatedQueue.size(self)
+
+
+def _check_receipt(receipt: object) -> None:
+    if not isinstance(receipt, str):
+        raise TypeError("pass the receipt of the delivery: delivery.receipt")

@@ -1,0 +1,129 @@
+"""Access to the member of an embedded node, from any thread or event loop of its process."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from raftd.consensus.pending import Awaited
+from raftd.member import Member
+from raftd.service.answers import refused_by_machine
+from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftwire.errors import AdminError, Code
+from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
+
+T = TypeVar("T")
+
+
+class Access:
+    """The member while it runs, and the reason if it does not.
+
+    Attributes:
+        member: None unless it runs in this process.
+        failure: What has stopped it.
+        closed: The program has closed it.
+    """
+
+    def __init__(self, node_id: int) -> None:
+        self.node_id = node_id
+        self.member: Member | None = None
+        self.failure: BaseException | None = None
+        self.closed = False
+        self._pid = 0
+        self._thread = 0
+        self._lock = threading.Lock()  # No work is handed to a member that was withdrawn.
+
+    def offer(self, member: Member) -> None:
+        """The member runs in this thread from now on."""
+        self.member, self.closed = member, False
+        self._pid, self._thread = os.getpid(), threading.get_ident()
+
+    def withdraw(self) -> None:
+        with self._lock:
+            self.member, self.closed = None, True
+
+    def forked(self) -> None:
+        """This process is a child of the one that runs the member."""
+        self.member, self._lock = None, threading.Lock()
+
+    @property
+    def is_runnable(self) -> bool:
+        return self.member is not None and self.failure is None
+
+    @property
+    def in_own_thread(self) -> bool:
+        """Whether the caller is in the thread of the member's event loop."""
+        return self._thread == threading.get_ident() and self.member is not None
+
+    def running(self) -> Member:
+        """Return the member; raise its failure, or AdminError if it does not run."""
+        member = self.member
+        if self.failure is not None:
+            raise self.failure
+        if member is None:
+            raise self.not_running()
+        return member
+
+    def not_running(self) -> AdminError:
+        if self._pid == os.getpid():
+            hint = "it runs from start() to close(), or inside `with`"
+        else:
+            hint = (
+                "call start(), after the program has forked; for several processes, such as the"
+                " workers of a web server, use raftd.SharedNode"
+            )
+        words = f"node {self.node_id} does not run in this process"
+        return AdminError(Code.SHUTTING_DOWN, words, hint=hint)
+
+    # --- from other threads -------------------------------------------------------------------
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Have the member's event loop run a coroutine."""
+        with self._lock:
+            try:
+                return asyncio.run_coroutine_threadsafe(work, self.running().loop)
+            except BaseException:
+                work.close()
+                raise
+
+    def wait(self, work: Coroutine[Any, Any, T]) -> T:
+        """Have the member's event loop run a coroutine, and block until it ends."""
+        if self.in_own_thread:
+            work.close()
+            raise RuntimeError(
+                "this would block the event loop of the node that it waits for; await the call"
+                " instead, as in `await d.set(key, value)`"
+            )
+        future = self.submit(work)
+        try:
+            return future.result()
+        except BaseException:
+            future.cancel()
+            raise
+
+    async def wait_async(self, work: Coroutine[Any, Any, T]) -> T:
+        """The same from any event loop."""
+        return await (work if self.in_own_thread else asyncio.wrap_future(self.submit(work)))
+
+    # --- in the member's event loop -----------------------------------------------------------
+
+    async def propose(self, command: bytes, key: str, seconds: float, machine: str) -> bytes | None:
+        """Return the result of a command; None if it is a repetition whose result was not kept."""
+        client, seconds = Awaited(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
+        refused = self.running().consensus.propose(client, 0, command, key, seconds, machine)
+        applied: Applied = await client.result(refused)
+        if applied.outcome != ApplyOutcome.APPLIED:
+            raise refused_by_machine(applied)
+        return applied.result
+
+    async def read_barrier(self, seconds: float) -> None:
+        client, seconds = Awaited(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
+        await client.result(self.running().consensus.read(client, 0, None, seconds))
+
+    async def wait_for(self, condition: Callable[[], T], timeout: float | None = None) -> T:
+        async with asyncio.timeout(timeout):
+            while not (found := condition()):
+                await self.running().consensus.changed()
+            return found

@@ -1,0 +1,77 @@
+"""The state machines and replicated objects that a program gives to its node."""
+
+import asyncio
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from raftd.embed.access import Access
+from raftd.embed.object_link import NodeLink
+from raftd.objects import Replicated
+from raftd.objects.local import capture
+from raftd.objects.machine import machine_of
+from raftd.objects.methods import check_timeout
+from raftd.state_machine.interface import StateMachine
+from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
+
+Machine = StateMachine | Replicated
+
+_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
+
+
+class Machines:
+    """The state machines of one node.
+
+    Attributes:
+        default: The one that receives commands without a name.
+        named: The others, beside those built in.
+        links: Of those that are replicated objects.
+    """
+
+    def __init__(
+        self, default: Machine | str, named: Mapping[str, Machine], access: Access, timeout: float
+    ) -> None:
+        check_timeout(timeout)
+        self._access, self._timeout = access, timeout
+        self.links: list[NodeLink] = []
+        self.default = create(default) if isinstance(default, str) else self._add(default, "")
+        for name in named:
+            if not _NAME.fullmatch(name):
+                raise ValueError(
+                    f"{name!r} is not a name for an object: use up to 64 letters, digits, _ . and -"
+                )
+            if name in BUILT_IN or name == self.default.name:
+                raise ValueError(f"the node has a state machine {name!r} already; use another name")
+        if len({id(each) for each in (default, *named.values())}) <= len(named):
+            raise ValueError("one object cannot have two names in a node")
+        self.named = {name: self._add(machine, name) for name, machine in named.items()}
+
+    def _add(self, given: Machine, name: str) -> StateMachine:
+        if isinstance(given, type) or not hasattr(given, "apply"):
+            raise TypeError(f"{given!r} is neither a Replicated object nor a StateMachine object")
+        if not isinstance(given, Replicated):
+            return given
+        machine = machine_of(given)
+        if not machine.state.link.remote:
+            capture(machine.state)
+        self.links.append(NodeLink(self._access, machine, name, self._timeout))
+        return given._as_state_machine()
+
+    def find(self, name: str) -> StateMachine:
+        """Return the default state machine, which the data says has this name."""
+        if name != self.default.name:
+            raise UnknownStateMachine(
+                f"the cluster runs the state machine {name!r}, this program {self.default.name!r}"
+            )
+        return self.default
+
+    def attach(self) -> None:
+        for link in self.links:
+            link.attach()
+
+    def prepare(self) -> set[asyncio.Task[None]]:
+        return {link.prepare() for link in self.links}
+
+    def wake(self) -> None:
+        for link in self.links:
+            link.wake()

@@ -1,0 +1,238 @@
+"""One Raft node for several processes of a host, such as the workers of a web server."""
+
+import asyncio
+import os
+import random
+import threading
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Self, Unpack
+
+from raftd.embed import host
+from raftd.embed.blocking_node import BlockingNode
+from raftd.embed.machines import Machine
+from raftd.embed.options import NodeOptions
+from raftd.embed.term import Term
+from raftd.objects import ObjectClient, Replicated
+from raftd.objects.link import CALL_TIMEOUT
+from raftd.objects.local import twin_of
+from raftd.storage.data_dir import DirectoryLock
+from raftd.storage.kvstore import LockedError
+from raftd.telemetry.logger import new_log
+from raftwire import Kv, Lock
+from raftwire.errors import AdminError, Code
+from raftwire.limits import SOCKET_PATH_BYTES_MAX
+
+_LOOK_SECONDS: Final = 0.1
+"""Mean time between two looks at whether the node needs another host."""
+
+_RESTART_SECONDS: Final = 5.0
+"""Pause after the node has failed in this process, in which one with other code may try."""
+
+
+class SharedNode:
+    """A node that one of several processes runs, and that all of them use.
+
+    ::
+
+        settings = raftd.ReplicatedDict()
+        node = raftd.SharedNode(1, peers, data_dir="data", state_machine=settings)
+        node.start()  # in every worker
+
+    The process that gets the data directory is the host: it runs the node in a thread. When it ends
+    or is killed, another takes over. In every process the objects are those of an `ObjectClient`:
+    calls and reads go to the node's socket, and are retried while the host changes.
+
+    The arguments are those of `Node`; the default ``admin_socket`` is ``DATA_DIR/admin.sock``.
+
+    Attributes:
+        id: The node's id.
+        client: A `raftwire.Client` of the node.
+    """
+
+    def __init__(
+        self,
+        id: int,
+        peers: Mapping[int, str] | None = None,
+        *,
+        data_dir: str | os.PathLike[str],
+        state_machine: Machine | str = "log",
+        objects: Mapping[str, Machine] | None = None,
+        join: Iterable[str] = (),
+        admin_socket: str | os.PathLike[str] | None = None,
+        call_timeout: float = CALL_TIMEOUT,
+        **options: Unpack[NodeOptions],
+    ) -> None:
+        self.id = id
+        self._directory = Path(data_dir).absolute()
+        path = Path(admin_socket or self._directory / "admin.sock").absolute()
+        if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+            raise ValueError(
+                f"{path}: the path of a Unix socket has at most {SOCKET_PATH_BYTES_MAX} bytes; give"
+                " a shorter admin_socket"
+            )
+        objects = objects or {}
+        self._node = BlockingNode(
+            id,
+            peers,
+            data_dir=self._directory,
+            state_machine=state_machine if isinstance(state_machine, str) else _twin(state_machine),
+            objects={name: _twin(machine) for name, machine in objects.items()},
+            join=join,
+            admin_socket=path,
+            directory_timeout=0,
+            **options,
+        )
+        self._objects = ObjectClient(path, call_timeout=call_timeout)
+        for name, machine in {"": state_machine, **objects}.items():
+            if isinstance(machine, Replicated):
+                self._objects.connect(machine, name)
+        self.client = self._objects.admin
+        self._log = new_log(node=id)
+        self._forked()
+
+    def _forked(self) -> None:
+        self._standby: threading.Thread | None = None
+        self._hosting = False
+        self._stopping = threading.Event()
+        self._life = threading.RLock()
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        await asyncio.to_thread(self.start)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.close)
+
+    def start(self) -> None:
+        """Run the node if no other process does; else be ready to take over. May be called again.
+
+        Raises:
+            Exception: As `Node.start`, if this process is the one that tries.
+        """
+        with self._life:
+            if self._standby is not None:
+                return
+            self._stopping = stopping = threading.Event()
+            if not self._node._node._config.join:  # A node that joins may wait for long.
+                self._try_to_host()
+            self._standby = threading.Thread(
+                target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
+            )
+            self._standby.start()
+            host.after_fork[self], host.at_exit[self] = self._forked, self.close
+
+    def close(self) -> None:
+        """Leave the node to the other processes. The objects work while one of them runs it."""
+        with self._life:
+            standby, self._standby = self._standby, None
+            self._stopping.set()
+            while standby is not None and standby.is_alive():
+                self._node.close()  # Also ends a start that waits.
+                standby.join(_LOOK_SECONDS)
+            self._hosting = False
+            self._node.close()
+            self._objects.disconnect()
+            host.at_exit.pop(self, None)
+            host.after_fork.pop(self, None)
+
+    def _try_to_host(self) -> None:
+        with suppress(LockedError):
+            if self._directory.is_dir():
+                DirectoryLock(self._directory).release()  # Cheaper than a start that fails.
+            self._node.start()
+            self._hosting = True
+            # This object closes it, having made sure that it is not started again.
+            host.at_exit.pop(self._node, None)
+
+    def _stand_by(self, stopping: threading.Event) -> None:
+        # At random times: two processes that always look together could each see the other's lock.
+        while not stopping.wait(random.uniform(0.5, 1.5) * _LOOK_SECONDS):  # noqa: S311
+            try:
+                if not self._hosting:
+                    self._try_to_host()
+                elif self._node.failure is not None:
+                    self._hosting = False
+                    self._node.close()
+                    stopping.wait(_RESTART_SECONDS)
+            except Exception as error:
+                if not stopping.is_set():
+                    self._log.error("the node cannot be started", reason=str(error))
+                stopping.wait(_RESTART_SECONDS)
+
+    @property
+    def is_host(self) -> bool:
+        """Whether this process runs the node."""
+        return self._hosting
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process runs the node, and the node leads."""
+        return self._node.is_leader
+
+    @property
+    def kv(self) -> Kv:
+        """The cluster's key-value store; see raftwire(3)."""
+        return self.client.kv
+
+    def lock(
+        self,
+        name: str,
+        value: bytes | str = b"",
+        *,
+        ttl: int = 10,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lock:
+        """Return a lock of the cluster, for ``with``; see `raftwire.Client.lock`."""
+        return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
+
+    def leadership(self) -> "Terms":
+        """Return the terms in which this process hosts the node and the node leads.
+
+        Iterate with ``for`` or ``async for``, in every process; see `Node.leadership`. One process
+        of one member gets each term. The iteration ends with `close`.
+        """
+        if self._standby is None:
+            raise AdminError(
+                Code.SHUTTING_DOWN,
+                f"node {self.id} was not started in this process",
+                hint="call start() in every process, after the program has forked",
+            )
+        return Terms(self)
+
+
+class Terms:
+    """The terms of a `SharedNode`, for ``for`` and ``async for``."""
+
+    def __init__(self, shared: SharedNode) -> None:
+        self._shared = shared
+        self._stopping = shared._stopping
+        self._node = shared._node._node
+
+    def __iter__(self) -> Iterator[Term]:
+        while not self._stopping.wait(_LOOK_SECONDS):
+            if self._shared.is_host:
+                with suppress(Exception):  # The node has failed, and is started again.
+                    yield from self._node._leadership.blocking_terms()
+
+    async def __aiter__(self) -> AsyncIterator[Term]:
+        while not self._stopping.is_set():
+            if self._shared.is_host:
+                with suppress(Exception):
+                    async for term in self._node.leadership():
+                        yield term
+            await asyncio.sleep(_LOOK_SECONDS)
+
+
+def _twin(machine: Machine) -> Machine:
+    """Return the object that the host applies calls to; the program's own stands for it."""
+    return twin_of(machine) if isinstance(machine, Replicated) else machine

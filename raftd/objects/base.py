@@ -1,0 +1,166 @@
+"""What the other modules need to know of a replicated object: its attributes and its methods."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from threading import get_ident
+from types import MemberDescriptorType
+from typing import Any, ClassVar, Final, NamedTuple
+
+from raftd.objects.calls import MethodSpec, join
+from raftd.objects.state import State
+from raftd.objects.tables import DICT, LIST, OBJECT, STAMP, Draft
+from raftd.objects.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
+
+VIEWS: Final[dict[bytes, type[RowView]]] = {DICT: DictView, LIST: ListView}
+
+BUILT_IN: Final[dict[bytes, type["Stateful"]]] = {}
+"""The built-in classes by their marker."""
+
+
+class Place(NamedTuple):
+    """Where an object of the program is in a state."""
+
+    state: State
+    path: str
+
+
+@dataclass(slots=True)
+class Scope:
+    """What a working copy knows of the call that runs on it."""
+
+    missing: Callable[[Any, str], None]  # May give the copy an attribute that it lacks.
+    unique_id: Callable[[], str]  # Returns a text that no other call gets.
+    path: str = ""
+    assigned: set[str] = field(default_factory=set)
+    borrowed: dict[str, Any] = field(default_factory=dict)  # Private attributes, as they were.
+
+
+class Stateful:
+    """The base of `raftd.Replicated`."""
+
+    _raftd: Place | Scope | None = None
+    _raftd_marker: ClassVar[bytes]
+    _raftd_version: ClassVar[int] = 1
+
+
+def built_in(kind: Any) -> Any:
+    """Let stored state name a class: only these are created without the program's own code."""
+    kind._raftd_marker = OBJECT + kind.__name__.encode()
+    BUILT_IN[kind._raftd_marker] = kind
+    return kind
+
+
+class ItemTable:
+    """Declares that an attribute is a dict or a list that is stored item by item.
+
+    In a call, and until an object is first used, the value is in the object's ``__dict__``.
+    Otherwise it is made here, from the table.
+
+    Args:
+        timed: Each member keeps `Timers` for its rows.
+    """
+
+    def __init__(self, marker: bytes, *, timed: bool = False) -> None:
+        self.marker = marker
+        self.timed = timed
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def accepts(self, value: object) -> bool:
+        return isinstance(value, (dict, DictView) if self.marker == DICT else (list, ListView))
+
+    def __get__(self, instance: Stateful | None, owner: type) -> Any:
+        if instance is None:
+            return self
+        place = instance._raftd
+        if not isinstance(place, Place):
+            raise AttributeError(self._name)
+        state, path = place.state, join(place.path, self._name)
+        with state.lock:
+            if state.row(path) != self.marker:
+                raise AttributeError(self._name)
+            table = state.tables[path]
+            view = VIEWS[self.marker](Draft(table), path, lambda: bytes(STAMP.size), False)
+            if state.reader == get_ident():
+                return view
+            if state.initial is None:
+                # Without a node the program may change it, as in the set-up of a test.
+                items = Items(view.copy()) if self.marker == DICT else view.copy()
+                return vars(instance).setdefault(self._name, items)
+            if table.snapshot is None:
+                table.snapshot = (FrozenItems if self.marker == DICT else FrozenList)(view.copy())
+            return table.snapshot
+
+
+class Layout(NamedTuple):
+    """What a class declares."""
+
+    slots: dict[str, Any]
+    item_tables: dict[str, ItemTable]
+    methods: dict[str, tuple[MethodSpec, Callable[..., Any]]]
+
+
+def layout(kind: type) -> Layout:
+    """Return what a class declares. It is kept on the class itself, not on its subclasses."""
+    found: Layout | None = vars(kind).get("_raftd_layout")
+    if found is None:
+        found = _inspect(kind)
+        type.__setattr__(kind, "_raftd_layout", found)
+    return found
+
+
+def _inspect(kind: type) -> Layout:
+    found = Layout({}, {}, {})
+    for base in reversed(kind.__mro__):
+        for name, value in vars(base).items():
+            if isinstance(value, MemberDescriptorType):
+                found.slots[name] = value
+            elif isinstance(value, ItemTable):
+                found.item_tables[name] = value
+            # Other decorators around the method have copied this attribute.
+            elif isinstance(spec := getattr(value, "_raftd_spec", None), MethodSpec):
+                found.methods[name] = spec, value
+    return found
+
+
+def attributes_of(instance: Stateful) -> dict[str, Any]:
+    """Return the attributes that an object has itself, those in slots included."""
+    found = vars(instance).copy()
+    found.pop("_raftd", None)
+    found.pop("__orig_class__", None)  # Set by ``ReplicatedDict[int]()``.
+    for name, slot in layout(type(instance)).slots.items():
+        try:
+            found[name] = slot.__get__(instance)
+        except AttributeError:
+            continue
+    return found
+
+
+def assignment(instance: Stateful, name: str, value: Any) -> tuple[Any, ...]:
+    """Return a built-in function and its arguments, which set an attribute without any hook."""
+    slot = layout(type(instance)).slots.get(name)
+    if slot is None:
+        return vars(instance).__setitem__, name, value
+    return slot.__set__, instance, value
+
+
+def assign(instance: Stateful, name: str, value: Any) -> None:
+    function, *arguments = assignment(instance, name, value)
+    function(*arguments)
+
+
+def removal(instance: Stateful, name: str) -> tuple[Any, ...]:
+    """Return the same as `assignment` for removing an attribute, which need not exist."""
+    slot = layout(type(instance)).slots.get(name)
+    if slot is None or name not in attributes_of(instance):
+        return vars(instance).pop, name, None
+    return slot.__delete__, instance
+
+
+def class_at(state: State, path: str, marker: bytes) -> type[Stateful]:
+    """Return the class of the object that is stored at ``path`` with this marker."""
+    known = state.prototypes.get(path)
+    if known is not None and known._raftd_marker == marker:
+        return type(known)
+    return BUILT_IN[marker]

@@ -1,0 +1,154 @@
+"""Calls of replicated methods, and their results, as they are written to the log.
+
+A command is the JSON list ``[name, args, kwargs, seen]``, and a result ``[text, error, checksum]``.
+From cluster version 2 on, each may have a further element with details, and the name may be a path
+such as ``stock.set``. An ordinary call is the same bytes at both versions, so that its idempotency
+key stays valid when the cluster is upgraded.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from raftd.objects.codec import decode, encode, is_scalar, is_tagged
+from raftd.objects.failures import describe, rebuild
+
+INITIALIZE: Final = "@initialize"
+"""Name of the command that stores the attributes which ``__init__`` has made."""
+
+
+@dataclass(frozen=True, slots=True)
+class MethodSpec:
+    """A replicated or read-only method."""
+
+    function: Callable[..., Any]
+    name: str
+    signature: str
+    version: int = 1  # Of the class, in which the method's behaviour last changed.
+    cluster_version: int = 1  # The lowest at which members can apply it.
+    readonly: bool = False
+    tuples: bool = False  # It restores tuples in its arguments itself.
+    frees_space: bool = False  # It only removes data, so it is accepted while the disk is full.
+
+
+class Command(NamedTuple):
+    """A call as it is in the log."""
+
+    name: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    seen: list[int]  # Node, index and checksum of the last call that the caller had applied.
+    version: int = 1  # Of the method's behaviour.
+    caller_version: int = 0  # Of the caller's class; 0: not told.
+    extended: bool = False  # It has details, which cluster version 1 does not know.
+
+
+class Call:
+    """A call on its way from the caller. Its arguments are copied when it is made.
+
+    Raises:
+        Unstorable: An argument is not JSON.
+    """
+
+    __slots__ = ("args", "idempotency_key", "kwargs", "name", "spec", "timeout")
+
+    def __init__(
+        self,
+        spec: MethodSpec,
+        path: str,
+        args: Sequence[Any],
+        kwargs: dict[str, Any],
+        idempotency_key: str = "",
+        timeout: float | None = None,
+    ) -> None:
+        self.spec = spec
+        self.name = join(path, spec.name)
+        self.args = [self._copy(value) for value in args]
+        self.kwargs = {name: self._copy(value) for name, value in kwargs.items()}
+        self.idempotency_key = idempotency_key
+        self.timeout = timeout
+
+    def _copy(self, value: Any) -> Any:
+        if is_scalar(value):
+            return value
+        where = f"an argument of {self.spec.function.__qualname__}"
+        return decode(encode(value, where, quiet=self.spec.readonly or self.spec.tuples))
+
+    @property
+    def cluster_version(self) -> int:
+        """The lowest cluster version at which it can be proposed."""
+        return 2 if "." in self.name else self.spec.cluster_version
+
+    def command_v1(self, seen: Sequence[int]) -> bytes:
+        """Return the command for cluster version 1."""
+        return json.dumps([self.name, self.args, self.kwargs, seen]).encode()
+
+    def command(self, seen: Sequence[int] = (), version: int = 1, caller_version: int = 1) -> bytes:
+        """Return the command for cluster version 2."""
+        details: dict[str, Any] = {}
+        arguments = [self.args, self.kwargs]
+        if not all(map(is_scalar, (*self.args, *self.kwargs.values()))):
+            encoded = encode(arguments, self.name)
+            if is_tagged(encoded):
+                details["tagged"], arguments = True, json.loads(encoded)
+        if version > 1:
+            details["version"] = version
+        if caller_version > 1:
+            details["caller_version"] = caller_version
+        return json.dumps([self.name, *arguments, seen, *([details] if details else [])]).encode()
+
+
+def join(path: str, name: str) -> str:
+    """Return the path of an attribute or method of the object at ``path``."""
+    return f"{path}.{name}" if path else name
+
+
+def initialize_command(values: list[Any]) -> bytes:
+    """Return the command that stores initial values."""
+    return json.dumps([INITIALIZE, values, {}, []]).encode()
+
+
+def parse_command(data: bytes) -> Command:
+    """Return the call in a command; ValueError if it is none."""
+    try:
+        name, args, kwargs, seen, *rest = json.loads(data)
+        (details,) = rest or [{}]
+        if details.get("tagged"):
+            args, kwargs = decode(json.dumps([args, kwargs]).encode())
+        versions = details.get("version", 1), details.get("caller_version", 0)
+        well_formed = (
+            (type(name), type(args), type(kwargs), type(seen)) == (str, list, dict, list)
+            and len(seen) in (0, 3)
+            and all(type(number) is int for number in (*seen, *versions))
+            and (not kwargs or all(type(keyword) is str for keyword in kwargs))
+        )
+    except (ValueError, TypeError, LookupError, AttributeError):
+        well_formed = False
+    else:
+        if well_formed:
+            return Command(name, args, kwargs, seen, *versions, bool(rest))
+    raise ValueError('this is not a call of a method: write ["name", [args], {keywords}, []]')
+
+
+def success(value: bytes, checksum: int = 0) -> bytes:
+    """Return the result of a call that has returned the encoded ``value``."""
+    details = [{"tagged": True}] if is_tagged(value) else []
+    return json.dumps([value.decode(), "", checksum, *details]).encode()
+
+
+def failure(error: Exception) -> bytes:
+    """Return the result of a call that has raised."""
+    try:
+        text = str(error)
+    except Exception:
+        text = ""
+    return json.dumps([text, type(error).__name__, 0, describe(error)]).encode()
+
+
+def outcome(result: bytes) -> Any:
+    """Return what a call has returned, or raise its exception."""
+    text, error, _, *details = json.loads(result)
+    if error:
+        raise rebuild(error, text, details[0] if details else {})
+    return decode(text.encode()) if details else json.loads(text)

@@ -1,0 +1,266 @@
+"""Calls to replicated objects from processes that run no node."""
+
+import asyncio
+import os
+import time
+from typing import Any, Final, Self, TypeVar
+
+from raftd.objects.base import BUILT_IN, Place, Stateful, layout
+from raftd.objects.calls import Call, join, outcome
+from raftd.objects.link import CALL_TIMEOUT, Link, Pause
+from raftd.objects.local import capture
+from raftd.objects.machine import CHUNK, READ, machine_of
+from raftd.objects.methods import check_timeout
+from raftd.objects.retries import Retries, result_of
+from raftd.objects.runner import ATTRIBUTE
+from raftd.objects.tables import DICT
+from raftd.objects.views import FrozenItems, FrozenList
+from raftwire import AsyncClient, Client, admin
+from raftwire.errors import AdminError, Code
+
+R = TypeVar("R", bound=Stateful)
+
+_POLL_SECONDS: Final = 0.05
+"""Time between two looks of a client that waits for a change."""
+
+_REMOTE_CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
+
+
+class ObjectClient:
+    """A client of the replicated objects of a node in another process.
+
+    ::
+
+        client = raftd.ObjectClient("node.sock")
+        shop = client.connect(Shop())
+        shop.order("tea")
+        await shop.order.aio("tea")
+
+    The object has the same methods and types as in the node's process. Reads of its attributes and
+    read-only methods are linearizable. Calls and reads are retried while the node restarts. Threads
+    and event loops may share a client, and it may be used after ``fork()``.
+
+    Args:
+        sockets: The ``admin_socket`` of one or more members.
+        call_timeout: Seconds for which a call is retried, unless it is told otherwise.
+
+    Attributes:
+        admin: A `raftwire.Client` of the same sockets, for ``kv``, locks and administration.
+    """
+
+    def __init__(
+        self, *sockets: str | os.PathLike[str], call_timeout: float = CALL_TIMEOUT
+    ) -> None:
+        check_timeout(call_timeout)
+        self.admin = Client(*sockets, timeout=min(call_timeout, 3600))
+        self._timeout = call_timeout
+        self._closed = False
+        # Without retries of their own: `Retries` decides.
+        self._blocking = Client(*sockets, retries=False)
+        self._by_loop: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
+
+    def connect(self, target: R, name: str | None = None) -> R:
+        """Make a new object stand for the node's, and return it. Nothing is sent yet.
+
+        Args:
+            target: An object of the same class as the node's. Its own state is not used.
+            name: The object's key in the node's ``objects``; by default the object is the node's
+                ``state_machine``.
+
+        Raises:
+            ValueError: The object belongs to a node or a client already.
+        """
+        machine = machine_of(target)
+        state = machine.state
+        if not state.link.local:
+            raise ValueError(f"this {type(target).__name__} belongs to a node or client already")
+        capture(state)
+        state.link = _ClientLink(self, name or machine.name)
+        for instance in state.objects.values():
+            object.__setattr__(instance, "__class__", _remote_class(type(instance)))
+        return target
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def close(self) -> None:
+        """Close the connections. Waits end, and further calls raise."""
+        self._closed = True
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Close the connections; the next call connects again."""
+        self.admin.close()
+        self._blocking.close()
+        while self._by_loop:
+            loop, client = self._by_loop.popitem()
+            if loop.is_running():
+                asyncio.run_coroutine_threadsafe(client.aclose(), loop)
+
+    async def aclose(self) -> None:
+        """The same from an event loop."""
+        client = self._by_loop.pop(asyncio.get_running_loop(), None)
+        self.close()
+        if client is not None:
+            await client.aclose()
+
+    def _asynchronous(self) -> AsyncClient:
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            for other in list(self._by_loop):
+                if other.is_closed():
+                    self._by_loop.pop(other, None)
+            self._by_loop[loop] = AsyncClient.like(self._blocking)
+        return self._by_loop[loop]
+
+
+class _ClientLink(Link):
+    remote = True
+
+    def __init__(self, client: ObjectClient, name: str) -> None:
+        self._client = client
+        self._name = name
+        self.timeout = client._timeout
+
+    @property
+    def closed(self) -> bool:
+        return self._client._closed
+
+    def _request(self, call: admin.Call[Any]) -> admin.Call[bytes]:
+        if self.closed:
+            raise AdminError(Code.CANCELLED, "the client is closed")
+        return call.for_machine(self._name).returning(lambda reply: reply.result)
+
+    def _proposal(self, call: Call, retries: Retries) -> admin.Call[bytes]:
+        command = call.command(version=retries.version)
+        return self._request(admin.propose(command, retries.key, timeout=retries.seconds))
+
+    def _query(self, request: bytes, fresh: bool, retries: Retries) -> admin.Call[bytes]:
+        # Further chunks are of the answer that was confirmed already.
+        confirm = fresh and not request.startswith(CHUNK)
+        consistency: admin.Consistency = "linearizable" if confirm else "stale"
+        return self._request(admin.query(request, consistency, timeout=retries.seconds))
+
+    def invoke(self, call: Call) -> Any:
+        retries = Retries(call, self.timeout)
+        while True:
+            try:
+                result = self._client._blocking.call(self._proposal(call, retries))
+            except AdminError as error:
+                time.sleep(retries.after(error))
+            else:
+                return result_of(result)
+
+    async def invoke_async(self, call: Call) -> Any:
+        retries = Retries(call, self.timeout)
+        while True:
+            try:
+                request = self._proposal(call, retries)
+                result = await self._client._asynchronous().call(request)
+            except AdminError as error:
+                await asyncio.sleep(retries.after(error))
+            else:
+                return result_of(result)
+
+    def read(self, call: Call, fresh: bool) -> Any:
+        retries, answer = Retries(call, self.timeout), _Answer(call)
+        while answer.request:
+            try:
+                answer.add(self._client._blocking.call(self._query(answer.request, fresh, retries)))
+            except AdminError as error:
+                time.sleep(retries.after(answer.restart(error)))
+        return answer.value()
+
+    async def read_async(self, call: Call, fresh: bool) -> Any:
+        retries, answer = Retries(call, self.timeout), _Answer(call)
+        while answer.request:
+            try:
+                request = self._query(answer.request, fresh, retries)
+                answer.add(await self._client._asynchronous().call(request))
+            except AdminError as error:
+                await asyncio.sleep(retries.after(answer.restart(error)))
+        return answer.value()
+
+    def pause(self, step: Pause) -> None:
+        time.sleep(min(step.seconds, _POLL_SECONDS))
+
+    async def pause_async(self, step: Pause) -> None:
+        await asyncio.sleep(min(step.seconds, _POLL_SECONDS))
+
+
+class _Answer:
+    """The answer to a read, which comes in chunks if it is long.
+
+    Attributes:
+        request: The next query; empty when the answer is complete.
+    """
+
+    def __init__(self, call: Call) -> None:
+        self.request = self._first = READ + call.command()
+        self._chunks: list[bytes] = []
+
+    def add(self, result: bytes) -> None:
+        self.request = b""
+        if result.startswith(CHUNK):
+            request, _, result = result.partition(b"\n")
+            self.request = b"" if request == CHUNK else request
+        elif not result.startswith(b"["):
+            raise AdminError(Code.UNSUPPORTED, "this node's raftd is too old for an ObjectClient")
+        self._chunks.append(result)
+
+    def restart(self, error: AdminError) -> AdminError:
+        """Begin again after ``error``, and return it."""
+        self.request, self._chunks = self._first, []
+        error.retryable = error.retryable or error.details.get("reason") == "expired"
+        return error
+
+    def value(self) -> Any:
+        return outcome(b"".join(self._chunks))
+
+
+def _remote_class(kind: type[Stateful]) -> type[Stateful]:
+    """Return a subclass whose attributes are read from the node."""
+    if kind not in _REMOTE_CLASSES:
+        _REMOTE_CLASSES[kind] = _make_remote_class(kind)
+    return _REMOTE_CLASSES[kind]
+
+
+def _make_remote_class(kind: type[Stateful]) -> type[Stateful]:
+
+    def get(instance: Stateful, name: str) -> Any:
+        place = object.__getattribute__(instance, "_raftd")
+        if name[:1] == "_" or join(place.path, name) in place.state.objects:
+            return object.__getattribute__(instance, name)
+        is_state = name in layout(kind).item_tables or place.state.row(join(place.path, name))
+        if hasattr(kind, name) and not is_state:
+            return object.__getattribute__(instance, name)
+        marker, value = place.state.link.read(Call(ATTRIBUTE, place.path, (name,), {}), True)
+        if marker:
+            child: Stateful = object.__new__(_remote_class(BUILT_IN[marker.encode()]))
+            vars(child)["_raftd"] = Place(place.state, join(place.path, name))
+            return child
+        declared = layout(kind).item_tables.get(name)
+        if declared is not None and declared.accepts(value):
+            return FrozenItems(value) if declared.marker == DICT else FrozenList(value)
+        return value
+
+    def missing(instance: Stateful, name: str) -> Any:
+        raise AttributeError(f"the node's {kind.__name__} has no attribute {name!r}")
+
+    namespace = {
+        "__getattribute__": get,
+        "__getattr__": missing,
+        "__slots__": (),
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+    }
+    return type(kind)(kind.__name__, (kind,), namespace)  # type: ignore[misc, no-any-return]

@@ -1,0 +1,97 @@
+"""A `Replicated` of release 0.1 was its own state machine; programs that rely on it still work."""
+
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, cast
+
+from raftd.objects.base import Stateful
+from raftd.objects.calls import Call, outcome
+from raftd.objects.local import LocalLink, place_of
+from raftd.objects.machine import machine_of
+from raftd.objects.state import State
+from raftd.state_machine.interface import ApplyContext, Reader, StateMachine
+
+Propose = Callable[[bytes], bytes | Awaitable[bytes]]
+
+_HOOKS = ("open", "apply", "advance", "frees_space", "recorded", "make_room", "restored")
+_HOOK_PARAMETERS = ("reader", "context", "ctx", "command", "")
+_READS = ("query", "changes", "digest")
+
+
+class StateMachineMethods(Stateful):
+    """The methods of a state machine, and ``attach``.
+
+    Type checkers do not see them, so a class may use their names for methods of its own.
+    """
+
+    def _as_state_machine(self) -> StateMachine:
+        """Return the object's state machine, with those of its methods that the class overrides."""
+        machine = machine_of(self)
+        own = {name: getattr(self, name) for name in (*_HOOKS, *_READS) if _overrides(self, name)}
+        return cast(StateMachine, _Overridden(machine, own)) if own else machine
+
+    if not TYPE_CHECKING:
+        advance = StateMachine.advance
+        changes = StateMachine.changes
+        digest = StateMachine.digest
+        frees_space = StateMachine.frees_space
+        make_room = StateMachine.make_room
+        recorded = StateMachine.recorded
+        restored = StateMachine.restored
+
+        def open(self, reader: Reader) -> None:
+            machine_of(self).open(reader)
+
+        def apply(self, context: ApplyContext, command: bytes) -> bytes:
+            return machine_of(self).apply(context, command)
+
+        def query(self, reader: Reader, request: bytes) -> bytes:
+            return machine_of(self).query(reader, request)
+
+        def attach(self, node_id: int, propose: Propose | None) -> None:
+            """Have ``propose`` run the calls; None: run them locally."""
+            machine_of(self).node_id = node_id
+            state = place_of(self).state
+            state.link = LocalLink(state) if propose is None else _Attached(state, propose)
+
+
+def _overrides(instance: Stateful, name: str) -> bool:
+    """Return whether a class has a state machine's method, and not just one of the same name."""
+    method = getattr(type(instance), name, None)
+    if not inspect.isfunction(method) or hasattr(method, "_raftd_spec"):
+        return False
+    if method is vars(StateMachineMethods).get(name):
+        return False
+    wanted = inspect.signature(getattr(StateMachine, name)).parameters
+    parameters = list(inspect.signature(method).parameters)
+    if len(parameters) != len(wanted):
+        return False
+    return parameters[1].lstrip("_") in _HOOK_PARAMETERS or "super" in method.__code__.co_names
+
+
+class _Overridden:
+    def __init__(self, machine: StateMachine, methods: dict[str, Any]) -> None:
+        vars(self).update(methods, _machine=machine)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(vars(self)["_machine"], name)
+
+
+class _Attached(LocalLink):
+    local = False
+
+    def __init__(self, state: State, propose: Propose) -> None:
+        super().__init__(state)
+        self._propose = propose
+
+    def invoke(self, call: Call) -> Any:
+        answer = self._propose(call.command_v1(self._state.machine.seen))
+        return outcome(answer) if isinstance(answer, bytes) else _later(answer)
+
+    async def invoke_async(self, call: Call) -> Any:
+        result = self.invoke(call)
+        return await result if inspect.isawaitable(result) else result
+
+
+async def _later(answer: Awaitable[bytes]) -> Any:
+    return outcome(await answer)

@@ -1,0 +1,107 @@
+"""Exceptions of replicated methods, on their way from the member to the caller.
+
+A class is looked up among those that the caller's process has loaded: a name from the log is never
+imported, and no constructor but a built-in one is run.
+"""
+
+import builtins
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, cast
+
+from raftd.objects.codec import Unstorable, decode, encode
+
+
+class MethodFailed(Exception):
+    """A replicated method has raised an exception that is not a built-in one.
+
+    If this process has loaded the exception's class, the error is an instance of that class too.
+    """
+
+
+def describe(error: Exception) -> dict[str, Any]:
+    """Return the class, arguments and attributes of an exception, as far as they are JSON."""
+    kind = type(error)
+    kind = getattr(kind, "_raftd_original", kind)
+    details: dict[str, Any] = {"module": _module_of(kind), "class": kind.__qualname__}
+    with suppress(Unstorable):
+        details["args"] = encode(error.args, "args", quiet=True).decode()
+    attributes = details["attributes"] = {}
+    for name, value in vars(error).items():
+        with suppress(Unstorable):
+            attributes[name] = encode(value, name, quiet=True).decode()
+    return details
+
+
+def rebuild(name: str, text: str, details: dict[str, Any]) -> Exception:
+    """Return the exception of a call; ``details`` is empty at cluster version 1."""
+    kind = _find(name, details)
+    if kind is None:
+        return MethodFailed(f"{name}: {text}")
+    args = decode(details["args"].encode()) if "args" in details else [text]
+    try:
+        error = _create(kind, args, text)
+    except Exception:
+        return MethodFailed(f"{name}: {text}")
+    for attribute, value in details.get("attributes", {}).items():
+        vars(error)[attribute] = decode(value.encode())
+    return error
+
+
+def _create(kind: type[Exception], args: list[Any], text: str) -> Exception:
+    if kind is Unstorable or kind.__module__ == "builtins":
+        while True:
+            try:
+                return kind(*args)
+            except TypeError:
+                # UnicodeError and ExceptionGroup need arguments that are not JSON.
+                kind = next(base for base in kind.__bases__ if issubclass(base, Exception))
+    both = _also_method_failed(cast(Any, kind))
+    base = next(base for base in kind.__mro__ if base.__module__ == "builtins")
+    error: Exception = base.__new__(both, *args)
+    with suppress(TypeError):
+        base.__init__(error, *args)  # type: ignore[misc]
+    vars(error)["_raftd_text"] = text
+    return error
+
+
+@lru_cache(1024)
+def _also_method_failed(kind: type[Exception]) -> type[Exception]:
+    """Return a subclass that both ``except kind`` and ``except MethodFailed`` catch."""
+    namespace = {
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+        "__str__": lambda error: error._raftd_text,
+        "__reduce__": lambda error: (_create, (kind, list(error.args), str(error)), vars(error)),
+        "_raftd_original": kind,
+    }
+    bases = (kind,) if issubclass(kind, MethodFailed) else (kind, MethodFailed)
+    return type(kind.__name__, bases, namespace)
+
+
+def _find(name: str, details: dict[str, Any]) -> type[Exception] | None:
+    module, qualified = details.get("module"), details.get("class")
+    if module in (None, "builtins"):
+        kind = getattr(builtins, name, None)
+        if isinstance(kind, type) and issubclass(kind, Exception):
+            return kind
+    named = [kind for kind in dict.fromkeys(_subclasses(Exception)) if kind.__name__ == name]
+    if module is not None:
+        named = [kind for kind in named if kind.__qualname__ == qualified]
+        if exact := [kind for kind in named if _module_of(kind) == module]:
+            return exact[-1]  # The newest, if its module was loaded again.
+        # The same file is __main__ in one process and is imported by another.
+        named = [kind for kind in named if "__main__" in (module, _module_of(kind))]
+    return named[0] if len(named) == 1 else None
+
+
+def _subclasses(kind: type[Exception]) -> Iterator[type[Exception]]:
+    for subclass in type.__subclasses__(kind):
+        if "_raftd_original" not in vars(subclass):
+            yield subclass
+            yield from _subclasses(subclass)
+
+
+def _module_of(kind: type) -> str:
+    return "__main__" if kind.__module__ == "__mp_main__" else kind.__module__

@@ -1,0 +1,130 @@
+"""The route of an object's calls: to this process, to its node, or to a node's socket.
+
+An operation that waits, such as taking from a queue, is written once, as a `Procedure`. A link runs
+it either in the caller's thread or in its event loop.
+"""
+
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Generator
+from typing import Any, Final, NamedTuple, TypeVar
+
+from raftd.objects.calls import Call
+
+T = TypeVar("T")
+
+CALL_TIMEOUT: Final = 30.0
+"""Seconds for which a call is retried, unless it is told otherwise."""
+
+IDLE_SECONDS: Final = 5.0
+"""A waiter that sees no change for so long checks that its member still follows the cluster."""
+
+
+class Read(NamedTuple):
+    """A step that calls a read-only method; unless ``fresh``, on the member's state as it is."""
+
+    call: Call
+    fresh: bool = False
+
+
+class Pause(NamedTuple):
+    """A step that waits, at most ``seconds``, for a change after ``revision``."""
+
+    revision: int
+    seconds: float
+
+
+Procedure = Generator[Call | Read | Pause, Any, T]
+"""Yields steps, and receives the result or the exception of each."""
+
+
+class _Applying(threading.local):
+    version = 0
+    """Version of the replicated method that this thread runs; 0: it runs none."""
+
+
+applying: Final = _Applying()
+
+
+class Link(ABC):
+    """Carries out calls. A method whose name ends in ``_async`` is the awaitable form."""
+
+    awaited = False
+    """Whether a plain call of a replicated method returns an awaitable."""
+
+    local = False
+    """Whether the object belongs to no node."""
+
+    remote = False
+    """Whether the state is in another process."""
+
+    timeout = CALL_TIMEOUT
+
+    @property
+    def closed(self) -> bool:
+        """Whether the program has closed the node or client."""
+        return False
+
+    def not_running(self) -> Exception:
+        """Return the error of using an object whose node has not started."""
+        return RuntimeError("the object's node does not run")
+
+    @abstractmethod
+    def invoke(self, call: Call) -> Any:
+        """Have a replicated method run; return its result."""
+
+    @abstractmethod
+    async def invoke_async(self, call: Call) -> Any: ...
+
+    @abstractmethod
+    def read(self, call: Call, fresh: bool) -> Any:
+        """Run a read-only method; if ``fresh``, linearizably."""
+
+    @abstractmethod
+    async def read_async(self, call: Call, fresh: bool) -> Any: ...
+
+    @abstractmethod
+    def pause(self, step: Pause) -> None:
+        """Wait for a change; may return early."""
+
+    @abstractmethod
+    async def pause_async(self, step: Pause) -> None: ...
+
+    def run(self, procedure: Procedure[T]) -> T:
+        """Carry out the steps of a procedure, and return its result."""
+        answer: Any = None
+        failure: Exception | None = None
+        while True:
+            try:
+                step = procedure.send(answer) if failure is None else procedure.throw(failure)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            answer = failure = None
+            try:
+                if isinstance(step, Pause):
+                    self.pause(step)
+                else:
+                    answer = self.read(*step) if isinstance(step, Read) else self.invoke(step)
+            except Exception as error:
+                failure = error
+
+    async def run_async(self, procedure: Procedure[T]) -> T:
+        answer: Any = None
+        failure: Exception | None = None
+        while True:
+            try:
+                step = procedure.send(answer) if failure is None else procedure.throw(failure)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            answer = failure = None
+            try:
+                if isinstance(step, Pause):
+                    await self.pause_async(step)
+                elif isinstance(step, Read):
+                    answer = await self.read_async(*step)
+                else:
+                    answer = await self.invoke_async(step)
+            except Exception as error:
+                failure = error

@@ -1,0 +1,139 @@
+"""Calls of an object that belongs to no node, as in a unit test."""
+
+from copy import deepcopy
+from typing import Any, TypeVar
+
+from raftd.objects.base import Place, Stateful, assign, attributes_of, layout
+from raftd.objects.calls import Call, failure, join, outcome, parse_command, success
+from raftd.objects.link import Link, Pause
+from raftd.objects.publish import commit
+from raftd.objects.runner import LOCAL_FAULTS, run_call, run_read
+from raftd.objects.state import State
+from raftd.objects.tables import Table
+from raftd.objects.transaction import Transaction
+from raftwire.errors import AdminError, Code
+
+R = TypeVar("R", bound=Stateful)
+
+
+def place_of(instance: Stateful) -> Place:
+    """Return where an object of the program is; a new object gets a state of its own."""
+    place = instance._raftd
+    if place is None:
+        state = State(instance)
+        state.tables[""] = Table()
+        state.link = LocalLink(state)
+        place = vars(instance).setdefault("_raftd", Place(state, ""))
+    if not isinstance(place, Place):
+        raise RuntimeError("this cannot be done inside a replicated method")
+    return place
+
+
+def capture(state: State) -> None:
+    """Take over what the program has put into attributes itself, until a node has the state.
+
+    Raises:
+        Unstorable: An attribute cannot be stored.
+    """
+    with state.lock:
+        if state.initial is None:
+            transaction = Transaction(state, 0)
+            transaction.absorb(state.objects[""], "")
+            commit(transaction, announce=False)
+
+
+def twin_of(instance: R) -> R:
+    """Return a new object with the same attributes, which shares the private ones."""
+    state, path = place_of(instance)
+    if not path:
+        capture(state)
+    twin = object.__new__(type(instance))
+    values = attributes_of(instance)
+    for name in layout(type(instance)).item_tables:
+        if hasattr(instance, name):
+            values[name] = deepcopy(getattr(instance, name))
+    for name, value in values.items():
+        if join(path, name) in state.objects:
+            assign(twin, name, twin_of(value))
+        else:
+            assign(twin, name, value if name[0] == "_" else deepcopy(value))
+    return twin
+
+
+class LocalLink(Link):
+    """Runs calls in the caller's thread. They are encoded and decoded as on their way to a node."""
+
+    local = True
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._results: dict[str, tuple[bytes, bytes]] = {}  # Command and result, by key.
+
+    def invoke(self, call: Call) -> Any:
+        state = self._state
+        with state.lock:
+            if call.idempotency_key:
+                return outcome(self._once(call))
+            return self._run(call)
+
+    def _once(self, call: Call) -> bytes:
+        """Return the result of the first call with an idempotency key."""
+        command = call.command()
+        if call.idempotency_key not in self._results:
+            try:
+                result = success(self._apply(call))
+            except LOCAL_FAULTS:
+                raise
+            except Exception as error:
+                result = failure(error)
+            self._results[call.idempotency_key] = command, result
+        first, result = self._results[call.idempotency_key]
+        if first != command:
+            raise AdminError(
+                Code.REFUSED,
+                "the idempotency key was used for another command; nothing was changed; use a new"
+                " key for each command",
+            )
+        return result
+
+    def _run(self, call: Call) -> Any:
+        try:
+            result = self._apply(call)
+        except LOCAL_FAULTS:
+            raise
+        except Exception as error:
+            try:
+                outcome(failure(error))
+            except Exception as rebuilt:
+                raise rebuilt.with_traceback(error.__traceback__) from error.__cause__
+            raise
+        return outcome(success(result))
+
+    def _apply(self, call: Call) -> bytes:
+        state = self._state
+        if state.busy:
+            raise RuntimeError("a replicated method must reach its object through self")
+        state.busy = True
+        try:
+            capture(state)
+            transaction = Transaction(state, state.history.revision + 1)
+            result = run_call(transaction, parse_command(call.command(version=call.spec.version)))
+            commit(transaction)
+        finally:
+            state.busy = False
+        return result
+
+    async def invoke_async(self, call: Call) -> Any:
+        return self.invoke(call)
+
+    def read(self, call: Call, fresh: bool) -> Any:
+        return run_read(self._state, call.name, call.args, call.kwargs)
+
+    async def read_async(self, call: Call, fresh: bool) -> Any:
+        return self.read(call, fresh)
+
+    def pause(self, step: Pause) -> None:
+        self._state.pause(step)
+
+    async def pause_async(self, step: Pause) -> None:
+        await self._state.pause_async(step)

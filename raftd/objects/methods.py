@@ -1,0 +1,309 @@
+"""The decorators `replicated` and `readonly`, and the methods that they make."""
+
+import functools
+import inspect
+import math
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from threading import get_ident
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+
+from raftd.objects.base import Scope, Stateful
+from raftd.objects.calls import Call, MethodSpec
+from raftd.objects.link import Link, Procedure, applying
+from raftd.objects.local import place_of
+from raftd.objects.runner import read_here
+from raftd.objects.signatures import mismatch, signature_text
+from raftwire.limits import KEY_BYTES_MAX
+
+S = TypeVar("S")
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class BoundMethod(Generic[P, R]):
+    """A replicated or read-only method of one object.
+
+    ::
+
+        account.withdraw(30)
+        await account.withdraw.aio(30)
+        account.withdraw.options(idempotency_key="order-17", timeout=5)(30)
+
+    A plain call of a replicated method blocks, unless the object belongs to a `raftd.Node`: then it
+    must be awaited. Type checkers take a plain call to block, so typed asyncio code uses `aio`.
+    """
+
+    __slots__ = ("__func__", "__self__", "_idempotency_key", "_timeout")
+
+    def __init__(
+        self,
+        method: "Method[P, R]",
+        instance: Stateful,
+        idempotency_key: str = "",
+        timeout: float | None = None,
+    ) -> None:
+        self.__func__ = method
+        self.__self__ = instance
+        self._idempotency_key = idempotency_key
+        self._timeout = timeout
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call the method."""
+        result: R = self.__func__.plain(self, args, kwargs)
+        return result
+
+    def aio(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        """Call the method from an event loop. A read-only method reads linearizably."""
+        result: Coroutine[Any, Any, R] = self.__func__.asynchronous(self, args, kwargs)
+        return result
+
+    def blocking(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call the method and wait, with any kind of node. A read-only method reads linearizably.
+
+        Raises:
+            RuntimeError: This thread runs the node's event loop.
+        """
+        result: R = self.__func__.blocking(self, args, kwargs)
+        return result
+
+    def options(
+        self, *, idempotency_key: str | None = None, timeout: float | None = None
+    ) -> "BoundMethod[P, R]":
+        """Return the same method with other options.
+
+        Args:
+            idempotency_key: Calls with this key are applied once, and all get the first one's
+                result. By default each call has a random key, which covers its own retries.
+            timeout: Seconds after which retrying ends; ``math.inf``: never. By default the
+                ``call_timeout`` of the node or client.
+        """
+        if idempotency_key is not None:
+            _check_key(idempotency_key)
+        if timeout is not None:
+            check_timeout(timeout)
+        key = idempotency_key or self._idempotency_key
+        return BoundMethod(self.__func__, self.__self__, key, timeout or self._timeout)
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in ("__name__", "__qualname__", "is_replicated"):
+            raise AttributeError(f"a replicated method has no attribute {name!r}")
+        return getattr(self.__func__, name)
+
+    @property
+    def __signature__(self) -> inspect.Signature:
+        signature = inspect.signature(self.__func__.function)
+        return signature.replace(parameters=list(signature.parameters.values())[1:])
+
+    def __eq__(self, other: object) -> bool:
+        return (
+            isinstance(other, BoundMethod)
+            and self.__func__ is other.__func__
+            and self.__self__ is other.__self__
+        )
+
+    def __hash__(self) -> int:
+        return hash((self.__func__, id(self.__self__)))
+
+    def __repr__(self) -> str:
+        return f"<replicated method {self.__func__.function.__qualname__}>"
+
+
+_Bound = BoundMethod[..., Any]
+_Args = tuple[Any, ...]
+_Keywords = dict[str, Any]
+
+
+class Method(Generic[P, R]):
+    """A replicated method, as an attribute of its class."""
+
+    def __init__(self, function: Callable[..., Any], spec: MethodSpec) -> None:
+        if inspect.iscoroutinefunction(function):
+            raise TypeError(
+                f"{function.__qualname__} cannot be async: it runs between two entries of the log"
+            )
+        functools.update_wrapper(self, function)
+        self.function = function
+        self._raftd_spec = spec
+        self.is_replicated = not spec.readonly
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, instance: object, owner: type) -> BoundMethod[P, R]: ...
+    def __get__(self, instance: Any, owner: type | None = None) -> Any:
+        return self if instance is None else BoundMethod(self, instance)
+
+    def __call__(self, instance: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        if type(instance._raftd) is Scope:
+            result: R = self._nested(instance, args, kwargs)
+            return result
+        return BoundMethod(self, instance)(*args, **kwargs)
+
+    def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
+        """Run as part of the call that runs on the working copy ``instance``."""
+        return self.function(instance, *args, **kwargs)
+
+    def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        instance = bound.__self__
+        if type(instance._raftd) is not Scope and place_of(instance).state.link.awaited:
+            return self.asynchronous(bound, args, kwargs)
+        return self.blocking(bound, args, kwargs)
+
+    def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        if type(bound.__self__._raftd) is Scope:
+            return self._nested(bound.__self__, args, kwargs)
+        link, call = self._prepare(bound, args, kwargs)
+        return link.invoke(call)
+
+    def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        link, call = self._prepare(bound, args, kwargs)
+        return link.invoke_async(call)
+
+    def _prepare(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> tuple[Link, Call]:
+        spec, (state, path) = self._raftd_spec, place_of(bound.__self__)
+        name = self.function.__qualname__
+        if wrong := mismatch(spec.signature, len(args), tuple(kwargs)):
+            raise TypeError(f"{name}(): {wrong}")
+        if state.reader == get_ident():
+            raise RuntimeError(f"a read-only method cannot call {name} or wait for it")
+        if applying.version and not state.link.local:
+            raise RuntimeError(
+                f"a replicated method cannot call {name}: it reaches only its own object, through"
+                " self; make the other object an attribute"
+            )
+        return state.link, Call(spec, path, args, kwargs, bound._idempotency_key, bound._timeout)
+
+
+class ReadOnlyMethod(Method[P, R]):
+    """A method that only reads."""
+
+    def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        instance = bound.__self__
+        if type(instance._raftd) is not Scope and not (state := place_of(instance)[0]).link.remote:
+            return read_here(state, self.function, instance, *args, **kwargs)
+        return self.blocking(bound, args, kwargs)
+
+    def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        if type(bound.__self__._raftd) is Scope:
+            return self._nested(bound.__self__, args, kwargs)
+        link, call = self._prepare(bound, args, kwargs)
+        return link.read(call, fresh=True)
+
+    def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        link, call = self._prepare(bound, args, kwargs)
+        return link.read_async(call, fresh=True)
+
+
+class WaitingMethod(Method[P, R]):
+    """A method that is a procedure of reads, calls and pauses.
+
+    Its function returns a function that makes the procedure from a `Call` with the caller's
+    options. In the log and inside replicated methods, its name stands for ``attempt``, which does
+    not wait.
+    """
+
+    def __init__(self, function: Callable[..., Any], attempt: Method[..., Any] | None) -> None:
+        spec = _spec(_cannot_wait, readonly=True) if attempt is None else attempt._raftd_spec
+        super().__init__(function, replace(spec, name=function.__name__))
+
+    def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
+        return self._raftd_spec.function(instance, *args, **kwargs)
+
+    def _start(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> tuple[Link, Procedure[Any]]:
+        link, call = self._prepare(bound, (), {})
+        procedure = self.function(bound.__self__, *args, **kwargs)
+        return link, procedure(call)
+
+    def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        if type(bound.__self__._raftd) is Scope:
+            return self._nested(bound.__self__, args, kwargs)
+        link, procedure = self._start(bound, args, kwargs)
+        return link.run(procedure)
+
+    def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
+        link, procedure = self._start(bound, args, kwargs)
+        return link.run_async(procedure)
+
+
+def _cannot_wait(*_: object, **__: object) -> None:
+    raise RuntimeError("this method waits, which a replicated method cannot do")
+
+
+def _spec(function: Callable[..., Any], **more: Any) -> MethodSpec:
+    return MethodSpec(function, function.__name__, signature_text(function), **more)
+
+
+class Marker:
+    """A decorator that makes a replicated method with these fields of `MethodSpec`."""
+
+    def __init__(self, **spec: int) -> None:
+        self._spec = spec
+
+    def __call__(self, method: Callable[Concatenate[S, P], R]) -> Method[P, R]:
+        return Method(method, _spec(method, **self._spec))
+
+
+@overload
+def replicated(method: Callable[Concatenate[S, P], R]) -> Method[P, R]: ...
+@overload
+def replicated(*, version: int) -> Marker: ...
+def replicated(method: Any = None, *, version: int = 1) -> Any:
+    """Mark a method of a `Replicated` object: a call runs it on every member.
+
+    The call returns the method's result, or raises its exception, once a majority has stored the
+    call and this member has run it. See `BoundMethod` for the ways to call it.
+
+    Args:
+        version: The version of the class in which the method's behaviour last changed. It must
+            still do what it did before when `call_version` is lower.
+    """
+    check_version(version)
+    decorator = Marker(version=version)
+    return decorator if method is None else decorator(method)
+
+
+def readonly(method: Callable[Concatenate[S, P], R]) -> Method[P, R]:
+    """Mark a method of a `Replicated` object that changes nothing. It is not written to the log.
+
+    It runs between two calls, so all attributes that it reads are of one moment; the node waits
+    for it. A plain call reads this member's state as it is, and is never awaited. Through an
+    `ObjectClient`, and with `BoundMethod.aio` or `BoundMethod.blocking`, it is linearizable.
+    """
+    return ReadOnlyMethod(method, _spec(method, readonly=True))
+
+
+def waiting(
+    attempt: Method[..., Any] | None,
+) -> Callable[[Callable[Concatenate[S, P], Callable[[Call], Procedure[R]]]], Method[P, R]]:
+    """Make a `WaitingMethod`."""
+    return lambda function: WaitingMethod(function, attempt)
+
+
+def call_version() -> int:
+    """Return the version that the running replicated method must behave as.
+
+    For a method marked ``@replicated(version=N)`` this is N once every member has that version, and
+    the highest that all have until then. It is part of the call in the log.
+
+    Raises:
+        RuntimeError: No replicated method runs in this thread.
+    """
+    if not applying.version:
+        raise RuntimeError("call_version() is for the inside of a replicated method")
+    return applying.version
+
+
+def check_version(version: int) -> None:
+    if type(version) is not int or not 1 <= version <= 1000:
+        raise ValueError(f"a version is a whole number from 1 to 1000, not {version!r}")
+
+
+def _check_key(key: object) -> None:
+    if not isinstance(key, str) or not 0 < len(key.encode()) <= KEY_BYTES_MAX:
+        raise ValueError(f"an idempotency key is a string of 1 to {KEY_BYTES_MAX} bytes")
+
+
+def check_timeout(seconds: object) -> None:
+    if not isinstance(seconds, (int, float)) or math.isnan(seconds) or seconds <= 0:
+        raise ValueError(f"a timeout is a positive number of seconds, not {seconds!r}")

@@ -1,0 +1,95 @@
+"""The base class of objects whose methods run on every member, in one order."""
+
+from typing import TYPE_CHECKING, Any
+
+from raftd.objects.base import Place, Scope, Stateful, built_in
+from raftd.objects.calls import join
+from raftd.objects.compat import StateMachineMethods
+from raftd.objects.local import capture, place_of
+from raftd.objects.methods import check_version
+
+
+@built_in
+class Replicated(StateMachineMethods):
+    """An object that all members of a cluster share.
+
+    ::
+
+        class Account(raftd.Replicated):
+            def __init__(self):
+                self.balance = 0
+
+            @raftd.replicated
+            def withdraw(self, amount):
+                if amount > self.balance:
+                    raise ValueError("not enough money")
+                self.balance -= amount
+                return self.balance
+
+    Its state is its attributes, which hold JSON values or other replicated objects. Only replicated
+    methods may change them, and a method that raises changes nothing. Any thread may read them.
+
+    A method must do the same on every member. It may not use clocks, random numbers, files or the
+    order of a set: pass such values as arguments. Without a node the methods run in the caller's
+    thread, with the same rules and results.
+
+    A call reads all plain attributes of its object. Keep anything large in a `ReplicatedDict`,
+    `ReplicatedSet` or `ReplicatedQueue`, of which a call reads and writes only the items it uses.
+
+    ``class Account(raftd.Replicated, version=3)`` gives the code a version, by which a member that
+    cannot apply a call says which code it needs. A class attribute ``name`` keeps the stored data
+    when the class is renamed.
+    """
+
+    if not TYPE_CHECKING:
+        name = "object"
+
+    def __init_subclass__(cls, version: int | None = None, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        if "_raftd_layout" in vars(cls):  # A dataclass with slots is a copy of another class.
+            delattr(cls, "_raftd_layout")
+        if "name" not in vars(cls) and isinstance(getattr(cls, "name", None), str):
+            cls.name = cls.__name__  # type: ignore[attr-defined]
+        if version is not None:
+            check_version(version)
+            cls._raftd_version = version
+        methods = [getattr(value, "_raftd_spec", None) for value in vars(cls).values()]
+        versions = [spec.version for spec in methods if spec is not None]
+        cls._raftd_version = max([cls._raftd_version, *versions])
+
+    # Hidden, or type checkers would accept any attribute.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if type(self._raftd) is Scope:
+                self._raftd.missing(self, name)
+            return object.__getattribute__(self, name)
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            binding = self._raftd
+            if type(binding) is Scope:
+                binding.assigned.add(name)
+                object.__setattr__(self, name, value)
+                return
+            _check_writable(self, name)
+            object.__setattr__(self, name, value)
+            if name[0] != "_" and isinstance(value, Stateful):
+                capture(place_of(self).state)
+
+        def __delattr__(self, name: str) -> None:
+            _check_writable(self, name)
+            object.__delattr__(self, name)
+
+
+def _check_writable(instance: Stateful, name: str) -> None:
+    place = instance._raftd
+    if name[0] == "_" or not isinstance(place, Place):
+        return
+    if place.state.initial is None and not place.state.link.remote:
+        return
+    if not isinstance(getattr(type(instance), name, None), property):
+        raise AttributeError(
+            f"{type(place.state.objects['']).__name__}.{join(place.path, name)} belongs to a node,"
+            " so only a replicated method can change it; an attribute that this process keeps for"
+            " itself begins with _"
+        )

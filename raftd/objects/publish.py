@@ -1,0 +1,175 @@
+"""Makes a transaction, or stored tables, the state that the program sees."""
+
+import operator
+from collections import deque
+from itertools import starmap
+from typing import Any
+
+from raftd.objects.base import (
+    VIEWS,
+    Place,
+    Stateful,
+    assignment,
+    attributes_of,
+    class_at,
+    layout,
+    removal,
+)
+from raftd.objects.calls import join
+from raftd.objects.codec import decode
+from raftd.objects.history import RowChange
+from raftd.objects.state import State
+from raftd.objects.tables import DELETED, DICT, LIST, OBJECT, STAMP, Draft, Table, is_below
+from raftd.objects.timers import Timers
+from raftd.objects.transaction import Transaction
+
+_Step = tuple[Any, ...]
+"""A built-in function and its arguments."""
+
+
+def changed_drafts(transaction: Transaction) -> list[tuple[str, Draft]]:
+    """Return the drafts with changes, each after those of the objects around it."""
+    drafts = transaction.drafts.items()
+    return sorted((path, draft) for path, draft in drafts if draft.writes or draft.cleared)
+
+
+def commit(transaction: Transaction, *, announce: bool = True) -> None:
+    """Show the changes of a transaction to the program, all at once.
+
+    Args:
+        announce: Tell watchers; the transaction's index becomes the revision.
+    """
+    state, drafts = transaction.state, changed_drafts(transaction)
+    if not drafts and not transaction.written:
+        return
+    changes = _changes(transaction, drafts) if announce else []
+    steps: list[_Step] = []
+    with state.lock:
+        for path, draft in drafts:
+            state.tables[path] = table = draft.commit()
+            if table.timers is not None:
+                for key, row in draft.writes.items():
+                    table.timers.note(key, row)
+        state.prototypes |= transaction.adopted
+        cleared = [path for path, draft in drafts if draft.cleared]
+        for path in dict.fromkeys([*transaction.written, *cleared]):
+            parent, _, name = path.rpartition(".")
+            if state.row(path) is not None:
+                _show(state, parent, name, steps)
+        for path in cleared:
+            if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):
+                del state.tables[path]
+        _at_once(steps)
+        if announce:
+            state.history.add(transaction.index, changes)
+    state.wake()
+
+
+def replace(state: State, stored: dict[str, Table], revision: int) -> None:
+    """Show stored tables to the program; attributes that they lack get their initial values."""
+    unstored: set[str] = set()
+    _complete(stored, state.initial or {}, "", unstored)
+    steps: list[_Step] = []
+    with state.lock:
+        before = state.tables
+        state.tables, state.unstored = stored, unstored
+        for path, instance in state.objects.items():
+            table = stored.get(path) or Table()
+            gone = before[path].rows.keys() - table.rows.keys() if path in before else ()
+            steps += [removal(instance, name) for name in gone]
+        for name in stored[""].rows:
+            _show(state, "", name, steps)
+        _at_once(steps)
+        state.history.reset(revision)
+    state.wake()
+
+
+def _complete(
+    tables: dict[str, Table], initial: dict[str, Table], path: str, unstored: set[str]
+) -> None:
+    """Add initial values to the object at ``path``, and put its collections in order."""
+    rows = tables.setdefault(path, Table()).rows
+    defaults = initial[path].rows if path in initial else {}
+    for name, row in defaults.items():
+        if name not in rows:
+            at = join(path, name)
+            rows[name] = row
+            unstored.add(at)
+            if row in VIEWS:
+                tables[at] = Table(initial[at].rows.copy())
+    for name, row in rows.items():
+        at = join(path, name)
+        if row.startswith(OBJECT):
+            _complete(tables, initial if defaults.get(name) == row else {}, at, unstored)
+        elif row == DICT:
+            table = tables.setdefault(at, Table())
+            table.rows = dict(sorted(table.rows.items(), key=operator.itemgetter(1)))
+        elif row == LIST:
+            table = tables.setdefault(at, Table())
+            table.first = min(map(int, table.rows), default=0)
+
+
+def _show(state: State, path: str, name: str, steps: list[_Step]) -> None:
+    """Add the steps that give the program's object the attribute that its table has."""
+    instance, at = state.objects[path], join(path, name)
+    row = state.tables[path].rows[name]
+    if row.startswith(OBJECT):
+        kind = class_at(state, at, row)
+        child = state.prototypes.get(at)
+        if type(child) is not kind:
+            child = state.objects.get(at)
+        if type(child) is not kind:
+            child = object.__new__(kind)
+        _bind(state, at, child, steps)
+        steps.append(assignment(instance, name, child))
+        return
+    if at in state.objects:
+        for inner in [inner for inner in state.objects if is_below(inner, at)]:
+            del state.objects[inner]
+    if row in VIEWS:
+        table = state.tables.setdefault(at, Table())
+        declared = layout(type(instance)).item_tables.get(name)
+        if declared is not None and declared.timed and table.timers is None:
+            table.timers = Timers(table.rows)
+    if row in VIEWS or row == DELETED:
+        steps.append(removal(instance, name))
+    else:
+        steps.append(assignment(instance, name, decode(row)))
+
+
+def _bind(state: State, path: str, child: Stateful, steps: list[_Step]) -> None:
+    state.objects[path] = child
+    vars(child)["_raftd"] = Place(state, path)
+    rows = state.tables.setdefault(path, Table()).rows
+    for name in attributes_of(child):
+        if name[0] != "_" and name not in rows:
+            steps.append(removal(child, name))
+    for name in rows:
+        _show(state, path, name, steps)
+
+
+def _at_once(steps: list[_Step]) -> None:
+    """Run the steps without any Python code between them, so that no other thread runs either."""
+    deque(starmap(operator.call, steps), maxlen=0)
+
+
+def _changes(transaction: Transaction, drafts: list[tuple[str, Draft]]) -> list[RowChange]:
+    changes = []
+    for path, draft in drafts:
+        marker = transaction.row(path) if path else OBJECT
+        if marker not in VIEWS:
+            for name, row in draft.writes.items():
+                if row is None or row == DELETED:
+                    changes.append(RowChange("delete", join(path, name), None, b"null"))
+                elif not row.startswith(b"@"):
+                    changes.append(RowChange("set", join(path, name), None, row))
+            continue
+        if draft.cleared:
+            changes.append(RowChange("clear", path, None, b"null"))
+        skip = STAMP.size if marker == DICT else 0
+        for key, row in draft.writes.items():
+            if row is None:
+                changes.append(RowChange("delete", path, key, draft.base.rows[key][skip:]))
+            else:
+                changes.append(RowChange("set", path, key, row[skip:]))
+    return changes

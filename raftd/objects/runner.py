@@ -1,0 +1,158 @@
+"""Runs calls and reads on a state. With and without a node, this is the code that does it."""
+
+from collections.abc import Callable
+from threading import get_ident
+from typing import Any, Final
+
+from raftd.objects.base import BUILT_IN, Place, Stateful, layout
+from raftd.objects.calls import Command, MethodSpec, join
+from raftd.objects.codec import decode, encode
+from raftd.objects.link import applying
+from raftd.objects.signatures import mismatch
+from raftd.objects.state import State
+from raftd.objects.tables import OBJECT, is_below
+from raftd.objects.transaction import Transaction
+from raftd.objects.views import RowView
+from raftd.state_machine.interface import CannotApply
+
+LOCAL_FAULTS: Final = (MemoryError, RecursionError, ImportError, CannotApply)
+"""Exceptions that may concern one member alone, and so are never the result of a call."""
+
+
+def describe_need(command: Command) -> str:
+    """Return the method that a call needs, such as ``credit(2 arguments, note=)``."""
+    count = len(command.args)
+    words = [f"{count} argument{'s' * (count > 1)}"] if count else []
+    words += [f"{name}=" for name in command.kwargs]
+    version = f" in version {command.version}" if command.version > 1 else ""
+    return f"{command.name}({', '.join(words)}){version}"
+
+
+def fits(command: Command, signature: str, version: int) -> bool:
+    """Return whether a method with this signature and version can apply a call."""
+    wrong = mismatch(signature, len(command.args), tuple(command.kwargs))
+    return not wrong and command.version <= version
+
+
+def find_method(state: State, command: Command) -> tuple[str, Callable[..., Any]]:
+    """Return the path of the object that a call is for, and its method.
+
+    Raises:
+        CannotApply: This version of the code lacks it.
+        AttributeError: An earlier call has removed or replaced the object, on every member.
+    """
+    path, _, name = command.name.rpartition(".")
+    instance = state.objects.get(path)
+    if instance is not None:
+        spec, method = layout(type(instance)).methods.get(name, (None, None))
+        if spec and method and not spec.readonly and fits(command, spec.signature, spec.version):
+            return path, method
+    if path and _was_replaced(state, path, name):
+        raise AttributeError(f"{path} is no longer an object with the method {name}")
+    kind = type(state.objects[""])
+    needed = max(command.version, command.caller_version)
+    which = "a version of the class that has it"
+    if needed > kind._raftd_version:
+        which = f"version {needed} of the class"
+    raise CannotApply(
+        f"the log has a call of {kind.__name__}.{describe_need(command)}, which version"
+        f" {kind._raftd_version} of {kind.__name__} cannot apply; nothing is lost: start this node"
+        f" with {which}"
+    )
+
+
+def _was_replaced(state: State, path: str, method: str) -> bool:
+    at = ""
+    for name in path.split("."):
+        row = state.row(at := join(at, name))
+        if row is None:
+            return False
+        prototype = state.prototypes.get(at)
+        if not row.startswith(OBJECT) or (prototype is not None and prototype._raftd_marker != row):
+            return True
+    # A collection that a call has made, and another has replaced by one of another kind.
+    built_in = any(method in layout(kind).methods for kind in BUILT_IN.values())
+    return built_in and path not in state.prototypes
+
+
+def run_call(transaction: Transaction, command: Command) -> bytes:
+    """Run a call; return its encoded result. If it raises, the transaction must be dropped."""
+    path, method = find_method(transaction.state, command)
+    instance = transaction.working_copy(path)
+    outer, applying.version = applying.version, command.version
+    try:
+        result = method(instance, *command.args, **command.kwargs)
+    finally:
+        applying.version = outer
+    encoded = encode(result, f"the result of {command.name}", quiet=True)
+    transaction.absorb(instance, path)
+    return encoded
+
+
+def read_here(
+    state: State, function: Callable[..., Any], instance: Stateful, /, *args: Any, **kwargs: Any
+) -> Any:
+    """Run a read-only method on the program's object, between two calls."""
+    if state.initial is None and not state.link.local:
+        raise state.link.not_running()
+    with state.lock:
+        outer, state.reader = state.reader, get_ident()
+        try:
+            result = function(instance, *args, **kwargs)
+            return result.copy() if isinstance(result, RowView) else result
+        finally:
+            state.reader = outer
+
+
+def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    """Run the read-only method with this path."""
+    path, _, method_name = name.rpartition(".")
+    instance = state.objects.get(path)
+    if instance is None:
+        raise AttributeError(f"{type(state.objects['']).__name__} has no object {path!r}")
+    method = _BUILT_IN_READS.get(method_name)
+    if method is None:
+        spec, method = layout(type(instance)).methods.get(method_name, (None, None))
+        if spec is None or method is None or not spec.readonly:
+            raise AttributeError(
+                f"the node's {type(instance).__name__} has no read-only method {method_name!r}"
+            )
+    return read_here(state, method, instance, *args, **kwargs)
+
+
+def _place(instance: Stateful) -> Place:
+    assert isinstance(instance._raftd, Place)
+    return instance._raftd
+
+
+def _attribute(instance: Stateful, name: str) -> list[Any]:
+    """Return an attribute's marker, or an empty one and its value."""
+    state, path = _place(instance)
+    row = state.row(join(path, name))
+    if row is not None and row.startswith(OBJECT):
+        return [row.decode(), None]
+    if row is None or name[:1] == "_":
+        raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}")
+    return ["", getattr(instance, name)]
+
+
+def _changes(instance: Stateful, since: int | None) -> list[Any]:
+    """Return a revision, and the public changes after ``since`` up to it; None if forgotten."""
+    state, path = _place(instance)
+    history = state.history
+    calls = [] if since is None else history.after(since)
+    if not calls:
+        return [history.revision if calls is None or since is None else since, calls]
+    found = [
+        [revision, kind, at[len(path) :].lstrip("."), key, decode(value)]
+        for revision, changes in calls
+        for kind, at, key, value in changes
+        if is_below(at, path) and at.rpartition(".")[2][:1] != "_"
+    ]
+    return [calls[-1][0], found]
+
+
+ATTRIBUTE: Final = MethodSpec(_attribute, "@attribute", "name", readonly=True)
+CHANGES: Final = MethodSpec(_changes, "@changes", "since", readonly=True)
+
+_BUILT_IN_READS: Final = {spec.name: spec.function for spec in (ATTRIBUTE, CHANGES)}

@@ -1,0 +1,102 @@
+"""The committed state of one object and of the objects in its attributes."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+from weakref import WeakSet
+
+from raftd.objects.history import History
+from raftd.objects.link import Link, Pause
+from raftd.objects.tables import Table
+
+_STATES: Final[WeakSet["State"]] = WeakSet()
+
+
+class State:
+    """Tables, and the Python objects that show them to the program.
+
+    Only the thread that applies calls changes it, while it holds `lock`.
+    """
+
+    link: Link
+
+    def __init__(self, root: Any) -> None:
+        self.tables: dict[str, Table] = {}
+        self.objects: dict[str, Any] = {"": root}  # By path.
+        self.history = History()
+        self.lock = threading.RLock()
+        self.reader = 0  # The thread that runs a read-only method.
+        self.busy = False  # A call runs without a node.
+        self.machine: Any = None  # Its `ObjectMachine`, once it has one.
+        # From a node's first start on: the tables and objects that ``__init__`` had made.
+        self.initial: dict[str, Table] | None = None
+        self.prototypes: dict[str, Any] = {}
+        # Attributes that have their initial value, which is not in the node's store.
+        self.unstored: set[str] = set()
+        # The state began at cluster version 1, so its program expects keys to become strings.
+        self.string_keys = False
+        self._waiters: set[Callable[[], object]] = set()
+        _STATES.add(self)
+
+    def row(self, path: str) -> bytes | None:
+        """Return the row of the attribute at ``path``."""
+        parent, _, name = path.rpartition(".")
+        table = self.tables.get(parent)
+        return None if table is None else table.rows.get(name)
+
+    def wake(self) -> None:
+        """End the pauses of all who wait for a change."""
+        for waiter in list(self._waiters):
+            waiter()
+
+    @contextmanager
+    def _waiting(self, wake: Callable[[], object]) -> Iterator[None]:
+        self._waiters.add(wake)
+        try:
+            yield
+        finally:
+            self._waiters.discard(wake)
+
+    def pause(self, step: Pause) -> None:
+        woken = threading.Event()
+        with self._waiting(woken.set):
+            if self.history.revision <= step.revision:
+                woken.wait(step.seconds)
+
+    async def pause_async(self, step: Pause) -> None:
+        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake() -> None:
+            self._waiters.discard(wake)
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(woken.set)
+
+        with self._waiting(wake), suppress(TimeoutError):
+            async with asyncio.timeout(step.seconds):
+                await (woken.wait() if self.history.revision <= step.revision else asyncio.sleep(0))
+
+    def __getstate__(self) -> dict[str, Any]:
+        if not self.link.local:
+            raise TypeError(
+                f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
+                " other processes reach it with raftd.ObjectClient"
+            )
+        return {k: v for k, v in vars(self).items() if k not in ("lock", "_waiters")}
+
+    def __setstate__(self, attributes: dict[str, Any]) -> None:
+        vars(self).update(attributes, lock=threading.RLock(), _waiters=set())
+        _STATES.add(self)
+
+
+def _after_fork() -> None:
+    """Threads that held a lock or waited do not exist in the child."""
+    for state in _STATES:
+        if state.reader != threading.get_ident():
+            state.lock, state.reader = threading.RLock(), 0
+        state._waiters = set()
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,99 @@
+"""The state of an object as tables of encoded rows, and the changes of one call to them.
+
+Each object has a table of its attributes, named by its path: ``""`` for the outermost, ``stock``
+for the one in that attribute. Each collection has a table of its items, such as ``stock.items``. An
+attribute's row is its value as JSON, or a marker, which begins with ``@``.
+"""
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import Any, Final
+
+DICT: Final = b"@dict"
+LIST: Final = b"@list"
+OBJECT: Final = b"@object "
+"""Followed by the name of the built-in class that the object is an instance of."""
+DELETED: Final = b"@deleted"
+"""Without it, the value that ``__init__`` gives the attribute would return after a restart."""
+
+STAMP: Final = Struct(">QI")
+"""Begins each row of a dict: the call that inserted it and a count, for the order of iteration."""
+
+
+class Table:
+    """Committed rows. Those of a dict are in the order of insertion."""
+
+    __slots__ = ("first", "rows", "snapshot", "timers")
+
+    def __init__(self, rows: dict[str, bytes] | None = None) -> None:
+        self.rows = {} if rows is None else rows
+        self.first = 0  # A list's rows are numbered from here.
+        self.snapshot: Any = None  # All items, decoded; until the next change.
+        self.timers: Any = None  # Its `Timers`, if it has any.
+
+
+class Draft:
+    """A table with the changes of one call on top."""
+
+    __slots__ = ("added", "base", "cleared", "first", "size", "writes")
+
+    def __init__(self, base: Table) -> None:
+        self.base = base
+        self.cleared = False
+        self.first = base.first
+        self.size = len(base.rows)
+        self.writes: dict[str, bytes | None] = {}  # None: the row is deleted.
+        self.added: dict[str, None] = {}  # Keys that come after those of the base, in order.
+
+    def get(self, key: str) -> bytes | None:
+        return self.writes[key] if key in self.writes else self.base.rows.get(key)
+
+    def put(self, key: str, row: bytes) -> None:
+        before = self.get(key)
+        if before is None:
+            self.added[key] = None
+            self.size += 1
+        if row != before:
+            self.writes[key] = row
+
+    def delete(self, key: str) -> None:
+        if self.get(key) is None:
+            return
+        self.added.pop(key, None)
+        self.size -= 1
+        if key in self.base.rows:
+            self.writes[key] = None
+        else:
+            del self.writes[key]
+
+    def clear(self) -> None:
+        if self.base.rows:
+            self.cleared, self.base = True, Table()
+        self.first = self.size = 0
+        self.writes, self.added = {}, {}
+
+    def __iter__(self) -> Iterator[str]:
+        for key in self.base.rows:
+            if key not in self.writes or not (self.writes[key] is None or key in self.added):
+                yield key
+        yield from list(self.added)
+
+    def commit(self) -> Table:
+        """Apply the changes to the base, and return it."""
+        table = self.base
+        rows = table.rows
+        for key, row in self.writes.items():
+            if row is None or key in self.added:
+                rows.pop(key, None)
+            else:
+                rows[key] = row
+        for key in self.added:
+            rows[key] = self.writes[key] or b""
+        table.first = self.first if rows else 0
+        table.snapshot = None
+        return table
+
+
+def is_below(path: str, parent: str) -> bool:
+    """Return whether ``path`` is ``parent`` or inside it."""
+    return not parent or path == parent or path.startswith(parent + ".")

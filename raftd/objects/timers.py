@@ -1,0 +1,44 @@
+"""When the rows of a table are due, by this process's clock. Not part of the replicated state."""
+
+import heapq
+import time
+from typing import Final
+
+from raftd.objects.codec import decode
+from raftd.objects.tables import STAMP
+
+_OVERDUE_MAX: Final = 16
+"""Keys that are reported at once: enough for consumers that look at the same time."""
+
+
+class Timers:
+    """The timers of a dict whose values are lists that begin with a number of seconds."""
+
+    def __init__(self, rows: dict[str, bytes]) -> None:
+        self._due: dict[str, float] = {}
+        self._heap: list[tuple[float, str]] = []  # Also has times that were replaced.
+        for key, row in rows.items():
+            self.note(key, row)
+
+    def note(self, key: str, row: bytes | None) -> None:
+        """A row was written now, or deleted."""
+        if row is None:
+            self._due.pop(key, None)
+        else:
+            due = self._due[key] = time.monotonic() + decode(row[STAMP.size :])[0]
+            heapq.heappush(self._heap, (due, key))
+        if len(self._heap) > 2 * len(self._due) + 1000:
+            self._heap = sorted((due, key) for key, due in self._due.items())
+
+    def overdue(self, seconds_max: float) -> tuple[list[str], float]:
+        """Return the first keys whose time is over, and the seconds until the next one's is."""
+        now, heap = time.monotonic(), self._heap
+        found: list[tuple[float, str]] = []
+        while heap and heap[0][0] <= now and len(found) < _OVERDUE_MAX:
+            due, key = heapq.heappop(heap)
+            if self._due.get(key) == due:
+                found.append((due, key))
+        seconds = min(max(heap[0][0] - now, 0.0), seconds_max) if heap else seconds_max
+        for timer in found:
+            heapq.heappush(heap, timer)
+        return [key for _, key in found], seconds

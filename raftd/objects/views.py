@@ -1,0 +1,230 @@
+"""Dicts and lists whose items are rows of a table, decoded only when they are used."""
+
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
+from typing import Any, Final, NoReturn
+
+from raftd.objects.codec import ItemView, decode, encode, is_scalar, string_key
+from raftd.objects.tables import STAMP, Draft
+
+_STAMP_BYTES: Final = STAMP.size
+
+
+class RowView(ItemView):
+    """A view of one table during one call.
+
+    Args:
+        where: The attribute, for errors.
+        stamp: Returns a stamp that is greater than all before it.
+    """
+
+    __slots__ = ("_lent", "_stamp", "_string_keys", "_where", "draft")
+
+    _prefix_bytes = 0
+
+    def __init__(
+        self, draft: Draft, where: str, stamp: Callable[[], bytes], string_keys: bool
+    ) -> None:
+        self.draft = draft
+        self._where = where
+        self._stamp = stamp
+        self._string_keys = string_keys
+        # Lists and dicts that the method holds, and may change in place until it returns.
+        self._lent: dict[str, Any] = {}
+
+    def _read(self, key: str, row: bytes) -> Any:
+        if key in self._lent:
+            return self._lent[key]
+        value = decode(row[self._prefix_bytes :])
+        if not is_scalar(value):
+            self._lent[key] = value
+        return value
+
+    def _write(self, key: str, prefix: bytes, value: Any) -> None:
+        if is_scalar(value):
+            self._lent.pop(key, None)
+            self.draft.put(key, prefix + encode(value, self._where))
+        else:
+            self._lent[key] = value
+            if self.draft.get(key) is None:
+                self.draft.put(key, prefix + b"null")
+
+    def _remove(self, key: str) -> None:
+        self._lent.pop(key, None)
+        self.draft.delete(key)
+
+    def flush(self) -> None:
+        """Write the values that may have been changed in place."""
+        for key, value in list(self._lent.items()):
+            prefix = (self.draft.get(key) or b"")[: self._prefix_bytes]
+            self.draft.put(key, prefix + encode(value, self._where, string_keys=self._string_keys))
+
+    def clear(self) -> None:
+        self._lent.clear()
+        self.draft.clear()
+
+    def __len__(self) -> int:
+        return self.draft.size
+
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+
+class DictView(RowView, MutableMapping[str, Any]):
+    """A dict with string keys."""
+
+    __slots__ = ()
+
+    _prefix_bytes = _STAMP_BYTES
+
+    def _key(self, key: object) -> str:
+        return key if type(key) is str else string_key(key, self._where)
+
+    def __getitem__(self, key: str) -> Any:
+        name = self._key(key)
+        row = self.draft.get(name)
+        if row is None:
+            raise KeyError(key)
+        return self._read(name, row)
+
+    def __setitem__(self, key: str, value: Any) -> None:
+        name = self._key(key)
+        row = self.draft.get(name)
+        self._write(name, self._stamp() if row is None else row[:_STAMP_BYTES], value)
+
+    def __delitem__(self, key: str) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._remove(self._key(key))
+
+    def __contains__(self, key: object) -> bool:
+        return self.draft.get(self._key(key)) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.draft)
+
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(list(self))
+
+    def __or__(self, other: dict[str, Any]) -> dict[str, Any]:
+        return self.copy() | other
+
+    def __ror__(self, other: dict[str, Any]) -> dict[str, Any]:
+        return other | self.copy()
+
+    def __ior__(self, other: dict[str, Any]) -> "DictView":
+        self.update(other)
+        return self
+
+    def __call__(self) -> Iterable[tuple[str, Any]]:
+        """Let ``items`` also be used as the method of a dict."""
+        return self.items()
+
+    def popitem(self) -> tuple[str, Any]:
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError("popitem(): dictionary is empty")
+
+    def copy(self) -> dict[str, Any]:
+        return {key: self[key] for key in self}
+
+
+class ListView(RowView, MutableSequence[Any]):
+    """A list. Adding and removing at either end is cheap; elsewhere it rewrites all items."""
+
+    __slots__ = ()
+
+    def _key(self, index: int) -> str:
+        size = self.draft.size
+        if not -size <= index < size:
+            raise IndexError("list index out of range")
+        return str(self.draft.first + index % size)
+
+    def _rewrite(self, change: Callable[[list[Any]], object]) -> None:
+        items = self.copy()
+        change(items)
+        self.clear()
+        self.extend(items)
+
+    def __getitem__(self, index: Any) -> Any:
+        if isinstance(index, slice):
+            return [self[at] for at in range(*index.indices(len(self)))]
+        key = self._key(index)
+        return self._read(key, self.draft.get(key) or b"")
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        if isinstance(index, slice):
+            self._rewrite(lambda items: items.__setitem__(index, value))
+        else:
+            self._write(self._key(index), b"", value)
+
+    def __delitem__(self, index: Any) -> None:
+        if index in (0, -len(self)):
+            self._remove(self._key(0))
+            self.draft.first = self.draft.first + 1 if self.draft.size else 0
+        elif index in (-1, len(self) - 1):
+            self._remove(self._key(-1))
+        else:
+            self._rewrite(lambda items: items.__delitem__(index))
+
+    def insert(self, index: int, value: Any) -> None:
+        if index >= len(self):
+            self._write(str(self.draft.first + len(self)), b"", value)
+        elif index == 0:
+            self.draft.first -= 1
+            self._write(str(self.draft.first), b"", value)
+        else:
+            self._rewrite(lambda items: items.insert(index, value))
+
+    def pop(self, index: int = -1) -> Any:
+        if not self:
+            raise IndexError("pop from empty list")
+        return super().pop(index)
+
+    def sort(self, **options: Any) -> None:
+        self._rewrite(lambda items: items.sort(**options))
+
+    def __eq__(self, other: object) -> bool:
+        return self.copy() == other
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __add__(self, other: list[Any]) -> list[Any]:
+        return self.copy() + other
+
+    def __radd__(self, other: list[Any]) -> list[Any]:
+        return other + self.copy()
+
+    def copy(self) -> list[Any]:
+        return [self[index] for index in range(len(self))]
+
+
+class Items(dict[str, Any], ItemView):
+    """The items of a dict outside a call: ``d.items[key]`` and ``d.items()`` both work."""
+
+    def __call__(self) -> Iterable[tuple[str, Any]]:
+        """Return the pairs."""
+        return self.items()
+
+
+def _refuse(*_: object, **__: object) -> NoReturn:
+    raise TypeError("this is a copy of replicated state; change it by calling a replicated method")
+
+
+class FrozenItems(Items):
+    """The same for an object that belongs to a node: a change to it would be lost."""
+
+    __setitem__ = __delitem__ = __ior__ = _refuse
+    clear = pop = popitem = setdefault = update = _refuse
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (self.copy(),)
+
+
+class FrozenList(list[Any], ItemView):
+    """The items of a list outside a call, of an object that belongs to a node."""
+
+    __setitem__ = __delitem__ = __iadd__ = __imul__ = _refuse
+    append = clear = extend = insert = pop = remove = reverse = sort = _refuse
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (self.copy(),)

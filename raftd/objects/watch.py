@@ -1,0 +1,133 @@
+"""Notice of the changes of a replicated object."""
+
+import time
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from typing import Any, Final, Literal, NamedTuple, Self
+
+from raftd.objects.base import Stateful
+from raftd.objects.calls import Call
+from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
+from raftd.objects.local import place_of
+from raftd.objects.runner import CHANGES
+from raftwire.errors import AdminError, Code
+
+_PAUSE_SECONDS: Final = 1.0
+
+
+class Change(NamedTuple):
+    """One change of a replicated object.
+
+    Attributes:
+        revision: Of the call that made it; the same on every member, and greater for later calls.
+        kind: ``set``, ``delete``, or ``clear`` for all items of a collection.
+        attribute: The path from the watched object, such as ``balance`` or ``stock.items``.
+        key: Of the item in a dict; for a set its JSON text, for a queue a running number. None for
+            a plain attribute.
+        value: The new value, or the item that was deleted.
+    """
+
+    revision: int
+    kind: Literal["set", "delete", "clear"]
+    attribute: str
+    key: str | None
+    value: Any
+
+
+class ChangesLost(Exception):
+    """Changes that a `Watch` has not delivered are no longer kept.
+
+    Read the object again. The watch can be used further: it continues after ``revision``.
+    """
+
+    def __init__(self, revision: int) -> None:
+        super().__init__(revision)
+        self.revision = revision
+
+    def __str__(self) -> str:
+        return (
+            f"changes up to revision {self.revision} are no longer kept; read the object again, and"
+            " continue from there"
+        )
+
+
+class Watch(Iterator[Change], AsyncIterator[Change]):
+    """The changes of an object, each once and in order; for ``for`` and ``async for``.
+
+    ::
+
+        for change in raftd.Watch(settings):
+            print(change.kind, change.key, change.value)
+
+    The iteration ends when the watch, or the object's node or client, is closed. It raises
+    `ChangesLost` if the watcher is too slow, if the member's state was replaced by a snapshot, and
+    for every change at cluster version 1.
+
+    Args:
+        target: A replicated object, or one of its attributes that is one.
+        since: Begin after this revision; by default with the next call.
+
+    Attributes:
+        revision: All changes up to this one have been delivered.
+    """
+
+    def __init__(self, target: Stateful, *, since: int | None = None) -> None:
+        self._target = target
+        self._closed = False
+        self._pending: deque[Change] = deque()
+        state, path = place_of(target)
+        self._link = state.link
+        if since is None and state.link.remote:
+            since, _ = state.link.read(Call(CHANGES, path, (None,), {}), fresh=True)
+        self._read_up_to: int = state.history.revision if since is None else since
+
+    @property
+    def revision(self) -> int:
+        return self._pending[0].revision - 1 if self._pending else self._read_up_to
+
+    def close(self) -> None:
+        """End the iteration; any thread may call this."""
+        self._closed = True
+        place_of(self._target).state.wake()
+
+    def __next__(self) -> Change:
+        change = place_of(self._target).state.link.run(self._next())
+        if change is None:
+            raise StopIteration
+        return change
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        change = await place_of(self._target).state.link.run_async(self._next())
+        if change is None:
+            raise StopAsyncIteration
+        return change
+
+    def _next(self) -> Procedure[Change | None]:
+        state, path = place_of(self._target)
+        link = state.link
+        if link is not self._link and self._link.local:
+            self._read_up_to = 0  # The object was given to a node, whose revisions begin anew.
+        self._link = link
+        checked = time.monotonic()
+        while not self._pending and not self._closed:
+            since = self._read_up_to
+            if fresh := time.monotonic() - checked > IDLE_SECONDS:
+                checked = time.monotonic()
+            try:
+                look = Call(CHANGES, path, (since,), {}, timeout=_PAUSE_SECONDS)
+                self._read_up_to, changes = yield Read(look, fresh)
+            except AdminError as error:
+                if link.closed:
+                    return None
+                if not error.retryable or (error.code == Code.SHUTTING_DOWN and not link.remote):
+                    raise
+                changes = []
+            if changes is None:
+                raise ChangesLost(self._read_up_to)
+            self._pending.extend(Change(*fields) for fields in changes)
+            if self._read_up_to == since:
+                yield Pause(since, _PAUSE_SECONDS)
+        return None if self._closed else self._pending.popleft()

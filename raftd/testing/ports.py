@@ -1,0 +1,26 @@
+"""Ports that stay free until a node listens on them, and while it is down."""
+
+import socket
+import sys
+
+
+class ReservedPort:
+    """A port of the loopback interface.
+
+    On Linux a socket stays bound to it without listening. A node can listen there, but the kernel
+    gives the port to nobody who asks for a free one.
+
+    Attributes:
+        address: ``host:port``.
+    """
+
+    def __init__(self) -> None:
+        self._socket = socket.socket()
+        self._socket.bind(("127.0.0.1", 0))
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
+        if sys.platform != "linux":
+            self.release()
+
+    def release(self) -> None:
+        self._socket.close()
