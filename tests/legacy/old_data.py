@@ -7,7 +7,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from raft.eraftpb import AddLearnerNode, ConfChange, Entry, EntryConfChange
+from raft.eraftpb import ConfChange, Entry, EntryConfChange
 from raftd.legacy import directory
 from raftd.legacy.messages import Command
 from raftd.storage.identity import Identity, encode_json
@@ -51,10 +51,16 @@ class OldLog:
         data = ControlCommand(**command).SerializeToString()
         self._append(pack_origin(CONTROL, 1, 2**62, self.last), data)
 
-    def add_learner(self, node_id):
-        addresses = MemberInfo(addrs={node_id: f"127.0.0.1:{node_id}"}).SerializeToString()
-        origin = pack_origin(CONTROL, 1, 2**62, self.last)
-        change = ConfChange(change_type=AddLearnerNode, node_id=node_id, context=origin + addresses)
+    def add_learner(self, node_id, **fields):
+        self.change_members("AddLearnerNode", node_id, node_id=node_id, **fields)
+
+    def change_members(self, kind, *added, **fields):
+        """Append a change; one that adds no node has no context, as if the core had proposed it."""
+        change = ConfChange(change_type=kind, **fields)
+        if added:
+            addresses = MemberInfo(addrs={node_id: f"127.0.0.1:{node_id}" for node_id in added})
+            origin = pack_origin(CONTROL, 1, 2**62, self.last)
+            change.context = origin + addresses.SerializeToString()
         self._append(b"", change.SerializeToString())
         self.entries[-1].entry_type = EntryConfChange
 

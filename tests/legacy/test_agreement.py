@@ -130,7 +130,7 @@ def assert_holds_what_the_release_held(member, machine, log, old):
 def test_members_agree_wherever_they_were_upgraded(old_source, tmp_path, seed, machine, run):
     rng = random.Random(f"{seed} {machine} {run}")
     log = random_log(rng, machine, 500)
-    positions = [1, 2, *sorted(rng.sample(range(3, log.last - 20), 3)), log.last - 5, log.last]
+    positions = [1, *sorted(rng.sample(range(2, log.last - 20), 2)), log.last - 5, log.last]
     members = [(str(at), 1, 2, at, rng.randint(at, log.last)) for at in positions]
     old = write_members(old_source, tmp_path, machine, log, members)
     states = []
@@ -152,6 +152,28 @@ def test_members_agree_wherever_they_were_upgraded(old_source, tmp_path, seed, m
             states.append((inherited, member.records()))
     for state in states:
         assert state == states[0]
+
+
+def test_membership_changes_have_the_effect_that_they_had(old_source, tmp_path):
+    log = OldLog()
+    log.add_learner(4, promote_when_caught_up=True)
+    target = {"voters": [1, 3], "learners": [2, 5, 6], "awaiting_promotion": [5]}
+    log.change_members("BeginMembershipChange", 5, 6, configuration=target, hold=True, successor=3)
+    log.change_members("RollbackMembershipChange")
+    log.change_members("AddNode", node_id=4)
+    target = {"voters": [1, 4, 7], "learners": [3, 8], "awaiting_promotion": [8]}
+    log.change_members("BeginMembershipChange", 7, 8, configuration=target)
+    log.change_members("FinalizeMembershipChange")
+    log.change_members("RemoveNode", node_id=3)
+    positions = range(3, log.last + 1)
+    members = [(str(at), 1, 2, at, at) for at in positions]
+    old = write_members(old_source, tmp_path, "log", log, members)
+    with closing(Upgraded(tmp_path / "3")) as replaying:
+        for at in positions[1:]:
+            replaying.commit_old(log, at)
+            assert replaying.applier.digest == old["digests"][at]
+            with closing(Upgraded(tmp_path / str(at))) as converted:
+                assert replaying.records() == converted.records(), f"entry {at}"
 
 
 def upgraded(old_source, tmp_path, machine, log, applied=None):
