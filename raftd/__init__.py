@@ -13,6 +13,7 @@ consensus/        the loop that owns the Raft core: proposals, reads, flushes, a
 membership/       the other members, their addresses, membership changes
 snapshot/         format, making, sending, receiving, installing
 legacy/           data of release 8f384db: migration, its entries, its backups
+wiring.py         the parts around the Raft loop, connected; shared with the simulator
 member.py         all of the above in one object: a member of a cluster
 offline/          work on the data of a stopped node, recovery
 service/          requests of clients: rights, budgets, forwarding, answers; the Unix socket

@@ -14,24 +14,16 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from raft import Config, RawNode, ReadOnlyOption, Ready
-from raft.eraftpb import ConfState
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.compaction import Compaction
-from raftd.consensus.conditions import Conditions
 from raftd.consensus.flush import Threads
 from raftd.consensus.health import Health, judge
-from raftd.consensus.leader import LeaderDuties
-from raftd.consensus.lease_expiry import LeaseKeeper
-from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
-from raftd.consensus.quota import Quota
 from raftd.consensus.ready import Driver
-from raftd.consensus.versions import Versions
 from raftd.failpoints import hit_changes
 from raftd.legacy.replay import Replay
 from raftd.membership.change import Membership
-from raftd.membership.peers import Peers, RequestServer
-from raftd.membership.planned import PlannedChange
+from raftd.membership.peers import RequestServer
 from raftd.snapshot.install import clear_stage
 from raftd.snapshot.snapshots import Snapshots
 from raftd.snapshot.timeline import FirstStart
@@ -42,11 +34,12 @@ from raftd.storage.log_store import LogStore
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations, now_ms
 from raftd.transport.tls import Security
+from raftd.wiring import Environment, Wiring
 
 _DRAIN_SECONDS_MAX: Final = 2.0
 
 
-class Requests(RequestServer, Protocol):
+class FrontEnd(RequestServer, Protocol):
     """What serves the requests of clients."""
 
     @property
@@ -60,7 +53,7 @@ class Requests(RequestServer, Protocol):
         """Send the answers that are queued: a turn of the node has ended."""
 
 
-class Member:
+class Member(Wiring):
     """A running member; see the module.
 
     Args:
@@ -83,12 +76,9 @@ class Member:
         machines: Mapping[str, StateMachine] | None = None,
     ) -> None:
         self.loop = loop = asyncio.get_running_loop()
-        self.config = config
-        self.identity = store.identity
         self.store = store
         self.security = security
         self.started = loop.time()
-        self._log = log
         self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
         self.apply_times = Durations()
@@ -108,34 +98,24 @@ class Member:
         self._writer = Replica(
             store, self.applier, Replay(store, self.applier, raw.apply_conf_entry)
         )
-        self.peers = Peers(config, store, self.applier, incarnation, security, log)
-        self.book, self.relays = self.peers.book, self.peers.relays
-        self.outbound = self.peers.outbound
-        self.consensus = RaftLoop(
+        self._threads = Threads()
+        self.wire(
             config,
-            raw,
+            self._writer,
             Driver(raw, self._persist, partial(hit_changes, "durable")),
-            sync=store.sync,
-            network=self.peers,
-            owner=self,
             incarnation=incarnation,
+            security=security,
             log=log,
-            loop=loop,
+            environment=Environment(loop, store.sync),
         )
-        self._planned = PlannedChange(self.consensus, self.applier, store.identity.cluster_id)
-        self.membership = Membership(self.consensus, self._planned, self.book, self.peers.probe)
-        self._threads = threads = Threads()
-        dial = self.peers.dial_for_snapshot
-        self.snapshots = Snapshots(self.consensus, self._writer, dial, threads)
-        self.compaction = Compaction(
-            self.consensus, self._writer, self.snapshots.needed_from, threads
-        )
-        self.duties = LeaderDuties(self.consensus, self.applier)
-        self.quota = Quota(self.consensus, self._writer, self.compaction, self.duties)
-        self.conditions = Conditions(self.consensus, self.quota, self.applier, now_ms)
-        self.versions = Versions(self.consensus, self.applier, now_ms)
-        self.leases = LeaseKeeper(self.consensus, self.applier)
+        self.membership = Membership(self.consensus, self.planned, self.book, self.peers.probe)
         self._first_start = FirstStart(self.consensus, self._writer, self.peers)
+
+    def _wire_storage(self) -> tuple[Compaction, tuple[Callable[[], None], ...]]:
+        node, threads = self.consensus, self._threads
+        self.snapshots = Snapshots(node, self._writer, self.peers.dial_for_snapshot, threads)
+        compaction = Compaction(node, self._writer, self.snapshots.needed_from, threads)
+        return compaction, (compaction.consider, self.snapshots.consider)
 
     def _persist(self, ready: Ready) -> Sequence[Applied]:
         started = time.perf_counter()
@@ -145,15 +125,14 @@ class Member:
 
     # --- life ---------------------------------------------------------------------------------
 
-    def attach(self, requests: Requests) -> None:
+    def attach(self, requests: FrontEnd) -> None:
         """Take what serves the requests of clients and of other members."""
         self.requests = requests
         self.peers.attach(self.consensus, self.snapshots, self.conditions, self.versions, requests)
 
     def start(self) -> None:
         """Serve clients; `peers.connect` takes part in the cluster."""
-        self.consensus.start()
-        self.conditions.start()
+        self.start_parts()
         self._first_start.start()
 
     async def wind_down(self, seconds: float) -> None:
@@ -175,10 +154,7 @@ class Member:
     def stop(self) -> None:
         """Stop the node's loop: requests that wait are refused."""
         self._first_start.close()
-        self._planned.close()
-        self.conditions.stop()
-        self.leases.close()
-        self.consensus.stop()
+        self.stop_parts()
 
     async def close(self, clean: bool) -> None:
         """Close all connections and the data, after `stop`; ``clean``: the node has not failed.
@@ -208,37 +184,6 @@ class Member:
         record_failure(self._data_dir, error)
         self._on_failure(error)
 
-    def entries_applied(self) -> None:
-        """Entries were applied: see what is due."""
-        self.peers.entries_applied()
-        self._planned.consider()
-        self.quota.consider()
-        self.compaction.consider()
-        self.snapshots.consider()
-        self.duties.consider()
-        self.versions.consider()
-        self.leases.entries_applied()
-
-    def elected(self) -> None:
-        """This node has become the leader."""
-        self.versions.reconsider()
-
-    def frees_space(self, command: bytes, machine: str) -> bool:
-        """Return whether a command only removes data: it is accepted while there is no room."""
-        return self.applier.named(machine).machine.frees_space(command)
-
-    def configuration_changed(self, state: ConfState) -> None:
-        """Another configuration is in force."""
-        self._log.info(
-            "configuration",
-            voters=sorted(state.voters),
-            learners=sorted(state.learners),
-            voters_outgoing=sorted(state.voters_outgoing),
-            index=state.config_index,
-        )
-        self.peers.configuration_changed()
-        self.versions.reconsider()
-
     def turn_ended(self) -> None:
         """Send what was answered."""
         self.requests.flush()
@@ -267,11 +212,10 @@ class Member:
             replace(
                 node.cluster.facts(),
                 commits=not node.is_leader or node.raft.committed_in_own_term(),
-                refusals=self.conditions.refusals(),
                 differing=self.conditions.differing(),
                 apply_lag=log.committed - log.applied,
                 apply_lag_max=max_lag,
-                expiry=material.days_left(now_ms()) if material is not None else {},
+                expiring=material.expiring(now_ms()) if material is not None else {},
             )
         )
 

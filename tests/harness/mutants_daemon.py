@@ -23,8 +23,8 @@ plant(
     "I13 I12 lease",
     (
         "raftd.state_machine.kv.machine:KvMachine.open",
-        "for key, ttl in reader.scan(LEASE, LEASE_END)",
-        "for key, ttl in ()",
+        "for key, record in reader.scan(LEASE, LEASE_END)",
+        "for key, record in ()",
     ),
     needs=_LEASES,
 )
@@ -100,7 +100,7 @@ plant(
     "alarm",
     (
         "raftd.state_machine.kv.machine:KvMachine.frees_space",
-        "return _only_deletes(_parse(command))",
+        "return commands.needs_no_space(commands.parse_command(command))",
         "return False",
     ),
     needs=_FULL,
@@ -139,21 +139,21 @@ plant(
     "port-read-not-confirmed",
     "the client port answers a linearizable range from the state that its node has",
     "I11",
-    ("raftd.etcd.api:ClientPort._range", "self._read(client, stale=stale)", "asyncio.sleep(0)"),
+    ("raftd.etcd.call:Call.read", "if stale:", "if True:"),
     needs=_PORT,
 )
 plant(
     "port-watch-begins-late",
     "a watch misses what changes between its first answer and its registration",
     "I13",
-    ("raftd.etcd.api:ClientPort._watch", " or self._machine.revision + 1", ""),
+    ("raftd.etcd.watches:WatchStream._follower_for", "revision + 1", "revision + 2"),
     needs=_PORT,
 )
 plant(
     "port-progress-ahead",
     "a watcher is told the revision of the store, whose changes it has not been sent",
     "I13",
-    ("raftd.etcd.api:ClientPort._changes", "return line(found.revision) if", "return line() if"),
+    ("raftd.etcd.watches:WatchStream._send_events", "response.header, up_to", "response.header"),
     needs=_PORT,
 )
 plant(
@@ -161,10 +161,10 @@ plant(
     "a transaction with an unknown outcome is repeated, and then finds its own changes",
     "I5 I12",
     (
-        "raftd.etcd.api:ClientPort.write",
-        "response = await self._ask(client, request)",
-        "try:\n            response = await self._ask(client, request)\n"
-        "        except AdminError:\n            response = await self._ask(client, request)",
+        "raftd.etcd.call:Call.request_failed",
+        "self._audit_proposal(str(error.code), 0)",
+        "if self._proposed is not None and error.outcome.name == 'UNKNOWN':\n"
+        "        return self.later(partial(self.propose, self._proposed, self._then))",
     ),
     needs=_PORT,
 )

@@ -16,17 +16,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from raft.eraftpb import ConfState, Entry, Message, MsgSnapshot
-from raftd.consensus.conditions import Conditions
+from raft.eraftpb import Entry, Message, MsgSnapshot
 from raftd.consensus.flush import Flusher
 from raftd.consensus.leader import LeaderDuties
-from raftd.consensus.lease_expiry import LeaseKeeper
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.quota import Quota
-from raftd.consensus.versions import Versions
-from raftd.etcd.api import ClientPort
-from raftd.membership.addresses import AddressBook
-from raftd.membership.peers import Peers, PeerSession
+from raftd.etcd.call import Backend
+from raftd.membership.peers import PeerSession
 from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
 from raftd.service.budget import Rounds
@@ -34,13 +29,14 @@ from raftd.service.log import LogService
 from raftd.service.service import MemberRequests, Service
 from raftd.state_machine.applier import Applied
 from raftd.transport.tls import PLAINTEXT
+from raftd.wiring import Environment, Wiring
 from raftwire import kv
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import Hello, HelloReply, PeerFrame, check_hello
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo
 from tests.harness.checkers import Violation
-from tests.simulation.engine.daemon import DaemonNode
+from tests.simulation.engine.daemon import YEAR_MS, DaemonNode
 from tests.simulation.engine.links import Accepted, SimLinks
 from tests.simulation.engine.port import LEASE_MS
 
@@ -48,7 +44,6 @@ if TYPE_CHECKING:
     from tests.harness.cluster import Op, World
 
 _SECONDS = 1000.0
-_YEAR_MS = 365 * 24 * 3600 * 1000
 _LAG_MAX = 10
 """How many entries a new voter may lack when a planned change makes it a voter."""
 
@@ -237,25 +232,19 @@ class SimDuties(LeaderDuties):
         return 0.2
 
 
-class EngineNode(DaemonNode):
+class EngineNode(DaemonNode, Wiring):
     """A node with the event loop of the daemon around storage and core."""
 
     def __init__(self, world: World, node_id: int) -> None:
         super().__init__(world, node_id)
         self.loop: TurnLoop
         self.engine: RaftLoop
-        self.duties: SimDuties
-        self.quota: Quota
-        self.conditions: Conditions
-        self.leases: LeaseKeeper
         self.service: Service
-        self.port: ClientPort
-        self.peers: Peers
+        self.port: Backend
         self.given: dict[int, str] = {}
         """The addresses of the others in its settings."""
         self.accepted: list[Accepted] = []
         """Connections of others to this node."""
-        self.planned: WatchedChange
         self._dead: BaseException | None = None
         self._request = 0
         self.waiter = _Waiter(self)
@@ -270,26 +259,6 @@ class EngineNode(DaemonNode):
 
     _log: Any = _Silent()
     security: Any = SimpleNamespace(material=None)
-
-    @property
-    def consensus(self) -> RaftLoop:
-        """As `Member.consensus`."""
-        return self.engine
-
-    @property
-    def outbound(self) -> SimLinks:
-        """As `Member.outbound`."""
-        return cast("SimLinks", self.peers.outbound)
-
-    @property
-    def book(self) -> AddressBook:
-        """As `Member.book`."""
-        return self.peers.book
-
-    @property
-    def relays(self) -> Any:
-        """As `Member.relays`."""
-        return self.peers.relays
 
     @property
     def settled(self) -> bool:
@@ -313,7 +282,7 @@ class EngineNode(DaemonNode):
         if settings.lease_reads:
             rate = settings.rates[self.id % 2]
         tick = settings.tick_ms * rate / _SECONDS
-        self.config = config = SimpleNamespace(
+        config = SimpleNamespace(
             node_id=self.id,
             advertise=self.address,
             peers=self.given,
@@ -339,57 +308,43 @@ class EngineNode(DaemonNode):
             max_cluster_version=int(settings.holds_version == self.id and self.incarnation == 1),
             insecure_clients=True,
         )
-        log = self._log
-        with self.loop.running():
-            self.peers = Peers(
-                cast("Any", config),
-                self.store,
-                self.applier,
-                self.incarnation,
-                PLAINTEXT,
-                log,
-                partial(SimLinks, node=self),
-            )
-        self.engine = RaftLoop(
-            cast("Any", config),
-            self.raw,
-            self._daemon,
-            sync=self._sync_inline,
-            network=self.peers,
-            owner=self,
-            incarnation=self.incarnation,
-            log=log,
-            loop=self.loop,
-            clock=self.loop.time,
-            flusher=TurnFlusher,
-        )
-        engine, loop = self.engine, cast("Any", self.loop)
-        self.identity = self.store.identity
-        parts = cast("Any", self)
-        self.planned = WatchedChange(engine, self.applier, b"", _LAG_MAX)
-        self.planned.count = world.checker.count
-        self.duties = SimDuties(engine, self.applier)
-        self.quota = Quota(engine, self.replica, parts, self.duties)
         # At each start the wall clock is wrong by a different number of years.
-        wrong = self.id * self.incarnation * _YEAR_MS
-        self.conditions = Conditions(
-            engine, self.quota, self.applier, lambda: int(world.time) + wrong
+        wrong = self.id * self.incarnation * YEAR_MS
+        environment = Environment(
+            self.loop,
+            self._sync_inline,
+            clock=self.loop.time,
+            wall_ms=lambda: int(world.time) + wrong,
+            flusher=TurnFlusher,
+            outbound=partial(SimLinks, node=self),
+            planned=partial(WatchedChange, lag_max=_LAG_MAX),
+            duties=SimDuties,
+            lease_second=LEASE_MS / _SECONDS,
         )
-        self.versions = Versions(engine, self.applier, lambda: 0)
-        self.leases = LeaseKeeper(engine, self.applier, second=LEASE_MS / _SECONDS)
-        self.service = Service(parts, log)
-        self.service.rounds = FreeRounds(loop)
+        with self.loop.running():
+            self.wire(
+                config,
+                self.replica,
+                self._daemon,
+                incarnation=self.incarnation,
+                security=PLAINTEXT,
+                log=self._log,
+                environment=environment,
+            )
+        self.engine = self.consensus
+        self.planned.count = world.checker.count
+        self.service = Service(self, self._log)
+        self.service.rounds = FreeRounds(self.loop)
         LogService(self.service)
-        self.port = ClientPort(self.service, cast("Any", self.applier.machine))
+        self.port = Backend(self.service, self.applier.machine)
         self.accepted = []
-        self.peers.attach(engine, cast("Any", None), self.conditions, self.versions, self)
+        self.peers.attach(self.consensus, None, self.conditions, self.versions, self)
         flusher = cast("Any", self.engine)._flusher
         flusher.begin = self._begin_flush
         if not self.inline_flush:
             # The daemon waits for a slow disk in a thread.
             self.engine.flush_times.mean = 1.0
-        self.engine.start()
-        self.conditions.start()
+        self.start_parts()
         self.peers.listening()
         self._watch()
 
@@ -401,18 +356,9 @@ class EngineNode(DaemonNode):
         """Note that the node must stop."""
         self._dead = error
 
-    def entries_applied(self) -> None:
-        """As `Member.entries_applied`; the schedule decides about compaction and snapshots."""
-        self.planned.consider()
-        self.quota.consider()
-        self.duties.consider()
-        self.versions.consider()
-        self.leases.entries_applied()
-        self.peers.entries_applied()
-
-    def elected(self) -> None:
-        """As `Member.elected`."""
-        self.versions.reconsider()
+    def _wire_storage(self):
+        """The schedule decides about compaction and snapshots, unless the disk is full."""
+        return self, ()
 
     def make_room(self) -> None:
         """Compact the log, because the disk is full."""
@@ -428,17 +374,8 @@ class EngineNode(DaemonNode):
         )
         self.engine.proposals.submit(self.planned.command(request), self._patience())
 
-    def frees_space(self, command: bytes, machine: str) -> bool:
-        """Ask the state machine."""
-        return self.applier.machine.frees_space(command)
-
     def turn_ended(self) -> None:
         """Do nothing: clients have their answers already."""
-
-    def configuration_changed(self, state: ConfState) -> None:
-        """As `Member.configuration_changed`."""
-        self.peers.configuration_changed()
-        self.versions.reconsider()
 
     def for_member(self, peer_id: int) -> MemberRequests:
         """Return what serves the requests that a member passes on."""
