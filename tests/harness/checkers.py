@@ -18,13 +18,11 @@ Others have names: no lease expires early; only members lead, raise terms and tr
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
-
-from detangle import lin
 
 from raft import NO_LIMIT, Progress, ProgressState, Raft, RawNode, StateRole
 from raft.eraftpb import (
@@ -52,7 +50,6 @@ from raft.eraftpb import (
 )
 
 if TYPE_CHECKING:
-    from tests.harness.cluster import Op
     from tests.simulation.engine.node import SimNode
 
 _LEADER: Final = StateRole.Leader
@@ -1058,45 +1055,3 @@ class Checker:
             raise Violation(
                 "I8", f"node {node.id} acknowledges {m.index}, which its disk does not have"
             )
-
-
-LIN_BUDGET: Final = 100_000
-"""The maximum of steps for the history of one key; unknown outcomes can need very many."""
-
-
-def check_with_detangle(history: Sequence[Op], committed: Container[bytes]) -> bool:
-    """Check the linearizability of the history by a search that does not know the golden log.
-
-    Args:
-        history: The operations of all clients.
-        committed: The client keys of committed operations. Others without an answer had no effect.
-
-    Returns whether the search has finished within its budget.
-
-    Raises:
-        Violation: no order of the operations explains the results.
-    """
-    operations: list[lin.Operation] = []
-    for number, op in enumerate(history):
-        if not op.returned and (op.kind == "get" or op.session not in committed):
-            continue
-        argument: Any = op.key
-        if op.kind == "put":
-            argument = (op.key, op.value)
-        elif op.kind == "cas":
-            argument = (op.key, op.expected, op.value)
-        made = lin.Operation(number, op.client, op.kind, argument, op.invoked, float(op.invoked))
-        if op.returned:
-            made.status, made.ret, made.ret_time = lin.OK, op.returned, float(op.returned)
-            made.output = op.result == b"yes" if op.kind == "cas" else op.result
-        else:
-            made.status = lin.INFO
-        operations.append(made)
-    model = lin.KV({op.key: b"" for op in history})
-    try:
-        result = lin.check(operations, model, budget=LIN_BUDGET)
-    except RuntimeError:
-        return False
-    if not result.ok:
-        raise Violation("linearizability", result.explain())
-    return True

@@ -13,8 +13,9 @@ from collections.abc import Iterable, Mapping
 
 from raftwire.proto import kv_pb2
 from raftwire.proto.admin_pb2 import LogEntry
-from tests.harness.checkers import KvModel, Violation, check_with_detangle
+from tests.harness.checkers import KvModel, Violation
 from tests.harness.cluster import Op
+from tests.harness.linearizability import check_linearizable
 
 
 def replay(log: Iterable[LogEntry]) -> KvModel:
@@ -110,5 +111,5 @@ def check_by_search(history: list[Op], committed: Iterable[bytes]) -> tuple[int,
         by_key.setdefault(op.key, []).append(op)
     explained = 0
     for ops in by_key.values():
-        explained += check_with_detangle(ops, known)
+        explained += check_linearizable(ops, known)
     return explained, len(by_key) - explained

@@ -18,7 +18,7 @@ from tests.mutation.planted.hunting import (
     family,
     harmless,
     hunt,
-    hunt_with_detangle,
+    hunt_with_linearizability,
     seen_by_clients,
     to_be_caught,
 )
@@ -32,12 +32,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=2000, help="maximum for each planted bug")
     parser.add_argument("--start", type=int, default=0)
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
-    parser.add_argument("--only", choices=("detangle",), help="use this check only")
+    parser.add_argument("--only", choices=("linearizability",), help="use this check only")
     parser.add_argument("--text", action="store_true", help="print the violations")
     options = parser.parse_args(arguments)
     alone = options.only is not None
     names = options.names or (seen_by_clients() if alone else to_be_caught())
-    looking = hunt_with_detangle if alone else hunt
+    looking = hunt_with_linearizability if alone else hunt
     print(f"commit {git_commit()}")
     print(f"{'family':8} {'mutant':54} {'caught by':15} {'seed':>6} {'tried':>7} {'core s':>7}")
     verdicts: list[Verdict] = []

@@ -71,7 +71,7 @@ _OF_THE_LOG: Final = (
 
 
 @contextmanager
-def detangle_alone() -> Iterator[None]:
+def linearizability_alone() -> Iterator[None]:
     """Check answers by the search for linearizability only, not by the golden log.
 
     The golden log would detect the same bugs first, because it is compared with each answer.
@@ -83,16 +83,16 @@ def detangle_alone() -> Iterator[None]:
         yield
 
 
-def hunt_with_detangle(name: str, start: int, seeds: int) -> Verdict:
+def hunt_with_linearizability(name: str, start: int, seeds: int) -> Verdict:
     """Look for a seed with a planted bug whose history is not linearizable."""
     mutant = MUTANTS[name]
     began = time.process_time()
-    with detangle_alone(), mutant():
+    with linearizability_alone(), mutant():
         for seed in range(start, start + seeds):
             violation = run_seed(seed, **mutant.needs).violation
             if violation is not None and violation.check == "linearizability":
                 seconds, tried = time.process_time() - began, seed - start + 1
-                return Verdict(name, "detangle", seed, tried, seconds, violation.text)
+                return Verdict(name, "linearizability", seed, tried, seconds, violation.text)
     return Verdict(name, "", -1, seeds, time.process_time() - began, "")
 
 

@@ -10,10 +10,10 @@ import pytest
 from tests.harness.mutants import MUTANTS, Mutant, find_function
 from tests.mutation.planted.hunting import (
     FAMILIES,
-    detangle_alone,
     harmless,
     hunt,
-    hunt_with_detangle,
+    hunt_with_linearizability,
+    linearizability_alone,
     seen_by_clients,
     to_be_caught,
 )
@@ -54,8 +54,8 @@ def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
 @pytest.mark.parametrize("name", ["read-before-applied", "lease-too-long"])
 def test_wrong_answers_are_also_detected_without_the_golden_log(name: str) -> None:
     assert name in seen_by_clients()
-    assert hunt_with_detangle(name, 0, NEIGHBOURS).check == "detangle"
-    with detangle_alone():
+    assert hunt_with_linearizability(name, 0, NEIGHBOURS).check == "linearizability"
+    with linearizability_alone():
         assert run_seed(0, **MUTANTS[name].needs).violation is None
 
 

@@ -19,8 +19,9 @@ from zlib import crc32
 
 from raft.eraftpb import Message, MessageType, MsgAppend
 from raftwire.peer import PeerFrame
-from tests.harness.checkers import Violation, check_with_detangle
+from tests.harness.checkers import Violation
 from tests.harness.cluster import Op, World
+from tests.harness.linearizability import check_linearizable
 from tests.simulation.engine.node import SimNode
 from tests.simulation.engine.run import Run
 from tests.simulation.engine.swarm import Settings
@@ -197,7 +198,7 @@ class Replayed:
                 self.world.frames.clear()
                 self.world.turns.clear()
                 self.world.refused.clear()
-            check_with_detangle(
+            check_linearizable(
                 [*self.world.single_key_operations()], self.world.checker.model.first
             )
         except Violation as violation:

@@ -22,8 +22,9 @@ from typing import Any, Final, TypeVar
 from zlib import crc32
 
 from raft.eraftpb import Message, MessageType, MsgSnapshot
-from tests.harness.checkers import REFUSED, Violation, check_with_detangle
+from tests.harness.checkers import REFUSED, Violation
 from tests.harness.cluster import Op, World
+from tests.harness.linearizability import check_linearizable
 from tests.simulation.engine.engine import EngineNode
 from tests.simulation.engine.events import CALL, CLIENT, DELIVER, FAULT, FLUSH, TICK, TIMEOUT, TURN
 from tests.simulation.engine.faults import Faults
@@ -33,6 +34,7 @@ from tests.simulation.engine.node import SimNode
 from tests.simulation.engine.port import LEASE_MS
 from tests.simulation.engine.restore import check_restored
 from tests.simulation.engine.swarm import Settings, draw
+from tests.simulation.engine.tolerance import check_tolerance
 
 T = TypeVar("T")
 
@@ -142,12 +144,14 @@ class Run:
             Healing(self).heal_and_wait()
             if self.engines:
                 check_restored(self.world, self.rng)
-            if not check_with_detangle(
+            if not check_linearizable(
                 [*self.world.single_key_operations()], self.world.checker.model.first
             ):
                 self.world.checker.count("history_undecided")
             if self.engines and self.settings.loses_disks:
                 check_lost_disks(self)
+            elif self.engines:
+                check_tolerance(self)
         except Violation as violation:
             outcome.violation = violation
         world = self.world
