@@ -311,7 +311,7 @@ class DaemonConfig:
         "Bytes per second at which a snapshot is sent to one follower; 0: no limit.", reload=True,
     )
     max_entry_bytes: int = _option(
-        "limits.max_entry_bytes", _SIZE, 2**20, "Largest proposal.", reload=True
+        "limits.max_entry_bytes", _SIZE, 2 * 2**20, "Largest proposal.", reload=True
     )
     max_pending: int = _option(
         "limits.max_pending", _COUNT, 10_000,

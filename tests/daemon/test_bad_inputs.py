@@ -511,7 +511,7 @@ REQUESTS: dict[str, tuple[bytes, str, bool]] = {
     "no body": (request(), "UNSUPPORTED", False),
     "a body of the future": (encode_frame(b"\x08\x01\xfa\x3e\x00"), "UNSUPPORTED", False),
     "a proposal one byte over": (
-        request(propose={"data": bytes(2**20 + 1)}), "TOO_LARGE", False,
+        request(propose={"data": bytes(2 * 2**20 + 1)}), "TOO_LARGE", False,
     ),
     "a proposal of 9 MiB": (request(propose={"data": bytes(9 * 2**20)}), "TOO_LARGE", False),
     "a key of 257 bytes": (request(propose={"data": b"x", "key": "k" * 257}), "TOO_LARGE", False),

@@ -75,7 +75,7 @@ OTHER: dict[str, str] = {
     "snapshot_bytes": "78MiB",
     "snapshot_keep": "3",
     "snapshot_rate": "10MiB",
-    "max_entry_bytes": "2MiB",
+    "max_entry_bytes": "3MiB",
     "max_pending": "12",
     "max_pending_bytes": "13MiB",
     "max_apply_lag": "14",
