@@ -16,12 +16,15 @@ import pytest
 import yaml
 
 import raftd
+from raftctl.commands.tls_authority import describe
+from raftctl.ports import free_port
 from tests.daemon.test_web import Watched
 from tests.harness.needs import needs
-from tests.harness.processes import environment, wait_for
+from tests.harness.processes import environment, running_cluster, wait_for
 from tests.repo.tree import ROOT
 
 DEPLOY = Path(raftd.__file__).parent / "deploy"
+PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 ALERTS = DEPLOY / "prometheus" / "alerts.yml"
 
 
@@ -125,7 +128,7 @@ def settings_of(command: list[str], environ: Mapping[str, str], tmp_path: Path) 
     image = {
         "RAFTD_DATA_DIR": "/data/node",
         "RAFTD_ADMIN_SOCKET": "/data/run/raftd.sock",
-        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "PATH": f"{tmp_path}:{PATH}",
     }
     done = subprocess.run(
         command,
@@ -143,41 +146,80 @@ def settings_of(command: list[str], environ: Mapping[str, str], tmp_path: Path) 
     shutil.which("kubernetes-validate") is None,
     reason="kubernetes-validate is not installed (pip install kubernetes-validate)",
 )
-def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
-    file = DEPLOY / "kubernetes" / "raftd.yaml"
-    subprocess.run(["kubernetes-validate", "--strict", str(file)], check=True)
+@pytest.mark.parametrize("name", ["raftd.yaml", "app.yaml"])
+def test_the_manifests_fit_the_schemas_of_kubernetes(name: str) -> None:
+    subprocess.run(["kubernetes-validate", "--strict", DEPLOY / "kubernetes" / name], check=True)
+
+
+def shell(script: str, folder: Path) -> None:
+    environ = environment() | {"PATH": PATH}
+    subprocess.run(["sh", "-ec", script], cwd=folder, env=environ, check=True)
 
 
 def test_the_manifests_of_kubernetes(tmp_path: Path) -> None:
-    documents = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "raftd.yaml").read_text()))
-    service, budget, stateful = documents
-    assert [one["kind"] for one in documents] == ["Service", "PodDisruptionBudget", "StatefulSet"]
-    spec = stateful["spec"]["template"]["spec"]
-    (container,) = spec["containers"]
-    labels = stateful["spec"]["template"]["metadata"]["labels"]
-    assert service["spec"]["selector"] == budget["spec"]["selector"]["matchLabels"] == labels
-    mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
+    text = (DEPLOY / "kubernetes" / "raftd.yaml").read_text()
+    members, clients, budget, stateful = yaml.safe_load_all(text)
+    template = stateful["spec"]["template"]
+    (container,) = template["spec"]["containers"]
+    labels = template["metadata"]["labels"]
+    assert members["spec"]["selector"] == clients["spec"]["selector"] == labels
+    assert budget["spec"]["selector"]["matchLabels"] == labels
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
-    (tmp_path / "raftd-1").write_text("6\n")  # It has lost its volume, and with it its id.
-    for pod, node in ((0, 1), (1, 6), (3, 4)):
-        script = container["args"][0].replace("/tls/$", f"{tmp_path}/$")
-        command = [*container["command"], script]
-        # As Kubernetes sets it for the Service.
-        environ = {"HOSTNAME": f"raftd-{pod}", "RAFTD_PORT": "tcp://10.0.0.9:7001"}
-        found = settings_of(command, environ, tmp_path)
+    assert [port["port"] for port in clients["spec"]["ports"]] == [ports["clients"]]
+    # No mount shows the whole secret, which has the keys of all nodes.
+    mounts = [each for each in container["volumeMounts"] if each["name"] == "tls"]
+    assert [each["subPathExpr"] for each in mounts] == ["$(POD_NAME).crt", "$(POD_NAME).key"]
+    recipe = text[text.index("#   raftctl tls init") : text.index("#   kubectl")]
+    shell(recipe.replace("#   ", ""), tmp_path)
+    # raftd-1 has lost its volume, and with it its id.
+    shell("raftctl tls issue 6 --host raftd-1.raftd; cp tls/node-6.crt pods/raftd-1.crt", tmp_path)
+    app = yaml.safe_load((DEPLOY / "kubernetes" / "app.yaml").read_text())
+    variables = app["spec"]["template"]["spec"]["containers"][0]["env"]
+    url = f"https://{clients['metadata']['name']}:{ports['clients']}"
+    assert {"name": "RAFTCTL_ENDPOINT", "value": url} in variables
+    assert clients["metadata"]["name"] in describe(tmp_path / "pods" / "raftd-0.crt").hosts
+    for pod, node in ((0, 1), (1, 6)):
+        own = tmp_path / "pods" / f"raftd-{pod}.crt"
+        command = [*container["command"], container["args"][0].replace("/tls/node.crt", str(own))]
+        # As Kubernetes sets them for the Services.
+        environ = {"RAFTD_PORT": "tcp://10.0.0.9:7001", "RAFTD_CLIENT_PORT_2379_TCP": "tcp://a:1"}
+        found = settings_of(command, environ | {"HOSTNAME": f"raftd-{pod}"}, tmp_path)
         assert found["node"]["id"] == node
         assert bool(found["cluster"]["peers"]) == (node <= 3)
         assert bool(found["cluster"]["join"]) == (node > 3)
         assert found["listen"]["advertise"] == f"raftd-{pod}.raftd:{ports['peers']}"
+        assert f"raftd-{pod}.raftd" in describe(own).hosts
         assert found["http"]["listen"].endswith(f":{ports['http']}")
-        assert found["tls"]["key"] == f"/tls/node-{node}.key"
-    assert mounts == {"/data", "/tls"}
+        assert found["client"]["listen"].endswith(f":{ports['clients']}")
 
 
 def test_the_compose_file(tmp_path: Path) -> None:
+    """Its certificates are made by its own script, and its application runs against a node."""
     services = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
+    (script,), app = services.pop("certificates")["command"], services.pop("app")
+    script = script.replace("$$", "$").replace("cd /certificates", "").replace("chown", "true")
+    shell(script, tmp_path)
     for name, service in services.items():
         found = settings_of(["raftd", *service["command"]], service["environment"], tmp_path)
-        own = found["cluster"]["peers"][str(found["node"]["id"])]
-        assert own == found["listen"]["advertise"] == f"{name}:7001"
+        node_id = found["node"]["id"]
+        assert found["cluster"]["peers"][str(node_id)] == f"{name}:7001"
+        assert found["listen"]["advertise"] == f"{name}:7001"
+        assert f"https://{name}:2379" in app["environment"]["RAFTCTL_ENDPOINT"].split(",")
         assert service["read_only"]
+        needed = [found["client"]["ca"], *(found["tls"][key] for key in ("ca", "cert", "key"))]
+        assert {f"/tls/{file.name}" for file in (tmp_path / str(node_id)).iterdir()} == set(needed)
+    port, own = free_port(), tmp_path / "1"
+    options = [f"--tls-ca={own}/ca.crt", f"--client-ca={own}/client-ca.crt"]
+    options += [f"--tls-cert={own}/node-1.crt", f"--tls-key={own}/node-1.key"]
+    environ = {
+        name: value.replace("/tls", f"{tmp_path}/app") for name, value in app["environment"].items()
+    }
+    environ = environment() | environ | {"RAFTCTL_ENDPOINT": f"https://localhost:{port}"}
+    command = [sys.executable, DEPLOY / "example" / "worker.py"]
+    with running_cluster(1, *options, f"--client-listen=127.0.0.1:{port}") as cluster:
+        with subprocess.Popen(command, env=environ, stdout=subprocess.PIPE, text=True) as worker:
+            first = worker.stdout.readline()
+            worker.terminate()
+        assert (first, worker.returncode) == ("counted to 1\n", 0)
+        with cluster.client(timeout=60) as client:
+            assert client.holder("orders/worker") is None

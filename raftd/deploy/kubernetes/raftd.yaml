@@ -1,14 +1,25 @@
-# Three nodes in Kubernetes. Certificates first, where the CA's key is kept:
-#   raftctl tls init --cluster blue && raftctl tls issue 1 2 3
-#   kubectl create secret generic raftd-tls --from-file=tls/ca.crt $(printf -- '--from-file=%s ' tls/node-*)
+# Three nodes in Kubernetes; clients use https://raftd-client:2379, see app.yaml.
+# Certificates first, where the CA's key is kept. Pod raftd-0 gets node 1, and so on:
+#   raftctl tls init --cluster blue
+#   raftctl tls issue-client operator --admin
+#   mkdir pods
+#   for pod in 0 1 2; do
+#     raftctl tls issue $((pod + 1)) --host raftd-$pod.raftd --host raftd-client --renew
+#     for part in crt key; do cp tls/node-$((pod + 1)).$part pods/raftd-$pod.$part; done
+#   done
+#   kubectl create secret generic raftd-pods --from-file=pods
+#   kubectl create configmap raftd-ca --from-file=tls/ca.crt --from-file=tls/client-ca.crt
 #   kubectl apply -f raftd.yaml
-# To go from three nodes to five: issue certificates 4 and 5, update the secret, then
+# A container sees only its own certificate and key; the kubelet of its host has the whole secret.
+# Files that are mounted so are not updated in a running pod. After renewing them:
+#   kubectl rollout restart statefulset raftd
+# To go from three nodes to five: add raftd-3 and raftd-4 to the secret, as nodes 4 and 5, then
 #   kubectl scale statefulset raftd --replicas=5
 #   kubectl exec raftd-0 -- raftctl member add 4 raftd-3.raftd:7001
 #   kubectl exec raftd-0 -- raftctl member add 5 raftd-4.raftd:7001
 # Before going back to three: raftctl member remove 5, then 4.
-# Ids are used once. If the volume of raftd-1 is lost, make a certificate for a new id, update the
-# secret with it and with --from-literal=raftd-1=6, delete volume claim and pod, then
+# A pod takes its id from its certificate, and ids are used once. If the volume of raftd-1 is lost,
+# put a certificate for a new id into the secret as raftd-1, delete volume claim and pod, then
 #   kubectl exec raftd-0 -- raftctl member replace 2 6=raftd-1.raftd:7001
 # The same, with member add, when pods come back that were removed.
 apiVersion: v1
@@ -24,6 +35,17 @@ spec:
   ports:
     - {name: peers, port: 7001}
     - {name: http, port: 7080}
+    - {name: clients, port: 2379}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: raftd-client
+  labels: {app: raftd}
+spec:
+  selector: {app: raftd}
+  ports:
+    - {name: clients, port: 2379}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -69,18 +91,27 @@ spec:
           command: [sh, -c]
           args:
             - |
-              id=$(cat "/tls/$HOSTNAME" 2>/dev/null) || id=$(( ${HOSTNAME##*-} + 1 ))
+              id=$(raftctl tls show /tls/node.crt | sed -n 's|.* raftd://[^/]*/\([0-9][0-9]*\) .*|\1|p')
+              test -n "$id" || { echo "secret raftd-pods has no certificate $HOSTNAME.crt"; exit 2; }
               if [ "$id" -le 3 ]; then
                 set -- --peers 1=raftd-0.raftd:7001,2=raftd-1.raftd:7001,3=raftd-2.raftd:7001
               else
                 set -- --join raftd-0.raftd:7001,raftd-1.raftd:7001,raftd-2.raftd:7001
               fi
               exec raftd --id "$id" "$@" --listen 0.0.0.0:7001 --advertise "$HOSTNAME.raftd:7001" \
-                --metrics-listen 0.0.0.0:7080 \
-                --tls-cert "/tls/node-$id.crt" --tls-key "/tls/node-$id.key" --tls-ca /tls/ca.crt
+                --metrics-listen 0.0.0.0:7080 --client-listen 0.0.0.0:2379 \
+                --tls-cert /tls/node.crt --tls-key /tls/node.key \
+                --tls-ca /ca/ca.crt --client-ca /ca/client-ca.crt
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          resources:
+            requests: {memory: 256Mi}
+            limits: {memory: 2Gi}
           ports:
             - {name: peers, containerPort: 7001}
             - {name: http, containerPort: 7080}
+            - {name: clients, containerPort: 2379}
           # Reading a large log takes a while; a node without a quorum is alive.
           startupProbe:
             httpGet: {path: /livez, port: http}
@@ -99,10 +130,14 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: ca, mountPath: /ca, readOnly: true}
+            - {name: tls, mountPath: /tls/node.crt, subPathExpr: "$(POD_NAME).crt", readOnly: true}
+            - {name: tls, mountPath: /tls/node.key, subPathExpr: "$(POD_NAME).key", readOnly: true}
       volumes:
         - name: tls
-          secret: {secretName: raftd-tls, defaultMode: 0440}
+          secret: {secretName: raftd-pods, defaultMode: 0440}
+        - name: ca
+          configMap: {name: raftd-ca}
   volumeClaimTemplates:
     - metadata:
         name: data
