@@ -13,7 +13,7 @@ import click
 from raftctl.command import CONTEXT, Group
 from raftctl.errors import EXIT_MEANINGS, CtlError, ExitCode, from_file, from_usage, from_wire
 from raftctl.options import ENV_PREFIX, FORMATS, Settings, global_options
-from raftwire.errors import LocalError, Outcome
+from raftwire.errors import Code, LocalError, LockLost, Outcome
 
 SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Data": {
@@ -176,6 +176,8 @@ def _failure(error: Exception) -> CtlError | None:
         case LocalError():
             # What was asked for cannot be sent: a key that is too long, for example.
             return from_wire(error)
+        case LockLost():
+            return CtlError(Code.PRECONDITION, f"{error}.", hint="")
         case UnicodeEncodeError():
             return CtlError("USAGE", f"{error.object!r} is not valid UTF-8.")
         case FileNotFoundError(filename=None):

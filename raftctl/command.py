@@ -13,7 +13,7 @@ from raftctl.options import GlobalOption, argument, global_options, option, unkn
 
 __all__ = ["Command", "Group", "argument", "command", "option"]
 
-CONTEXT: Final[dict[str, Any]] = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
+CONTEXT: Final[dict[str, Any]] = {"max_content_width": 100}
 
 _options_after = cache(partial(global_options, root=False))
 
@@ -24,6 +24,10 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """Return the command's own options, then the global ones."""
         return [*super().get_params(ctx), *_options_after()]
+
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        """The same for every context, because click keeps the option that it makes first."""
+        return ["-h", "--help"]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, and note each option of which only the last value counts."""
@@ -143,6 +147,7 @@ def _run(function: Callable[..., int | None], /, **values: Any) -> int | None:
     from raftctl.session import Session
 
     root = click.get_current_context().find_root()
+    root.obj.command = root.invoked_subcommand or ""
     session = Session(root.obj)
     assert isinstance(root.command, Group)
     for text in (*root.obj.warnings, *unknown_variables(root.command.list_commands(root))):

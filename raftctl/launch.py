@@ -49,8 +49,11 @@ def run_tool(
     """
     process = subprocess.Popen(  # noqa: S603  (our own module)
         command_line("raftd.offline.__main__", verb),
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, encoding="utf-8",
-    )  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        encoding="utf-8",
+    )
     assert process.stdin is not None
     assert process.stdout is not None
     found: dict[str, Any] = {}

@@ -27,6 +27,7 @@ FORMATS: Final = ("table", "json", "ndjson", "plain")
 class Settings:
     """What the global options say, whether they stand before or after the command."""
 
+    command: str = ""  # The first word of the command.
     sockets: tuple[str, ...] = ()
     id: int | None = None
     endpoints: tuple[str, ...] = ()

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_ANY_MEMBER: Final = ("kv", "lock", "elect", "lease", "propose")
+"""Commands that may move on to the leader. The others concern the very node that was named."""
+
 _UNUSED: Final = {
     "sockets": "--socket is not used: this command asks no node",
     "endpoints": "--endpoint is not used: this command asks no node",
@@ -83,6 +86,8 @@ class Session:
         endpoints = endpoints or self.sockets()
         if any(each.startswith("https://") for each in endpoints):
             options |= self._certificates()
+        if self.settings.endpoints:
+            options.setdefault("discover", self.settings.command in _ANY_MEMBER)
         return Client(endpoints, **options)
 
     def _certificates(self) -> dict[str, str | None]:

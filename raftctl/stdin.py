@@ -54,9 +54,15 @@ def lines(warn: Callable[[str], None], *, as_text: bool) -> Iterator[bytes]:
         warn: Told once of each kind of byte that is kept, though an editor would not show it.
         as_text: Yield UTF-8, without a byte order mark and carriage returns.
     """
-    if as_text:
-        yield from _text_lines()
-        return
+    warned = False
+    for number, line in enumerate(_text_lines() if as_text else _raw_lines(warn), 1):
+        if not warned and not line.strip():
+            warned = True
+            warn(f"line {number} is blank, and counts like any other")
+        yield line
+
+
+def _raw_lines(warn: Callable[[str], None]) -> Iterator[bytes]:
     warned = False
     for number, raw in enumerate(sys.stdin.buffer, 1):
         if number == 1 and raw.startswith((codecs.BOM_UTF8, *_UTF16_MARKS)):

@@ -184,11 +184,16 @@ class Demo:
         arguments = shlex.split(line + (" --color always" if self.out.color else ""))
         try:
             done = subprocess.run(  # noqa: S603
-                command_line("raftctl", *arguments), cwd=self.cluster.folder,
-                env=self.cluster.environment(), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT, text=True, check=False,
+                command_line("raftctl", *arguments),
+                cwd=self.cluster.folder,
+                env=self.cluster.environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                check=False,
                 timeout=max(1.0, min(STEP_LIMIT, self.started + LIMIT - time.monotonic())),
-            )  # fmt: skip
+            )
         except subprocess.TimeoutExpired:
             raise self._failed(line, "did not end in time") from None
         for row in done.stdout.splitlines():
@@ -203,8 +208,10 @@ class Demo:
     def _title(self, text: str) -> None:
         self._write()
         rule = "─" * max(4, 76 - len(text))
-        self._write(f"{self.out.style('──', 'dim')} {self.out.style(text, 'bold cyan')} "
-                       f"{self.out.style(rule, 'dim')}")  # fmt: skip
+        self._write(
+            f"{self.out.style('──', 'dim')} {self.out.style(text, 'bold cyan')} "
+            f"{self.out.style(rule, 'dim')}"
+        )
 
     def _explain(self, text: str) -> None:
         for row in textwrap.wrap(text, 80):

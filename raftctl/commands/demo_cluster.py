@@ -72,9 +72,14 @@ class LocalCluster:
         with open(self.folder / f"{id_}.log", "ab") as log:
             # A session of its own, so that Ctrl-C reaches only us and we stop it in good order.
             self.nodes[id_] = subprocess.Popen(  # noqa: S603
-                command_line(*command), cwd=self.folder, env=self.environment(),
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-            )  # fmt: skip
+                command_line(*command),
+                cwd=self.folder,
+                env=self.environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
         return command
 
     def kill(self, id_: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -12,7 +13,7 @@ from raftctl import stdin
 from raftctl.command import Group, argument, command, option
 from raftctl.commands.kv_txn import TxnParser
 from raftctl.errors import CtlError
-from raftctl.options import BYTES, DURATION, FROM_ONE
+from raftctl.options import BYTES, DURATION, ENV_PREFIX, FROM_ONE
 from raftctl.output import Rows, format_ms, printable
 from raftctl.progress_bar import Count
 from raftctl.session import Session
@@ -50,6 +51,10 @@ _key_option = option(
     "A command that is repeated with KEY is applied once.",
     default="",
 )
+_fenced = option(
+    "--fenced", "In the command of raftctl lock: write only if the lock is still held; else exit 4."
+)
+_at_revision = option("--rev N", "As of this revision, if the history still has it.", FROM_ONE)
 
 
 @command("put", kv)
@@ -59,11 +64,12 @@ def put(
     value: bytes = argument("VALUE|-", BYTES),
     lease: int | None = option("--lease ID", "Delete the key when this lease ends.", FROM_ONE),
     prev: bool = option("--prev", "Also show the value that was replaced."),
+    fenced: bool = _fenced,
     idempotency: str = _key_option,
 ) -> None:
     """Set KEY to VALUE; - reads the value from standard input, byte for byte."""
     command = wire.put(key, _value(value), lease=lease or 0, prev=prev)
-    result, data = _apply(session, command, idempotency)
+    result, data = _apply(session, command, idempotency, fenced)
     _done(session, data | _pairs(result), result)
 
 
@@ -73,15 +79,16 @@ def get(
     key: bytes = argument("KEY", BYTES),
     consistency: Consistency = _consistency,
     max_stale: float | None = _max_stale,
+    rev: int | None = _at_revision,
 ) -> None:
     """Print the value of KEY unchanged; exit 4 if the key does not exist."""
-    reply, facts = _query(session, wire.get(key), consistency, max_stale)
+    reply, facts = _query(session, wire.get(key, rev=rev or 0), consistency, max_stale, rev)
     _note_age(session, facts)
     if not reply.kvs:
-        message = f"there is no key {printable(key)!r} at revision {reply.revision}."
+        message = f"there is no key {printable(key)!r} at revision {rev or reply.revision}."
         raise CtlError("NOT_FOUND", message)
     found = reply.kvs[0]
-    data = {"revision": reply.revision, **facts, "kv": to_dict(found)}
+    data = {"revision": rev or reply.revision, **facts, "kv": to_dict(found)}
     session.out.result(data, lambda: session.out.value(found.value))
 
 
@@ -92,6 +99,8 @@ def delete(
     prefix: bool = option("--prefix", "Delete every key that starts with KEY."),
     range_end: bytes | None = option("--to KEY2", "Delete the keys from KEY up to KEY2.", BYTES),
     prev: bool = option("--prev", "Also show the value that was deleted; for a single key."),
+    atomic: bool = option("--atomic", "Refuse a range that is too large for one revision."),
+    fenced: bool = _fenced,
     idempotency: str = _key_option,
 ) -> None:
     """Delete KEY, a range or a prefix, and print how many keys were deleted.
@@ -107,12 +116,15 @@ def delete(
     _check_idempotency_key(session, idempotency)
     if prefix and not key:
         session.confirm("Delete all keys of the store?")
-    with session.client() as client:
+    with session.client() as client, Count(session.out, "keys deleted") as count:
         result = client.kv.delete(
             key,
             range_end or b"",
             prefix=prefix,
             prev=prev,
+            atomic=atomic,
+            progress=count.update,
+            fence=_fence() if fenced else None,
             idempotency_key=idempotency or None,
         )
         assert client.last is not None
@@ -134,6 +146,7 @@ def cas(
     absent: bool = option("--absent", "Only if the key does not exist."),
     present: bool = option("--present", "Only if the key exists."),
     delete_: bool = option("--delete", "Delete the key instead of setting it."),
+    fenced: bool = _fenced,
     idempotency: str = _key_option,
 ) -> None:
     """Compare and swap: set KEY to VALUE if a condition holds; exit 4 if it does not."""
@@ -149,7 +162,7 @@ def cas(
         expect_absent=absent,
         expect_present=present,
     )
-    result, data = _apply(session, command, idempotency)
+    result, data = _apply(session, command, idempotency, fenced)
     now = wire.current(result)
     data |= {"prev": None, "current": to_dict(now) if now is not None else None}
     if not result.succeeded:
@@ -178,6 +191,7 @@ def txn(
     failure: tuple[str, ...] = option(
         "--else STEP", "If one does not hold; may be given several times.", multiple=True
     ),
+    fenced: bool = _fenced,
     idempotency: str = _key_option,
 ) -> None:
     """Carry out several steps at once, depending on the state; print what they found.
@@ -200,7 +214,9 @@ def txn(
         command = parser.parts(conditions, success, failure)
     else:
         command = parser.script("" if sys.stdin.isatty() else stdin.text())
-    result, data = _apply(session, command, idempotency)
+    result, data = _apply(session, command, idempotency, fenced)
+    if cut := sum(part.range.more and not part.range.kvs for part in result.parts):
+        session.out.warn(f"{cut} of the keys to get exist, but do not fit into the answer")
     data["results"] = [
         {"deleted": part.deleted, "kvs": [to_dict(pair) for pair in part.range.kvs]}
         for part in result.parts
@@ -227,6 +243,7 @@ def range_(
     count_only: bool = option("--count-only", "Only print the number of keys."),
     consistency: Consistency = _consistency,
     max_stale: float | None = _max_stale,
+    rev: int | None = _at_revision,
 ) -> None:
     """List the keys that start with PREFIX, in order; without PREFIX all keys.
 
@@ -251,10 +268,11 @@ def range_(
                     after=after,
                     keys_only=keys_only,
                     count_only=count_only,
+                    rev=rev or 0,
                 )
-                page, facts = _query(session, query, consistency, max_stale)
+                page, facts = _query(session, query, consistency, max_stale, rev)
                 # That of the first page: a watch from the next one on misses no later change.
-                data.update({"revision": data.get("revision", page.revision), **facts})
+                data.update({"revision": data.get("revision", rev or page.revision), **facts})
                 yield page
                 done += page.count if count_only else len(page.kvs)
                 count.update(done)
@@ -353,10 +371,22 @@ def _written(reply: ProposeReply, result: kv_pb2.KvResult) -> dict[str, Any]:
     }
 
 
-def _apply(session: Session, command: bytes, key: str) -> tuple[kv_pb2.KvResult, dict[str, Any]]:
+def _fence() -> wire.Fence:
+    key, token = (os.environ.get(f"{ENV_PREFIX}_{name}", "") for name in ("LOCK_KEY", "TOKEN"))
+    if not key or not token.isdecimal():
+        raise click.UsageError("--fenced works only in a command that raftctl lock or elect runs")
+    return wire.Fence(os.fsencode(key), int(token))
+
+
+def _apply(
+    session: Session, command: bytes, key: str, fenced: bool = False
+) -> tuple[kv_pb2.KvResult, dict[str, Any]]:
     _check_idempotency_key(session, key)
+    fence = _fence() if fenced else None
+    command = wire.fenced(command, fence) if fence else command
     reply = session.call(admin.propose(command, key).for_machine("kv"))
     result = kv_pb2.KvResult.FromString(reply.result)
+    result = wire.unfenced(result, fence) if fence else result
     return result, _written(reply, result)
 
 
@@ -368,7 +398,11 @@ def _note_age(session: Session, facts: Mapping[str, int]) -> None:
 
 
 def _query(
-    session: Session, query: bytes, consistency: Consistency, max_stale: float | None
+    session: Session,
+    query: bytes,
+    consistency: Consistency,
+    max_stale: float | None,
+    rev: int | None,
 ) -> tuple[kv_pb2.KvQueryResult, dict[str, int]]:
     """Return the answer with its ``index``, and ``stale_ms`` of a stale read."""
     if max_stale is not None and consistency != "stale":
@@ -379,7 +413,11 @@ def _query(
     facts = {"index": reply.index}
     if consistency == "stale":
         facts["stale_ms"] = reply.stale_ms
-    return kv_pb2.KvQueryResult.FromString(reply.result), facts
+    result = kv_pb2.KvQueryResult.FromString(reply.result)
+    if rev and not result.read_revision:
+        message = "this raftd ignores --rev, and would answer with the newest revision."
+        raise CtlError(Code.UNSUPPORTED, message, hint="upgrade raftd to 0.2.0 or later")
+    return result, facts
 
 
 def command_text(data: bytes) -> str:

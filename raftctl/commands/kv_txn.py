@@ -56,7 +56,8 @@ class TxnParser:
                 groups.append([])
             elif not line.lstrip().startswith("#"):
                 groups[-1].append(line)
-        conditions, success, failure, *rest = [*groups, [], []]
+        groups += [[], []]
+        conditions, success, failure, *rest = groups
         if extra := [line for group in rest for line in group]:
             raise click.UsageError(
                 f"{extra[0]!r} follows the third empty line, which ends a transaction"
@@ -96,14 +97,14 @@ class TxnParser:
             verb, *words = self._words(text)
             if option := next((each for each in words if re.match("--[a-z]", each)), ""):
                 self._warn(f"{option!r} in {text!r} is taken as a key or value, not as an option")
-            match verb.lower(), *map(os.fsencode, words):
-                case "put", key, value:
+            match [os.fsencode(each) for each in (verb.lower(), *words)]:
+                case b"put", key, value:
                     return wire.put(key, value)
-                case "put", key, value, lease:
+                case b"put", key, value, lease:
                     return wire.put(key, value, lease=int(lease))
-                case "del" | "delete", key:
+                case b"del" | b"delete", key:
                     return wire.delete(key)
-                case "get", key:
+                case b"get", key:
                     return wire.look(key)
         except ValueError:
             pass

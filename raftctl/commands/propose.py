@@ -194,7 +194,7 @@ def _many(
             keyed(),
             inflight=inflight,
             wait=wait,
-            **({"state_machine": machine} if machine else {}),
+            state_machine=machine,
             timeout=session.settings.deadline(),
         ):
             session.note_answer()
