@@ -57,10 +57,6 @@ class ClientName(NamedTuple):
     not_after_ms: int
     prefix: bytes = b""  # Empty: all keys.
 
-    @property
-    def writes(self) -> bool:
-        return self.role != "ro"
-
 
 class Validity(NamedTuple):
     """When a certificate or a revocation list expires, and how long it was issued for."""

@@ -1,6 +1,7 @@
 """Loads a node's TLS files, and checks that they fit together."""
 
 import contextlib
+import ipaddress
 import re
 import ssl
 import stat
@@ -50,19 +51,22 @@ class _AlertingHandshake(ssl.SSLObject):
     """
 
     report: Callable[[ssl.SSLError], None] | None = None
-    _error: ssl.SSLError | None = None
+    outgoing: ssl.MemoryBIO | None = None
+    _failed = False
 
     def do_handshake(self) -> None:
-        if self._error is not None:
+        if self._failed:
             raise ConnectionResetError("the TLS handshake has failed")
         try:
             super().do_handshake()
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise
         except ssl.SSLError as error:
-            self._error = error.with_traceback(None)
+            self._failed = True
             if self.report is not None:
                 self.report(error)
+            if self.outgoing is None or not self.outgoing.pending:
+                raise  # There is no alert to send.
             raise ssl.SSLWantReadError from None
 
 
@@ -71,10 +75,12 @@ class Context(ssl.SSLContext):
 
     generation = 0
 
-    def wrap_bio(self, *args: Any, **named: Any) -> ssl.SSLObject:
-        made = super().wrap_bio(*args, **named)
+    def wrap_bio(
+        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **named: Any
+    ) -> ssl.SSLObject:
+        made = super().wrap_bio(incoming, outgoing, *args, **named)
         if isinstance(made, _AlertingHandshake):
-            made.report = on_handshake_error.get()
+            made.report, made.outgoing = on_handshake_error.get(), outgoing
         return made
 
 
@@ -97,6 +103,13 @@ class Material(NamedTuple):
         return dict.fromkeys(RENEWAL, 0) | {
             what: each.not_after_ms for what, each in self.validity.items()
         }
+
+    def names_host(self, host: str) -> bool:
+        """Return whether a client that connects to ``host`` finds it in the node's certificate."""
+        with contextlib.suppress(ValueError):
+            host = str(ipaddress.ip_address(host))
+        host = host.lower().removesuffix(".")
+        return host in self.hosts or f"*.{host.partition('.')[2]}" in self.hosts
 
     def days_left(self, now_ms: int) -> dict[str, int]:
         """Return for how many days each of `RENEWAL` that is in use is valid."""
@@ -157,7 +170,9 @@ def load(config: DaemonConfig, now_ms: int, former: Material | None = None) -> M
     return Material(
         name=name,
         hosts=tuple(
-            value for kind, value in certificate["subjectAltName"] if kind in ("DNS", "IP Address")
+            value.lower() if kind == "DNS" else str(ipaddress.ip_address(value.strip()))
+            for kind, value in certificate["subjectAltName"]
+            if kind in ("DNS", "IP Address") and value != "<invalid>"
         ),
         server=server,
         client=client,

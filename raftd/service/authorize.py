@@ -27,7 +27,7 @@ from raftd.state_machine.kv.machine import KvMachine
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
-from raftwire.proto.kv_pb2 import KvCommand
+from raftwire.proto.kv_pb2 import KvCommand, KvCommandV1
 
 _ROLES: Final = {"ro": "ro", "rw": "write", "admin": "rw"}
 """The role of a user, by the role in its certificate."""
@@ -94,7 +94,8 @@ class Access:
         if Right.ADMINISTER not in rights:
             if body in _ADMINISTRATIVE:
                 return _lacks(user, body, Right.ADMINISTER)
-            if body == "propose" and _denies_clients(request, machine):
+            to_kv = body == "propose" and machine == "kv"
+            if to_kv and _denies_clients(request.propose.data, self._member.versions.current):
                 return _lacks(user, "tls deny", Right.ADMINISTER)
         if body not in ALLOWED.get((user.role, relayed), ()):
             rule = rule_of(request)
@@ -137,13 +138,18 @@ def _spellings(serial: str) -> frozenset[str]:
     return frozenset(forms | {each.upper() for each in forms})
 
 
-def _denies_clients(request: Request, machine: str) -> bool:
-    if machine != "kv":
-        return False
-    try:
-        return KvCommand.FromString(request.propose.data).HasField("deny")
-    except DecodeError:
-        return False
+def _denies_clients(data: bytes, cluster_version: int) -> bool:
+    """Return whether ``kv`` may read a command as one that denies or allows clients.
+
+    Version 1 skips the kinds of command that it does not know, and so can find another one.
+    """
+    for kind in (KvCommand, KvCommandV1) if cluster_version < 2 else (KvCommand,):
+        try:
+            if kind.FromString(data).HasField("deny"):
+                return True
+        except DecodeError:
+            continue
+    return False
 
 
 def _lacks(user: User, what: str, right: Right) -> AdminError:

@@ -10,6 +10,8 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.commands import translate
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
@@ -28,6 +30,9 @@ WITHOUT_DATA: Final = frozenset(
     {"hello", "cancel", "read_index", "health", "status", "wait", "member_list"}
 )
 """Kinds of request that neither show nor change data."""
+
+_SHORT_FORMS: Final = ("cas", "delete")
+"""Kinds of command that name one key, and stand for a transaction or a delete of it."""
 
 _TO_THE_END: Final = b"\x00"
 
@@ -92,8 +97,18 @@ def _confine_proposal(request: Request, prefix: bytes) -> None:
     command.scope = prefix
     # As it was checked: no other reading of the client's bytes can reach the state machine.
     proposal.data = command.SerializeToString()
+    if _is_translated(proposal.data):
+        raise _refusal(prefix, "may not use the encodings of the first release")
     if proposal.key:
         proposal.key = _own_key(proposal.key, prefix)
+
+
+def _is_translated(data: bytes) -> bool:
+    """Return whether ``kv`` would take the bytes for another command than the one checked."""
+    try:
+        return translate(data)[1] not in ("", *_SHORT_FORMS)
+    except CommandRefused:
+        return True
 
 
 _Keys = KvCompare | KvDeleteRange | KvRange | KvWatch
@@ -102,8 +117,8 @@ _Keys = KvCompare | KvDeleteRange | KvRange | KvWatch
 def _operations(command: KvCommand, *, nested: bool) -> Iterator[_Keys | KvCommand]:
     """Yield the ranges that a command names, in both branches; commands of other kinds whole."""
     kind = command.WhichOneof("command")
-    if kind == "put":
-        yield KvRange(key=command.put.key)
+    if kind == "put" or (kind in _SHORT_FORMS and not nested):
+        yield KvRange(key=getattr(command, kind).key)
     elif kind == "delete_range":
         yield command.delete_range
     elif kind == "range" and nested:
@@ -123,6 +138,8 @@ def _confined_query(data: bytes, prefix: bytes) -> bytes:
         _require_within(KvRange(key=query.get.key), prefix)
     elif kind == "range":
         _require_within(query.range, prefix)
+    elif kind == "claims":
+        _require_within(KvRange(key=query.claims.name + b"/", prefix=True), prefix)
     elif kind != "leases":
         raise _refusal(prefix, f"may not use {kind or 'this query'}")
     query.scope = prefix

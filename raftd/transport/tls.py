@@ -23,6 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from raftd.config.certificates import (
     ClientName as ClientName,
@@ -105,6 +106,16 @@ class Security:
             name=str(material.name),
             days=material.days_left(self._now_ms())["certificate"],
         )
+        url = self._config.client_url if self._config is not None else ""
+        if url.startswith("https:") and not material.names_host(
+            host := urlsplit(url).hostname or ""
+        ):
+            self._log.warning(
+                "certificate lacks the client host",
+                url=url,
+                hosts=list(material.hosts),
+                advice=f"issue it with --host {host}, or name another URL with --client-advertise",
+            )
 
     def admit(
         self, transport: asyncio.BaseTransport, node_id: int, close: Callable[[str], None]
@@ -164,7 +175,7 @@ class Security:
         token = on_handshake_error.set(partial(self._refused_client, sock.getpeername()[0]))
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
-                protocol, sock, ssl=context, ssl_handshake_timeout=context and seconds
+                protocol, sock, ssl=context, ssl_handshake_timeout=seconds if context else None
             )
         finally:
             on_handshake_error.reset(token)

@@ -175,6 +175,7 @@ def test_a_chain_made_by_openssl(tmp_path, key):
         file.write_bytes((file.read_bytes() + middle.read_bytes()).replace(b"\n", b"\r\n"))
     server = security(*own, root, root)
     assert server.material.due(after(0)) == {}
+    assert (server.material.names_host("DB1"), server.material.names_host("db2")) == (True, False)
     assert accepted(server, *client).client.prefix == b"a/"
     shown = run_ctl("tls", "show", str(own[0]), "--json").data["certificates"]
     assert [(each["node_id"], each["authority"]) for each in shown] == [(1, False), (None, True)]
