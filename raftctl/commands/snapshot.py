@@ -53,7 +53,9 @@ snapshot = Group(
 @command("create", snapshot, "On a running node")
 def create(session: Session) -> None:
     """Create a snapshot of the node's state and keep it on the node."""
-    reply = session.call(admin.snapshot_create(), timeout=MAKE_TIMEOUT)
+    with Bars(session.out, "snapshot") as bars:
+        bars.update(0, 0, 0, "the node is writing the snapshot")
+        reply = session.call(admin.snapshot_create(), timeout=MAKE_TIMEOUT)
     made = reply.snapshot
     human = (
         f"snapshot {made.id} index={made.index} term={made.term} {format_bytes(made.bytes)}"
@@ -151,8 +153,9 @@ def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
                 nonlocal done
                 stream.write(data)
                 done += len(data)
-                bars.update(0, done, done)
+                bars.update(0, done, done, "bytes received")
 
+            bars.update(0, 0, 0, "the node is writing the snapshot")
             timeout = session.settings.deadline(MAKE_TIMEOUT)
             info = client.snapshot_save(write, allow_stale=stale, timeout=timeout)
     except CtlError as error:

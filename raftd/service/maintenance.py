@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 from raftd.membership.peer_requests import answers_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import Subject
+from raftd.snapshot.files import open_file
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.hosted import read_refusal
@@ -89,7 +90,7 @@ class DataService(Subject):
         file = await self._member.snapshots.fresh()
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
-        with open(file.path, "rb") as source:  # noqa: ASYNC230  (a local file)
+        with open_file(file.path) as source:
             yield pb.SnapshotSaveReply(snapshot=info_of(file), stale=stale)
             offset = 0
             while offset < file.size:

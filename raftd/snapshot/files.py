@@ -1,7 +1,6 @@
 """The directory of a node's snapshot files: complete ones, and one that is being received.
 
-What is in a file: ``format``. How one is made: ``make``; sent: ``send``; received: ``receive``;
-becomes a node's state: ``install``.
+The other modules of this package define the format, and make, send, receive and install files.
 """
 
 import contextlib
@@ -9,10 +8,11 @@ import hashlib
 import json
 import os
 import re
-from collections.abc import Collection
+import threading
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from raft.eraftpb import Snapshot
 from raftd.failpoints import hit
@@ -25,6 +25,7 @@ from raftd.snapshot.format import (
 )
 from raftd.storage.data_dir import sync_dir
 from raftd.storage.kvstore import UNREADABLE
+from raftwire.limits import MIB
 
 SUFFIX: Final = ".raftsnap"
 PART: Final = ".part"
@@ -33,13 +34,45 @@ _HASH_REST: Final = 48
 """Hexadecimal digits of the hash that a file's name has behind the id: so no start has to read all
 files for it."""
 
+_INLINE_BYTES_MAX: Final = 4 * MIB
+"""The blocks of a larger file are freed in a thread: a gigabyte can take most of a second."""
+
+
+def _close_file(stream: BinaryIO) -> None:
+    """Close a file that was read, without waiting for the disk if it has been removed."""
+    found = os.fstat(stream.fileno())
+    if not found.st_nlink and found.st_size > _INLINE_BYTES_MAX:
+        with contextlib.suppress(RuntimeError):  # No thread can be started.
+            threading.Thread(target=stream.close, name="unlink", daemon=True).start()
+            return
+    stream.close()
+
+
+@contextlib.contextmanager
+def open_file(path: Path) -> Iterator[BinaryIO]:
+    """Open a snapshot file, which may be removed while it is read."""
+    stream = open(path, "rb")  # noqa: SIM115  (closed below)
+    try:
+        yield stream
+    finally:
+        _close_file(stream)
+
+
+def remove_file(path: Path) -> None:
+    """Remove a file if it exists, without waiting for the disk."""
+    with contextlib.ExitStack() as held:
+        # Its blocks are freed when the last descriptor is closed.
+        with contextlib.suppress(OSError):
+            held.enter_context(open_file(path))
+        path.unlink(missing_ok=True)
+
 
 class OffsetMismatch(SnapshotError):
-    """A piece does not begin where the file ends; ``expected`` is where the next one must."""
+    """A chunk does not begin where the file ends; ``expected`` is where the next one must."""
 
     def __init__(self, expected: int, got: int) -> None:
         super().__init__(
-            f"a piece at offset {got} does not follow the {expected} bytes that are here; send from"
+            f"a chunk at offset {got} does not follow the {expected} bytes that are here; send from"
             f" {expected} on"
         )
         self.expected = expected
@@ -122,16 +155,16 @@ class PartialFile:
         return SnapshotFile(name[:-_HASH_REST], path, size, sha256, header)
 
     def abort(self) -> None:
-        """Give up and remove what there is."""
+        """Close and remove the file."""
         # On a full disk closing fails too, as it writes what is in the buffer; it closes all the
         # same.
         with contextlib.suppress(OSError):
             self.stream.close()
-        self.path.unlink(missing_ok=True)
+        remove_file(self.path)
 
 
 class SnapshotReceiver(PartialFile):
-    """Takes in a snapshot file piece by piece; a broken transfer continues at ``offset``.
+    """Takes in a snapshot file chunk by chunk; a broken transfer continues at ``offset``.
 
     What an earlier process has received of the same file counts: its id names its contents.
     """
@@ -158,7 +191,7 @@ class SnapshotReceiver(PartialFile):
         return self.offset == self.manifest.size
 
     def write(self, offset: int, data: bytes) -> None:
-        """Take a piece; OffsetMismatch if it does not follow, SnapshotDamaged if it is too long."""
+        """Take a chunk; OffsetMismatch if it does not follow, SnapshotDamaged if it is too long."""
         if offset != self.offset:
             raise OffsetMismatch(self.offset, offset)
         if offset + len(data) > self.manifest.size:
@@ -167,7 +200,7 @@ class SnapshotReceiver(PartialFile):
                 f" but {offset + len(data)} were sent; the transfer is given up"
             )
         self.stream.write(data)
-        # Pieces are large: a buffer would only lose one more of them when the process is killed.
+        # Chunks are large: a buffer would only lose one more of them when the process is killed.
         self.stream.flush()
         self._hash.update(data)
         self.offset += len(data)
@@ -213,7 +246,7 @@ class SnapshotStore:
         self.pinned: Collection[str] = ()  # Ids that pruning passes over.
         # Files found that are no snapshots; they stay where they are, for an operator.
         self.damaged: list[Path] = []
-        # Ids of what was received in part.
+        # Ids of partial downloads.
         self._parts: set[str] = set()
         for path in sorted(self.directory.iterdir()):
             if path.suffix == ".tmp" or (path.suffix == PART and not _ID.fullmatch(path.stem)):
@@ -246,7 +279,7 @@ class SnapshotStore:
 
     def remove(self, file: SnapshotFile) -> None:
         """Remove a complete snapshot; one being sent stays readable for its sender."""
-        file.path.unlink(missing_ok=True)
+        remove_file(file.path)
         self._files.pop(file.id, None)
 
     def list(self) -> list[SnapshotFile]:
@@ -291,15 +324,15 @@ class SnapshotStore:
         return self._receiver
 
     def drop(self, snapshot_id: str) -> None:
-        """Give up an unfinished transfer: remove what was received."""
+        """Cancel a transfer and delete its partial download."""
         self._parts.discard(snapshot_id)
         if self._receiver is not None and self._receiver.manifest.id == snapshot_id:
             self._receiver.abort()
             self._receiver = None
-        (self.directory / (snapshot_id + PART)).unlink(missing_ok=True)
+        remove_file(self.directory / (snapshot_id + PART))
 
     def forget_parts(self, applied: int) -> None:
-        """Remove what was received in part of snapshots that no member will send again.
+        """Delete partial downloads of obsolete snapshots.
 
         A node that has caught up by other means is past them; its leader offers them no more.
         """

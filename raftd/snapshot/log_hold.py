@@ -18,7 +18,7 @@ UNHEARD_SECONDS: Final = 60.0
 
 
 class Hold:
-    """Says which entry is the first that a member will ask for behind its snapshot.
+    """Says which entry is the first that a member will ask for after its snapshot.
 
     Args:
         next_index: Returns the index of the snapshot that a member which needs one now would be
@@ -43,7 +43,7 @@ class Hold:
         raft = self._raft
         if not raft.leader_id:
             # It may be this node that leads next, and a member that it was sending a snapshot to,
-            # before it was killed say, that will ask for the entries behind it.
+            # before it was killed say, that will ask for the entries after it.
             return first_index
         if not raft.is_leader():
             self._heard.clear()
@@ -75,7 +75,7 @@ class Hold:
         if delivered is not None and progress.matched >= near:
             del self._sent.delivered[to]
             delivered = None
-        file = self._sent.under_way(to)
+        file = self._sent.in_flight(to)
         if file is not None and file.header.index > progress.matched:
             return file.header.index
         if delivered is not None:

@@ -151,11 +151,8 @@ class Making:
         self._files.keep = self._config.snapshot_keep
         self._files.add(file)
         hit("snapshot.made")
-        self._node.log.info(
-            "snapshot made",
-            index=file.header.index, bytes=file.size,
-            ms=int((self._node.loop.time() - started) * 1000),
-        )  # fmt: skip
+        took_ms = int((self._node.loop.time() - started) * 1000)
+        self._node.log.info("snapshot made", index=file.header.index, bytes=file.size, ms=took_ms)
         return file
 
     def _require_room(self, size: int) -> None:

@@ -1,4 +1,4 @@
-"""Receiving snapshots: pieces into a file, the file into the state not in force, then one switch.
+"""Receiving snapshots: chunks into a file, the file into the state not in force, then one switch.
 
 Nothing that arrives changes the node before the whole file is here and its hash is right; then it
 is staged beside the state in force, and the message that it belongs to goes to the core. Whatever
@@ -18,7 +18,7 @@ from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
+from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager
 from raftd.storage import keys
@@ -146,7 +146,7 @@ class Receiving:
             while not receiver.complete:
                 chunk = (await session.next("chunk")).chunk
                 if zlib.crc32(chunk.data) != chunk.crc32:
-                    raise SnapshotDamaged("a piece does not match its checksum")
+                    raise SnapshotDamaged("a chunk does not match its checksum")
                 receiver.write(chunk.offset, chunk.data)
                 hit("snapshot.chunk")
                 unsettled += len(chunk.data)
@@ -173,7 +173,7 @@ class Receiving:
             self._node.receive_snapshot(session.peer_id, message)
             return ""
         kv = self._store.kv
-        with open(file.path, "rb") as stream:  # noqa: ASYNC230  (a local file)
+        with open_file(file.path) as stream:
             staged = Stager(kv, stream, self._store.identity, self._applier.epoch)
             await self._threads.in_steps(staged.step, stream, kv.sync)
         hit("snapshot.staged")

@@ -1,10 +1,12 @@
-"""Sending snapshots: each transfer on a connection of its own, in checked pieces, throttled.
+"""Sending snapshots: each transfer on a connection of its own, in checked chunks, throttled.
 
 A transfer that breaks off continues where it stopped: its file is kept until then, also if
 newer ones are made, as long as the log still holds what follows it.
 """
 
 import asyncio
+import contextlib
+import hashlib
 import zlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -13,15 +15,14 @@ from typing import BinaryIO, Final
 from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
-from raftd.snapshot.format import SnapshotError, verify
+from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.transport.dial import Dialer
 from raftwire.errors import Code
 from raftwire.limits import SNAPSHOT_CHUNK_BYTES_MAX
 from raftwire.peer import PeerFrame
 from raftwire.proto.peer_pb2 import SnapshotChunk, SnapshotOffer
 
-PIECE_BYTES: Final = min(256 * 1024, SNAPSHOT_CHUNK_BYTES_MAX)
+SEND_BYTES: Final = min(256 * 1024, SNAPSHOT_CHUNK_BYTES_MAX)
 SENDS_MAX: Final = 2
 """Transfers out at once; further peers wait for their next attempt."""
 
@@ -84,7 +85,7 @@ class Sender:
     def send(self, message: Message) -> None:
         """Take a snapshot message of the core: transfer the file it speaks of, then report.
 
-        One of a later term takes the place of what is under way to the same member: the
+        One of a later term replaces a running transfer to the same member: the
         message of the earlier term would be refused, and the file continues where it was.
         """
         to = message.to
@@ -138,8 +139,9 @@ class Sender:
         transport = dialer.transport
         assert transport is not None
         transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
-        source = open(file.path, "rb", buffering=0)  # noqa: ASYNC230, SIM115  (a local file, closed below)
-        try:
+        with contextlib.ExitStack() as opened:
+            opened.callback(dialer.abort)
+            source = opened.enter_context(open_file(file.path))
             offer = SnapshotOffer(
                 id=file.id,
                 metadata=message.snapshot.metadata,
@@ -155,7 +157,7 @@ class Sender:
                     file, self._loop.time(), answer.resume.offset, answer.resume.offset
                 )
                 self.transfers[message.to] = transfer
-                await self._pieces(dialer, source, transfer, answers)
+                await self._send_chunks(dialer, source, transfer, answers)
                 self._failures.pop(message.to, None)
                 answer = await self._answer(answers)
                 while answer.HasField("resume"):
@@ -166,11 +168,8 @@ class Sender:
             if answer.done.code == Code.CORRUPT:
                 await self._check(file)
             return answer.done.error or "it was refused"
-        finally:
-            source.close()
-            dialer.abort()
 
-    async def _pieces(
+    async def _send_chunks(
         self,
         dialer: Dialer,
         source: BinaryIO,
@@ -181,7 +180,7 @@ class Sender:
         source.seek(transfer.offset)
         due = self._loop.time()
         while transfer.offset < size:
-            data = source.read(PIECE_BYTES)
+            data = source.read(SEND_BYTES)
             if not data:
                 raise OSError(f"{transfer.file.path} has become shorter")
             chunk = SnapshotChunk(offset=transfer.offset, data=data, crc32=zlib.crc32(data))
@@ -193,10 +192,10 @@ class Sender:
             rate = self._config.snapshot_rate
             if rate:
                 # Time that was lost to a slow receiver is not made up for by a burst.
-                due = max(due, self._loop.time() - PIECE_BYTES / rate) + len(data) / rate
+                due = max(due, self._loop.time() - SEND_BYTES / rate) + len(data) / rate
                 await asyncio.sleep(due - self._loop.time())
             else:
-                # Heartbeats and proposals have their turn between two pieces.
+                # Heartbeats and proposals have their turn between two chunks.
                 await asyncio.sleep(0)
 
     async def _answer(self, answers: _Answers) -> PeerFrame:
@@ -210,11 +209,16 @@ class Sender:
         return answer
 
     async def _check(self, file: SnapshotFile) -> None:
-        """Look whether it is our file that is damaged, and drop it if it is."""
-        try:
-            await self._threads.run(lambda: verify(file.path))
-        except (SnapshotError, OSError) as error:
-            self._log.error("snapshot damaged", file=str(file.path), reason=str(error))
+        """Remove the file if the damage that a receiver has found is in this node's copy."""
+
+        def is_intact() -> bool:
+            # Hashing releases the GIL; decoding the records would compete with the event loop.
+            with open(file.path, "rb") as stream:
+                return hashlib.file_digest(stream, "sha256").digest() == file.sha256
+
+        if not await self._threads.run(is_intact):
+            reason = "it does not match its SHA-256"
+            self._log.error("snapshot damaged", file=str(file.path), reason=reason)
             self._files.remove(file)
 
     def _forget(self, to: int) -> None:
@@ -247,7 +251,7 @@ class Sender:
         """Whether anything is being sent, or kept for a member."""
         return bool(self._tasks or self._unfinished or self.delivered)
 
-    def under_way(self, to: int) -> SnapshotFile | None:
+    def in_flight(self, to: int) -> SnapshotFile | None:
         """Return the file that a member is being sent, or will be sent."""
         return self._files.find(self._unfinished.get(to, ""))
 

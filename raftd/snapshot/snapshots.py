@@ -1,4 +1,4 @@
-"""A node's snapshots: which members need one, and what they need behind it.
+"""A node's snapshots: which members need one, and what they need after it.
 
 State is kept without them, so one is made only when a member needs it, by command, or every so many
 entries or bytes if the settings say so.

@@ -44,6 +44,8 @@ def options_for(family: ColumnFamily | None, *, create: bool = False) -> rocksdi
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
     options.set_db_write_buffer_size(_TOTAL_BUFFER_BYTES)
     options.set_bytes_per_sync(MIB)
+    # Otherwise the thread that drops an iterator deletes all tables that only it had kept.
+    options.set_avoid_unnecessary_blocking_io(True)
     options.set_keep_log_file_num(4)
     options.set_max_log_file_size(MIB)
     options.set_max_manifest_file_size(4 * MIB)

@@ -1,9 +1,10 @@
-"""`python -m tests.bench.volume`: much data through a real group, within bounds of memory and disk.
+"""`python -m tests.bench.volume`: much data through a real cluster, within bounds of memory and disk.
 
-Three cases. *move*: a large kv state is sent to a new node while clients write. *many*: millions
-of small proposals go through a group; disk, memory and log are looked at on the way. *start-up*: a
-node whose log holds a million entries is started again. A bound passed makes the exit status 1,
-so that small sizes serve as a test and large ones as a measurement.
+Four cases. *move*: a large kv state is sent to a new node while clients write. *many*: millions
+of small proposals go through a cluster; disk, memory and log are looked at on the way. *start-up*: a
+node whose log holds a million entries is started again. *keys*: see `tests.bench.volume_keys`. A
+bound passed makes the exit status 1, so that small sizes serve as a test and large ones as a
+measurement.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from tests.bench.load import Load
 from tests.bench.machine import BenchError, peak_rss_mb, rss_mb, scratch, wait_for
 from tests.bench.report import machine
 from tests.bench.rows import KEYS, Say
+from tests.bench.volume_keys import many_keys
 
 SAMPLE_SECONDS: Final = 0.1
-CASES: Final = ("move", "many", "start-up")
+CASES: Final = ("move", "many", "start-up", "keys")
 
 
 _KEEP_ALL: Final = ("--compact-entries", "0", "--snapshot-entries", "0", "--snapshot-bytes", "0")
@@ -38,7 +40,7 @@ class Limits:
 
     Attributes:
         memory_mb: Resident, at any moment, whatever the size of the case.
-        disk_mb: On disk in the case *many*: log, tables and journal.
+        disk_mb: On disk in the case *many*: log, tables and WAL.
     """
 
     memory_mb: float
@@ -159,7 +161,7 @@ def _move_to(ours: Cluster, leader: int, say: Say) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """How a group stands at some moment; megabytes are those of the largest node."""
+    """How a cluster stands at some moment; megabytes are those of the largest node."""
 
     seconds: float
     applied: int
@@ -170,12 +172,10 @@ class Mark:
 
 
 def many(folder: Path, load: Load, proposals: int, limits: Limits, say: Say) -> dict[str, Any]:
-    """Put ``proposals`` small proposals through a group with pipelining clients."""
+    """Put ``proposals`` small proposals through a cluster with pipelining clients."""
     with Cluster(folder / "raftd") as ours:
         terms = {status.term for status in ours.statuses()}
-        process = load.start(
-            ours.sockets, clients=48, depth=8, size=32, keys=KEYS, total=proposals
-        )  # fmt: skip
+        process = load.start(ours.sockets, clients=48, depth=8, size=32, keys=KEYS, total=proposals)
         marks: list[Mark] = []
         try:
             began = time.perf_counter()
@@ -283,12 +283,13 @@ def start_up(folder: Path, load: Load, entries: int, limits: Limits, say: Say) -
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.volume",
-        description="Send much data through a real group, and see that memory and disk stay small.",
+        description="Send much data through a real cluster, and see that memory and disk stay small.",
     )
     parser.add_argument("what", nargs="*", metavar="CASE", help=f"of {', '.join(CASES)}; all")
     parser.add_argument("--gigabytes", type=float, default=1.0, help="of the state to move")
     parser.add_argument("--proposals", type=int, default=10_000_000, help="of the case many")
     parser.add_argument("--entries", type=int, default=1_000_000, help="of the case start-up")
+    parser.add_argument("--keys", type=int, default=2_000_000, help="of the case keys")
     parser.add_argument("--memory-mb", type=float, default=300, help="a node may take")
     parser.add_argument("--disk-mb", type=float, default=1500, help="a node may take, in many")
     parser.add_argument("--folder", metavar="DIR", help="on which disk; default: that of /tmp")
@@ -315,6 +316,8 @@ def main() -> int:
                 results["start_up"] = start_up(
                     folder / "start-up", load, arguments.entries, limits, _say
                 )
+            if "keys" in names:
+                results["keys"] = many_keys(folder / "keys", arguments.keys, _say)
             if "move" in names:
                 results["move"] = move(folder / "move", load, arguments.gigabytes, limits, _say)
             if "many" in names:

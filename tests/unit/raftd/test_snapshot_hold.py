@@ -22,7 +22,7 @@ class Sent:
         self.forgotten: list[int] = []
         self.forgot_all = 0
 
-    def under_way(self, to: int) -> SnapshotFile | None:
+    def in_flight(self, to: int) -> SnapshotFile | None:
         return self.files.get(to)
 
     def forget(self, to: int) -> None:
