@@ -15,6 +15,10 @@ from raft.progress import CatchUp, ProgressSet
 from raft.raft_log import StorageT
 
 
+def _alias(name: str) -> property:
+    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
+
+
 class FormerRaftNames(State[StorageT]):
     """Attributes of `Raft` that are now in `Raft.config`, and methods that were dropped."""
 
@@ -31,6 +35,9 @@ class FormerRaftNames(State[StorageT]):
     max_pending_reads = ConfigField[int]("max_pending_reads")
     skip_bcast_commit = ConfigField[bool]("skip_bcast_commit")
     step_down_on_removal = ConfigField[bool]("step_down_on_removal")
+
+    departed_leader = _alias("removed_leader")
+    quiet_until = _alias("lease_granted_until")
 
     @property
     def catch_up_round_ticks(self) -> int:
@@ -94,12 +101,9 @@ _RENAMED_FIELDS = {
 }
 
 
-def _alias(name: str) -> property:
-    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
-
-
 def _add_renamed_fields() -> None:
-    """Let `ProgressSet` and the generated class `ConfState` take the former field names."""
+    """Let `ProgressSet` and the generated messages take the former field names."""
+    Message.news = _alias("commit_only")  # type: ignore[attr-defined]
     for former, name in _RENAMED_FIELDS.items():
         setattr(ProgressSet, former, _alias(name))
         setattr(ConfState, former, _alias(name))

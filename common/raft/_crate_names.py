@@ -11,7 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from raft import _replication, eraftpb as pb
 from raft._reconfiguration import MembershipPart
-from raft._state import State
+from raft._state import State, Transfer
 from raft.errors import ViolatesContract
 from raft.logger import Logger, WithLogger
 from raft.progress import Progress, ProgressSet
@@ -77,6 +77,10 @@ class RaftNames(MembershipPart[StorageT]):
     def lead_transferee(self) -> int:
         """The node that this leader hands over to; 0: none."""
         return self.transfer.target
+
+    @lead_transferee.setter
+    def lead_transferee(self, target: int | None) -> None:
+        self.transfer = Transfer(target or 0, timeout=self.config.election_tick)
 
     @property
     def uncommitted_size(self) -> int:

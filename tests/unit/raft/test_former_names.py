@@ -50,6 +50,13 @@ def test_methods_of_the_raft():
     assert node.has_messages()
 
 
+def test_renamed_state():
+    node = a_leader().raft
+    node.quiet_until, node.departed_leader, node.lead_transferee = 9, 3, 2
+    assert (node.lease_granted_until, node.removed_leader, node.transfer.target) == (9, 3, 2)
+    assert eraftpb.Message(commit_only=True).news
+
+
 def test_immediate_messages():
     leader = a_leader()
     leader.node.propose(b"", b"x")
