@@ -34,8 +34,13 @@ from raftwire.values import split_address
 
 
 def check_environment(config: DaemonConfig) -> list[str]:
-    """Return what is wrong with the files and groups that are named."""
+    """Return what is wrong with the files and groups that are named, or with a new cluster."""
     problems = []
+    too_many = len(config.peers) > MEMBERS_MAX and not config.join
+    if too_many and not is_initialized(config.data_dir):
+        problems.append(
+            f"--peers has {len(config.peers)} members; a cluster has at most {MEMBERS_MAX}"
+        )
     folder = config.log_file.parent if config.log_file is not None else None
     if folder is not None and not os.access(folder, os.W_OK | os.X_OK):
         problems.append(f"--log-file: {folder} is not a directory to write to")
@@ -125,8 +130,6 @@ def _new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
         )
     elif not config.peers and not config.join:
         yield f"--data-dir {directory} holds no data, and neither --peers nor --join is given"
-    elif not config.join and len(config.peers) > MEMBERS_MAX:
-        yield f"--peers has {len(config.peers)} members; a cluster has at most {MEMBERS_MAX}"
     create(config.state_machine)
 
 
