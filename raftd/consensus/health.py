@@ -108,7 +108,6 @@ class Facts:
     apply_lag_max: int = 0
     # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
     expiring: Mapping[str, int] = field(default_factory=dict)
-    expiry: Mapping[str, int] = field(default_factory=dict)
 
 
 def judge(facts: Facts) -> Health:
