@@ -135,7 +135,6 @@ $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollba
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
 $(eval $(call long,kubernetes,tests.etcd.kubernetes,run a real kube-apiserver over three nodes (needs micromamba)))
-$(eval $(call long,upgrade,tests.releases.upgrade,build the releases from git$(comma) and upgrade their clusters under load))
 $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged bytes,$$(SECONDS:%=--seconds %)))
 
 .PHONY: long
@@ -143,17 +142,22 @@ long: setup
 	@$(BIN)/python -m pytest -q -m long --timeout 1800 $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test
 
+.PHONY: upgrade
+upgrade: setup
+	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,refusals}.py $(ARGS)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (3 min)
+
 .PHONY: siege
 siege: setup
 	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py tests/etcd/test_siege_grpc.py $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege')let everyone who may connect attack at once: writes keep their rate (5 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege') let everyone who may connect attack at once: writes keep their rate (5 min)
 
 .PHONY: patroni
 patroni: setup
 	@test -x $(VENV)/patroni/bin/patroni || $(PYTHON) -m venv $(VENV)/patroni
 	@$(VENV)/patroni/bin/pip install -qq --disable-pip-version-check --require-hashes -r tests/patroni/requirements.lock
 	@$(BIN)/python -m tests.patroni $(VENV)/patroni/bin/patroni
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni')have Patroni lead two PostgreSQL servers by three raftd, and kill them (2 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') have Patroni lead two PostgreSQL servers by three raftd, and kill them (2 min)
 
 # ---- generated and built -------------------------------------------------------------------------
 

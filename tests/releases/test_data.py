@@ -13,9 +13,17 @@ from tests.releases import PROGRAMS, RELEASES
 from tests.releases.fixtures import cases, offer_bank, read_back, recorded_cluster, unpack
 from tests.releases.programs.contents import pairs
 
+LONG = ("bank-tail", "log-tail", "object-counter", "object-queue")
+"""Cases that add little to the others."""
+
 
 def having(field):
-    return [(r, case) for r in RELEASES for case, report in cases(r).items() if field in report]
+    return [
+        pytest.param(release, case, marks=[pytest.mark.long] * (case in LONG))
+        for release in RELEASES
+        for case, report in cases(release).items()
+        if field in report
+    ]
 
 
 def python(*arguments, **variables):

@@ -49,6 +49,8 @@ def parsed(text):
 
 def call_problem(old, new):
     """Return why a call that the old signature took is refused or means something else now."""
+    if [p.kind for p in old.parameters.values()] == [Kind.VAR_POSITIONAL, Kind.VAR_KEYWORD]:
+        return ""  # It passed everything on; the signature of what it called is recorded too.
     parameters = [
         p for p in old.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)
     ]

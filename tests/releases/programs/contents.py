@@ -40,7 +40,7 @@ def history(client, start_revision, count):
 
 def entries(client):
     return [
-        {"index": entry.index, "data": shown(entry.data), "key": entry.key}
+        {"index": entry.index, "data": shown(entry.data)}
         for entry in client.log_read(types=["normal"], applied=True)
     ]
 

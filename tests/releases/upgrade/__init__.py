@@ -1,0 +1,1 @@
+"""``make upgrade``. The files are not named test_*: they need git and a package index."""
