@@ -278,10 +278,10 @@ def not_taken(path: str) -> AdminError:
 
 def not_greeted(endpoint: str) -> AdminError:
     """Return the error of a connection on which the client's greeting was not answered."""
+    other = "the port needs https://" if endpoint.startswith("http:") else "this is another service"
     return AdminError(
         Code.CONNECT,
-        f"{endpoint} does not answer: the node is suspended, overloaded or cut off, or this is "
-        "another service",
+        f"{endpoint} does not answer: the node is suspended, overloaded or cut off, or {other}",
         hint="check the address; see `raftctl doctor` on the node's host",
         details={"socket": endpoint, "errno": "ETIMEDOUT"},
     )

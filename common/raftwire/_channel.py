@@ -25,6 +25,9 @@ _CANCELS_MAX: Final = ADMIN_PIPELINE_MAX // 4
 """A daemon of protocol 1 counts a cancelled stream as unanswered for as long as the connection
 lasts, and stops reading at its limit."""
 
+_PROBE_AFTER: Final = 200
+"""After so many requests, asking for the daemon's version is cheaper than parsing each command."""
+
 _TLS_RECORD_TYPES: Final = (b"\x15\x03", b"\x16\x03")
 
 
@@ -112,7 +115,7 @@ class Channel:
             AdminError: This node would misread the call.
         """
         if self._route.checks_cluster:
-            if now >= self._refresh_at:
+            if now >= self._refresh_at and not self._greeting:
                 self._greet(now)
             if self._greeting:
                 return False
@@ -121,6 +124,8 @@ class Channel:
         from raftwire import compat
 
         if not (what := compat.misread(call.request, self._default_machine)):
+            if self._last_id > _PROBE_AFTER and not self._probing:
+                self._probe()
             return True
         if self._is_first_release:
             raise compat.too_old(self.endpoint, what)
@@ -128,9 +133,12 @@ class Channel:
             self._probing, self._probe_error = False, None
             raise error
         if not self._probing:
-            self._probing = True
-            self._ask(admin.hello(), self._take_version)
+            self._probe()
         return False
+
+    def _probe(self) -> None:
+        self._probing = True
+        self._ask(admin.hello(), self._take_version)
 
     def _greet(self, now: float) -> None:
         self._refresh_at = now + REFRESH_S

@@ -321,8 +321,6 @@ def _claims(name: str, up_to: int, limit: int, timeout: float | None) -> Steps[K
     """Return the first claims of a lock; with ``up_to``, the last up to that revision."""
     descending = bool(up_to)
     try:
-        if "claims" not in kv.KvQuery.DESCRIPTOR.fields_by_name:
-            raise AdminError(Code.REFUSED, "")
         query = kv.claims(name, up_to=up_to, descending=descending, limit=limit)
         found: KvQueryResult = yield read(query, timeout=timeout)
     except AdminError as error:

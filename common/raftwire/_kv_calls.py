@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from raftwire import admin, compat, kv
@@ -38,17 +40,25 @@ def write(
         fence: Carry it out only if this lock is held.
         both_forms: The result has ``prev.value`` and ``current``; see ``raftwire.compat``.
     """
+    convert: Callable[[ProposeReply], KvResult] = _plain_result
     held = fence if fence is None or isinstance(fence, Fence) else fence.fence
     if held is not None:
         command = kv.fenced(command, held)
+    if held is not None or both_forms:
+        convert = partial(_result, held, both_forms)
+    call = admin.propose(command, key, state_machine="kv", timeout=timeout)
+    return call.returning(convert)
 
-    def result_of(reply: ProposeReply) -> KvResult:
-        result = kv.parse_result(reply.result)
-        if held is not None:
-            result = kv.unfenced(result, held)
-        return compat.both_forms(result) if both_forms else result
 
-    return admin.propose(command, key, state_machine="kv", timeout=timeout).returning(result_of)
+def _plain_result(reply: ProposeReply) -> KvResult:
+    return kv.parse_result(reply.result)
+
+
+def _result(fence: Fence | None, both_forms: bool, reply: ProposeReply) -> KvResult:
+    result = kv.parse_result(reply.result)
+    if fence is not None:
+        result = kv.unfenced(result, fence)
+    return compat.both_forms(result) if both_forms else result
 
 
 def read(

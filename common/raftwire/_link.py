@@ -65,8 +65,12 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
 class Link(asyncio.Protocol):
     """One connection: frames out, answers to the requests that wait for them."""
 
-    def __init__(self, channel: Channel, *, unproven: bool, exclusive: bool = False) -> None:
+    def __init__(
+        self, channel: Channel, owner: Waits, *, unproven: bool, exclusive: bool = False
+    ) -> None:
         self.channel = channel
+        self._owner = owner  # It is closed when these end.
+        owner.wakers.add(self.close)
         self.loop = asyncio.get_running_loop()
         #: Connected, and the node takes what is written.
         self.writable = False
@@ -107,6 +111,7 @@ class Link(asyncio.Protocol):
         finally:
             if self._transport is None:
                 self.channel.closed = True
+                self._owner.wakers.discard(self.close)
                 self._changed()
 
     async def _dial_tcp(self, url: Url, unproven: bool) -> socket.socket:
@@ -288,6 +293,7 @@ class Link(asyncio.Protocol):
     def close(self) -> None:
         """Close the connection; the requests that wait fail."""
         self.channel.closed, self.writable, self._paused = True, False, False
+        self._owner.wakers.discard(self.close)
         # After a fork, the parent's loop shares its epoll descriptor with this process.
         if self.loop.is_closed() or self._pid != getpid():
             return

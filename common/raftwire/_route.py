@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import Enum, auto
+from enum import IntEnum, auto
 from math import inf
 from time import monotonic
 from typing import Any, Final
@@ -21,7 +21,7 @@ _LOAD_BALANCER_TRIES: Final = 2
 """Further tries of a given URL: behind a load balancer, the next one reaches another member."""
 
 
-class Scope(Enum):
+class Scope(IntEnum):
     """Who can answer a request."""
 
     #: It is about the node that answers, so only the given endpoints are asked.
@@ -31,9 +31,9 @@ class Scope(Enum):
     LEADER = auto()
 
 
+_STALE: Final = QueryRequest.STALE
+
 _SCOPES: Final = {
-    "propose": Scope.LEADER,
-    "query": Scope.LEADER,
     "read_index": Scope.LEADER,
     "outcome": Scope.LEADER,
     "leases": Scope.LEADER,
@@ -50,12 +50,13 @@ _SCOPES: Final = {
 
 def scope_of(call: Call[Any]) -> Scope:
     """Return who can answer a call."""
-    body, request = call.body, call.request
-    if body == "query" and request.query.consistency == QueryRequest.STALE:
-        return Scope.MEMBER
-    if body == "member_change" and request.member_change.campaign:
-        return Scope.NODE
-    if body == "log_read" and request.log_read.uncommitted:
+    body = call.body
+    if body == "propose":
+        return Scope.LEADER
+    request = call.request
+    if body == "query":
+        return Scope.MEMBER if request.query.consistency == _STALE else Scope.LEADER
+    if request.member_change.campaign or request.log_read.uncommitted:
         return Scope.NODE
     return _SCOPES.get(body, Scope.NODE)
 
@@ -70,6 +71,8 @@ class Route:
         #: Every connection begins with a hello, whose answer must name this cluster.
         self.checks_cluster = bool(self._urls or cluster_id)
         self.cluster_id = cluster_id.strip().lower()
+        #: Another connection may reach another member.
+        self.has_choice = len(given) > 1 or bool(self._urls)
         self.leader = 0
         self._term = 0
         # By member id: the URL that it advertises, and the endpoint at which it answered last.
@@ -97,11 +100,6 @@ class Route:
     def spare_tries(self) -> int:
         """Connections that are worth trying beyond one for each endpoint."""
         return _LOAD_BALANCER_TRIES * len(self._urls)
-
-    @property
-    def has_choice(self) -> bool:
-        """Whether another connection may reach another member."""
-        return len(self.given) > 1 or bool(self._urls)
 
     def pick(self, scope: Scope, failures: Mapping[str, int] | None = None) -> str:
         """Return the endpoint for a request; ``failures`` counts those of its earlier attempts."""

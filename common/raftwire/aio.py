@@ -113,9 +113,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         """
         self._own()
         self._end_waits()
-        links, self._links = self._links, {}
-        for link in links.values():
-            link.close()
+        self._links = {}
         # Transports close in the next turn of the loop.
         await asyncio.sleep(0)
 
@@ -179,13 +177,13 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         now, scope = monotonic(), scope_of(call)
         deadline = now + timeout
         attempts: Attempts | None = None
+        waits.check()
         while True:
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
             link = self._link_to(endpoint, now)
             channel = link.channel
             link.users += 1
             try:
-                waits.check()
                 if not (link.writable and channel.prepare(call, now)):
                     connect_by = self._connect_by(deadline + GRACE_S, attempts)
                     await link.prepare(call, connect_by, deadline, waits)
@@ -193,9 +191,17 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                 request_id = channel.send(call.request, deadline - now, no_forward=self.no_forward)
                 link.flush_soon()
                 patience = self._patience(call, scope, timeout, attempts)
-                response = await _receive(
-                    link, call, request_id, deadline + GRACE_S, patience, now, waits
-                )
+                if waits is self._waits:
+                    # The short way, for most calls: `aclose` ends their wait by closing the link.
+                    try:
+                        found = await link.expect(request_id, deadline + GRACE_S, patience, now)
+                    finally:
+                        link.forget(request_id)
+                    response = found if type(found) is Response else _absent(link, call, found)
+                else:
+                    response = await _receive(
+                        link, call, request_id, deadline + GRACE_S, patience, now, waits
+                    )
                 if response is None:
                     raise timed_out(call, timeout)
                 result: T = self._result(call, response, channel)
@@ -220,6 +226,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
 
     async def _poll(self, poll: Poll, waits: Waits) -> Any:
         call, endpoint, since = poll.call, self._route.pick(Scope.LEADER), monotonic()
+        waits.check()
         links = (self._link_to(endpoint, since, number) for number in count())
         link = next(link for link in links if link.users < _POLLS_PER_LINK_MAX)
         channel, patience, request_id = link.channel, self._stream_patience(), 0
@@ -257,7 +264,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
 
     def _new_link(self, endpoint: str, *, exclusive: bool = False) -> Link:
         unproven = self._route.is_unproven(endpoint)
-        return Link(self._channel(endpoint), unproven=unproven, exclusive=exclusive)
+        return Link(self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive)
 
     def _leave(self, link: Link) -> None:
         """Prefer other endpoints; through a load balancer, a new connection."""
@@ -405,6 +412,7 @@ async def _receive(
     inbox = link.inboxes.get(request_id)
     if inbox:
         return inbox.popleft()
+    found = None
     if not (link.channel.closed or waits.ended):
         answer = link.expect(request_id, deadline, patience, since)
         wake = partial(settle, answer)
@@ -414,14 +422,19 @@ async def _receive(
         finally:
             waits.wakers.discard(wake)
             link.forget(request_id)
-        if isinstance(found, AdminError):
-            raise abandoned(call, found)
-        if found is not None:
+        if isinstance(found, Response):
             return found
         if inbox:
             return inbox.popleft()
     if waits.ended:
         raise cancelled(unknown=call.writes)
+    return _absent(link, call, found)
+
+
+def _absent(link: Link, call: Call[Any], found: object) -> Response | None:
+    """Raise why a request has no answer; return None if only its time is up."""
+    if isinstance(found, AdminError):
+        raise abandoned(call, found)
     if link.channel.closed:
         raise link.channel.lost(call, sent=True)
     return None
