@@ -22,7 +22,7 @@ from threading import Event
 from types import FrameType
 
 from tests.simulation.campaign import git_commit
-from tests.torture import disks, power, spaces
+from tests.torture import disks, outside, power, spaces
 from tests.torture.faults import Fault
 from tests.torture.kinds import KINDS
 from tests.torture.round import Round
@@ -36,23 +36,30 @@ def main(arguments: list[str] | None = None) -> int:
     kinds = sorted({kind.kind for kind in every})
     parser = argparse.ArgumentParser(prog="python -m tests.torture", description=__doc__)
     parser.add_argument(
-        "--minutes", type=float, default=float(os.environ.get("MINUTES", "2")),
+        "--minutes",
+        type=float,
+        default=float(os.environ.get("MINUTES", "2")),
         help="of faults; what it takes to begin and judge rounds comes on top, about a quarter",
-    )  # fmt: skip
+    )
     parser.add_argument("--seed", type=int, default=int(time.time()), help="of the first round")
     parser.add_argument("--round", type=float, default=45.0, help="seconds of faults in a round")
     parser.add_argument("--faults", default="all", help=f"a list of: {', '.join(kinds)}")
     parser.add_argument(
-        "--mode", choices=("auto", "loopback", "namespaces", "power"), default="auto",
+        "--mode",
+        choices=("auto", "loopback", "namespaces", "remote", "power"),
+        default="auto",
         help="where a round runs; auto: in turn on loopback, in network namespaces, with clocks "
-        "that jump and with disks that forget, as far as this machine can",
-    )  # fmt: skip
+        "that jump, with clients on another host (remote) and "
+        "with disks that forget, as far as this machine can",
+    )
     parser.add_argument("--failures", type=int, default=3, help="stop after so many")
     parser.add_argument("--quiet", action="store_true", help="tell only what came of it")
     parser.add_argument(
-        "--folder", type=Path, default=Path("torture-run"),
+        "--folder",
+        type=Path,
+        default=Path("torture-run"),
         help="where summaries go, and what is left of rounds that fail",
-    )  # fmt: skip
+    )
     options = parser.parse_args(arguments)
     names = kinds if options.faults == "all" else options.faults.split(",")
     if unknown := set(names) - set(kinds):
@@ -85,6 +92,7 @@ def main(arguments: list[str] | None = None) -> int:
             make, chosen = offered[seed % len(offered)]
             remains = options.folder / f"failed-{seed}"
             one = Round(seed, min(options.round, max(5.0, left)), chosen, tell, make, remains, stop)
+            one.jobs = True
             try:
                 run.tally.add(one.run())
             except Exception as error:
@@ -112,7 +120,7 @@ def stages(
     Says what the machine lacks for the others.
     """
     no_spaces, no_power = spaces.missing(), power.missing()
-    if mode in ("auto", "namespaces"):
+    if mode in ("auto", "namespaces", "remote"):
         if no_spaces:
             print(f"no network namespaces: {no_spaces}")
         for words in disks.unavailable():
@@ -126,6 +134,7 @@ def stages(
         there += [
             ("namespaces", "", spaces.SpaceScene, spaces.kinds()),
             ("namespaces", "clock", spaces.ClockScene, spaces.clock_kinds()),
+            ("remote", "", outside.RemoteScene, outside.kinds()),
         ]
     if not no_power:
         there.append(("power", "power", power.PowerScene, power.kinds()))

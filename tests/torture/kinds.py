@@ -5,11 +5,11 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Final
 
-from tests.torture import faults, membership
+from tests.torture import faults, membership, tolerance
 
 KINDS: Final[tuple[type[faults.Fault], ...]] = tuple(
     kind
-    for module in (faults, membership)
+    for module in (faults, membership, tolerance)
     for kind in vars(module).values()
     if isinstance(kind, type)
     and issubclass(kind, faults.Fault)

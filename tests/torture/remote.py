@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 
 from raftwire import AdminError, Client, Code
 from raftwire._attempts import connection_lost, read_answer, timed_out
-from raftwire.admin import Call, Whole
-from raftwire.errors import WireError
-from raftwire.lock import LockLost
+from raftwire._route import Scope
+from raftwire.admin import Call
+from raftwire.errors import LockLost, WireError
+from raftwire.kv import KvQuery
 from tests.harness.checkers import KvModel, Violation
 from tests.harness.etcd import answered, asked
 from tests.harness.processes import Threads
@@ -28,8 +29,8 @@ Sockets = Callable[[], list[str]]
 Connect = Callable[..., Client]
 
 
-class RemoteClient(Client):
-    """A client that reaches the nodes of these admin sockets through their client ports."""
+class JsonClient(Client):
+    """A client that reaches the nodes of these admin sockets by etcd's JSON API."""
 
     def __init__(
         self, reach: Callable[[str], socket.socket], sockets: Sequence[str], **options: Any
@@ -37,20 +38,40 @@ class RemoteClient(Client):
         self._reach = reach
         super().__init__(sockets, **options)
 
-    def call(self, call: Call[T] | Whole[T], timeout: float | None = None) -> T:
-        """Send a request; a write is never repeated, for etcd's API has no client keys."""
-        if isinstance(call, Call):
-            call = call._replace(repeatable=not call.writes)
-        answer: T = super().call(call, timeout)
-        return answer
+    def _call(self, call, waits, timeout):
+        """Send a request; a write is never repeated, for etcd's API has no idempotency keys."""
+        request = call.request
+        if call.body == "query" and KvQuery.FromString(request.query.data).HasField("claims"):
+            raise AdminError(Code.REFUSED, "etcd's API has no query for claims")
+        return super()._call(call._replace(repeatable=not call.writes), waits, timeout)
 
-    def _open(self, call: Call[T], timeout: float | None) -> HTTPResponse:
+    def _ask(self, endpoint, call, scope, waits, deadline, timeout, attempts):
+        return next(self._answers(endpoint, call, timeout))
+
+    def _poll(self, poll, waits):
+        """Watch for a short time only, since nothing can interrupt it."""
+        waits.check()
+        endpoint, seconds = self._route.pick(Scope.MEMBER), min(max(poll.left(), 0.01), 0.2)
+        try:
+            return next(filter(poll.wanted, self._answers(endpoint, poll.call, seconds)))
+        except AdminError as error:
+            if error.code != Code.TIMEOUT:
+                raise
+            return None
+
+    def _items_of(self, endpoint, stream, reading, waits):
+        for answer in self._answers(endpoint, stream.call, reading.timeout):
+            reading.answered()
+            yield from stream.take(answer)
+            reading.delivered()
+
+    def _open(self, endpoint: str, call: Call[T], timeout: float | None) -> HTTPResponse:
         path, body = asked(call.request)
         connection = HTTPConnection("localhost")
         try:
-            connection.sock = self._reach(self._path)
+            connection.sock = self._reach(endpoint)
         except (OSError, LookupError):
-            raise connection_lost(call, self._path, sent=False) from None
+            raise connection_lost(call, endpoint, sent=False) from None
         connection.sock.settimeout(timeout)
         connection.request("POST", f"/v3/{path}", json.dumps(body), {"Connection": "close"})
         answer = connection.getresponse()
@@ -61,12 +82,9 @@ class RemoteClient(Client):
             raise AdminError(Code.OVERLOADED if answer.status == 429 else Code.REFUSED, told)
         return answer
 
-    def _ask(self, call: Call[T], deadline: float, timeout: float) -> T:
-        return next(self._answers(call, timeout))
-
-    def _answers(self, call: Call[T], timeout: float | None) -> Iterator[T]:
+    def _answers(self, endpoint: str, call: Call[T], timeout: float | None) -> Iterator[T]:
         try:
-            with self._open(call, timeout) as answer:
+            with self._open(endpoint, call, timeout) as answer:
                 for line in answer:
                     found = json.loads(line)
                     found = found.get("result", found)
@@ -79,7 +97,7 @@ class RemoteClient(Client):
             raise timed_out(call, timeout or 0) from None
         except (OSError, HTTPException, ValueError):
             pass
-        raise connection_lost(call, self._path)
+        raise connection_lost(call, endpoint)
 
 
 class Visitors(Threads):
@@ -88,7 +106,7 @@ class Visitors(Threads):
     def __init__(self, sockets: Sockets, seed: object, remote: Connect, clients: int = 1) -> None:
         self.failures: list[BaseException] = []
         """Unexpected errors of the clients."""
-        self._sockets, self._connects = sockets, (Client, remote)
+        self._sockets, self._connect = sockets, remote
         super().__init__(partial(self._run, random.Random(f"{seed} {n}")) for n in range(clients))
 
     def _run(self, rng: random.Random) -> None:
@@ -96,7 +114,7 @@ class Visitors(Threads):
             sockets = self._sockets()
             rng.shuffle(sockets)
             try:
-                with rng.choice(self._connects)(sockets, timeout=3.0) as client:
+                with self._connect(sockets, timeout=3.0) as client:
                     self._visit(client, rng)
             except (WireError, LockLost, TimeoutError):
                 pass  # Continue with another member.

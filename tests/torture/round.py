@@ -6,7 +6,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -19,6 +19,7 @@ from tests.harness.processes import DEADLINE, wait_for
 from tests.torture import remains
 from tests.torture.faults import Fault
 from tests.torture.holders import Holders, check_holds
+from tests.torture.jobs import Jobs
 from tests.torture.judge import check_by_search, check_with_log
 from tests.torture.kinds import KINDS
 from tests.torture.recovery import STAMP, Recovery, events, linked_at, timeline
@@ -44,6 +45,7 @@ class Round:
         keep: Where the remains go if it fails; None: nowhere.
         stop: Once set, the faults end early; what there was of them is judged.
         tally: What was done; to be counted only when `run` has returned.
+        jobs: Also run commands under ``raftctl lock``, and signal them.
     """
 
     seed: int
@@ -54,6 +56,7 @@ class Round:
     keep: Path | None = None
     stop: Event = field(default_factory=Event)
     tally: Tally = field(default_factory=Tally)
+    jobs: bool = False
 
     def __post_init__(self) -> None:
         self._told: list[str] = []
@@ -104,7 +107,13 @@ class Round:
             Workload(scene.sockets, self.seed, scene.remote, 2 * self.size) as workload,
             Holders(scene.sockets, self.seed, scene.remote, 3) as holders,
             Watcher(scene.sockets, self.seed, scene.remote) as watcher,
+            ExitStack() as stack,
         ):
+            witnesses = scene.witnesses(self.seed)
+            if self.jobs:
+                witnesses.append(Jobs(scene, self.seed))
+            for witness in witnesses:
+                stack.enter_context(witness)
             self._workload, self._collector = workload, collector
             scene.read_log = collector.catch_up
             began = time.monotonic()
@@ -114,6 +123,9 @@ class Round:
                 # What ends the round kills too, and nobody looks at what comes of that.
                 self.tally.deaths = scene.deaths
                 self._calm(scene, workload)
+                stack.close()
+                for witness in witnesses:
+                    witness.check(self.tally)
                 holders.__exit__()
                 workload.stop()
                 if failures := workload.failures + holders.failures + watcher.failures:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import shutil
 import signal
 import socket
+import sys
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -20,9 +23,11 @@ from raftwire.proto.admin_pb2 import StatusReply
 from tests.harness.checkers import Violation
 from tests.harness.processes import DEADLINE, Cluster, Node, wait_for
 from tests.torture.proxy import Proxies
-from tests.torture.remote import RemoteClient
+from tests.torture.remote import JsonClient
 
 YEAR = 365 * 24 * 3600.0
+
+RAFTCTL = [sys.executable, "-m", "raftctl"]
 
 GUARD = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
 """Daemons do not outlive whoever tortures them, even if that is killed."""
@@ -40,8 +45,9 @@ class TorturedNode(Node):
         """Start it, or start it again."""
         own = self.prefix
         self.prefix = [*GUARD, *own]
-        port = f"127.0.0.1:{self.client_port}"
-        super().start("--client-listen", port, "--insecure-clients", *more)
+        if "--client-listen" not in self.arguments:
+            more = ("--client-listen", f"127.0.0.1:{self.client_port}", "--insecure-clients", *more)
+        super().start(*more)
         self.prefix = own
         # The kernel shares the processors between sessions first, and this is a session of its own.
         # Somewhat nice when we are: as nice as 15 says, and on a busy machine it would never elect.
@@ -102,6 +108,7 @@ class Scene(Cluster):
 
     def __init__(self, size: int, rng: random.Random, *options: str) -> None:
         self.rng = rng
+        self._visits = itertools.count()
         self.network = self.open_network()
         self.down: set[int] = set()
         """Nodes that are meant not to run now."""
@@ -169,8 +176,23 @@ class Scene(Cluster):
     # --- clients on other hosts ---------------------------------------------------------------
 
     def remote(self, sockets: list[str], **options: Any) -> Client:
-        """Return a client that uses the client ports of these nodes."""
-        return RemoteClient(self.reach, sockets, **options)
+        """Return a client of the nodes with these admin sockets, by each way in, in turn."""
+        ways = (Client, partial(JsonClient, self.reach), Client, self.by_url)
+        return ways[next(self._visits) % len(ways)](sockets, **options)
+
+    def by_url(self, sockets: list[str], **options: Any) -> Client:
+        """Return a client that sends raftwire's frames to the client ports of these nodes."""
+        nodes = filter(None, (self.nodes.get(int(Path(path).stem)) for path in sockets))
+        return Client([f"http://127.0.0.1:{node.client_port}" for node in nodes], **options)
+
+    def witnesses(self, seed: int) -> list[Any]:
+        """Return further clients; each is a context manager with ``check(tally)``."""
+        return []
+
+    def raftctl(self) -> list[str]:
+        """Return the command line of raftctl for some of the nodes."""
+        chosen = random.sample(sockets := self.sockets(), random.choice((1, len(sockets))))
+        return [*RAFTCTL, *(word for path in chosen for word in ("-s", path))]
 
     def reach(self, path: str) -> socket.socket:
         """Connect to the client port of the node with this admin socket."""

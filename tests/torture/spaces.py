@@ -15,9 +15,11 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from raftwire import Client, InProcess
 from tests.harness.processes import Node
 from tests.torture import disks
 from tests.torture.faults import Fault, Random
@@ -77,6 +79,11 @@ class Spaces:
     def space(self, name: object) -> str:
         """Return the name of a host's namespace."""
         return f"{self._name}-{name}"
+
+    def enter(self, name: object) -> None:
+        """Move this thread, and the threads that it starts, to a host."""
+        with open(f"/run/netns/{self.space(name)}") as host:
+            assert ctypes.CDLL(None).setns(host.fileno(), 0) == 0, f"there is no way into {name}"
 
     def _make(self, name: object) -> None:
         _ip("netns", "add", self.space(name))
@@ -170,12 +177,13 @@ class SpaceScene(Scene):
 
     where = "namespaces"
     clocks = False
+    security: tuple[str, ...] = ("--insecure-peers",)
 
     def __init__(self, size: int, rng: random.Random, *options: str) -> None:
         self.spaces = Spaces()
         self.disks = disks.Disks(self.clocks)
         try:
-            super().__init__(size, rng, *options, "--insecure-peers")
+            super().__init__(size, rng, *options, *self.security)
         except BaseException:
             self.spaces.close()
             raise
@@ -196,13 +204,23 @@ class SpaceScene(Scene):
 
     def reach(self, path: str) -> socket.socket:
         """Connect on the node's own host: a socket stays where it was made."""
-        libc, there = ctypes.CDLL(None), self.spaces.space(Path(path).stem)
-        with open("/proc/thread-self/ns/net") as here, open(f"/run/netns/{there}") as host:
-            assert libc.setns(host.fileno(), 0) == 0, f"there is no way into {there}"
+        with open("/proc/thread-self/ns/net") as here:
+            self.spaces.enter(Path(path).stem)
             try:
                 return super().reach(path)
             finally:
-                libc.setns(here.fileno(), 0)
+                ctypes.CDLL(None).setns(here.fileno(), 0)
+
+    def by_url(self, sockets: list[str], **options: Any) -> Client:
+        """Return a client of the client ports, which listen on each host's own loopback."""
+
+        def connect(path: str) -> socket.socket:
+            try:
+                return self.reach(path)
+            except LookupError:
+                raise ConnectionRefusedError from None
+
+        return Client([InProcess(path, partial(connect, path)) for path in sockets], **options)
 
     def close(self) -> None:
         """Kill every node, and remove hosts and disks."""

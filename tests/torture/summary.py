@@ -49,6 +49,12 @@ class Tally:
     """Changes that a watcher saw, each once and in order."""
     holds: int = 0
     """How often a client held the lock."""
+    jobs: int = 0
+    """Commands of ``raftctl lock`` that ran, no two at a time."""
+    job_endings: Counter[str] = field(default_factory=Counter)
+    """What was done to raftctl while its command ran."""
+    kept_seconds: float = 0.0
+    """How long clients on another host kept their locks through the faults."""
     compared: int = 0
     """Entries compared between nodes."""
     recoveries: list[Recovery] = field(default_factory=list)
@@ -86,6 +92,10 @@ class Tally:
             f"{self.partial_logs} in part; order by search: {self.keys_explained} keys explained, "
             f"{self.keys_given_up} given up; {self.compared} entries compared between nodes"
         )
+        if self.jobs:
+            yield f"{self.jobs} jobs under a lock, no two at once: {_listed(self.job_endings)}"
+        if self.kept_seconds:
+            yield f"locks of remote clients held for {self.kept_seconds:.0f} s, none lost"
         yield from self._recovery_lines()
 
     def _recovery_lines(self) -> Iterator[str]:

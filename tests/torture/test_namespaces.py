@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.torture import spaces
+from tests.torture import outside, spaces
 from tests.torture.round import Round
 
 _WHY_NOT = spaces.missing()
@@ -17,3 +17,12 @@ def test_hosts_of_their_own_with_failing_disks() -> None:
     for line in tally.lines():
         print(line)
     assert tally.faults.total() > 0, "no fault provably happened"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(_WHY_NOT), reason=_WHY_NOT)
+def test_clients_on_another_host_with_dropped_packets() -> None:
+    tally = Round(8, 60.0, outside.kinds(), tell=print, make=outside.RemoteScene, jobs=True).run()
+    print(*tally.lines(), sep="\n")
+    assert tally.faults.total() > 0, "no fault provably happened"
+    assert tally.kept_seconds > 60
