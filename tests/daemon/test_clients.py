@@ -3,38 +3,47 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
+import pickle
 import socket
-from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import Any, assert_type
+from typing import Any, assert_type, get_type_hints
 
 import pytest
 import uvloop
+from google.protobuf.json_format import MessageToDict
 
-from raftwire import AdminError, AsyncClient, Client, Code
+from raftwire import AdminError, AsyncClient, AsyncKv, Client, Code, Kv, kv
 from raftwire.errors import Outcome
-from raftwire.kv import KeyValue
+from raftwire.kv import KeyValue, KvResult
 from raftwire.proto.admin_pb2 import StatusReply
-from tests.harness.processes import Cluster
+from raftwire.streams import AsyncItems, Items
+from tests.harness.remote import TlsCluster
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 @pytest.fixture(scope="module")
-def sockets() -> Iterator[list[str]]:
-    """Return the sockets of three nodes that run the key-value state machine."""
-    with Cluster(3, "--state-machine", "kv") as cluster:
+def cluster():
+    with TlsCluster(3, "--state-machine", "kv") as cluster:
         cluster.start()
-        cluster.settle()
-        yield [str(node.socket) for node in cluster.nodes.values()]
+        yield cluster
+
+
+@pytest.fixture(params=["unix", "tls"])
+def way(cluster, request):
+    with cluster.client() as client:
+        client.kv.delete("", prefix=True)
+    return cluster.by(request.param)
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_a_thousand_puts_at_once_succeed(sockets: list[str], run: Run) -> None:
+def test_a_thousand_puts_at_once_succeed(way, run: Run) -> None:
     async def main() -> None:
-        async with AsyncClient(sockets) as client:
+        async with way.client(AsyncClient) as client:
             await asyncio.gather(*(client.kv.put(f"burst/{n}", "x") for n in range(1000)))
             assert await client.kv.count("burst/") == 1000
             async for entry in client.log_read(last=1):
@@ -43,8 +52,8 @@ def test_a_thousand_puts_at_once_succeed(sockets: list[str], run: Run) -> None:
     run(main())
 
 
-def test_a_client_serves_one_event_loop_after_another(sockets: list[str]) -> None:
-    client = AsyncClient(sockets[0])
+def test_a_client_serves_one_event_loop_after_another(way) -> None:
+    client = way.client(AsyncClient, 1)
 
     async def status() -> int:
         return (await client.status()).id
@@ -53,18 +62,20 @@ def test_a_client_serves_one_event_loop_after_another(sockets: list[str]) -> Non
 
 
 @pytest.mark.parametrize("kind", ["blocking", "asyncio"])
-def test_after_a_fork_parent_and_child_get_their_own_answers(sockets: list[str], kind: str) -> None:
+def test_after_a_fork_parent_and_child_get_their_own_answers(way, kind: str) -> None:
     """As in a web server that loads the application before it forks its workers."""
+    with way.client(Client) as first:
+        start = first.kv.put("start", "").revision
     if kind == "blocking":
-        blocking = Client(sockets[0])
+        blocking = way.client(Client, 1)
         read: Callable[[str], KeyValue | None] = blocking.kv.get
         write: Callable[[str, str], object] = blocking.kv.put
-        following = blocking.kv.watch("fork/", prefix=True, start_revision=1)
+        following = blocking.kv.watch("fork/", prefix=True, start_revision=start)
     else:
-        client, loop = AsyncClient(sockets[0]), asyncio.new_event_loop()
+        client, loop = way.client(AsyncClient, 1), asyncio.new_event_loop()
         read = lambda key: loop.run_until_complete(client.kv.get(key))  # noqa: E731
         write = lambda key, value: loop.run_until_complete(client.kv.put(key, value))  # noqa: E731
-        following = Client(sockets[0]).kv.watch("fork/", prefix=True, start_revision=1)
+        following = way.client(Client, 1).kv.watch("fork/", prefix=True, start_revision=start)
     names = [f"fork/{n}" for n in range(4)]
     for name in names:
         write(name, name)
@@ -91,16 +102,16 @@ def test_after_a_fork_parent_and_child_get_their_own_answers(sockets: list[str],
     assert [os.waitpid(child, 0)[1] for child in children] == [0, 0, 0]
 
 
-def test_threads_share_a_client(sockets: list[str]) -> None:
-    with Client(sockets) as client, ThreadPoolExecutor(8) as threads:
+def test_threads_share_a_client(way) -> None:
+    with way.client(Client) as client, ThreadPoolExecutor(8) as threads:
         names = [f"thread/{n}" for n in range(200)]
         list(threads.map(lambda name: client.kv.put(name, name), names))
         found = list(threads.map(client.kv.get, names))
     assert [pair.value.decode() for pair in found if pair] == names
 
 
-def test_reading_a_range_and_watching_from_there_misses_nothing(sockets: list[str]) -> None:
-    with Client(sockets) as client:
+def test_reading_a_range_and_watching_from_there_misses_nothing(way) -> None:
+    with way.client(Client) as client:
         client.kv.put("range/0", "first")
         client.kv.put("range/1", "first")
         pairs = client.kv.range("range/")
@@ -118,10 +129,10 @@ def test_reading_a_range_and_watching_from_there_misses_nothing(sockets: list[st
         assert absent.revision == change.kv.mod_revision
 
 
-@pytest.mark.parametrize("size", [1_100_000, 5_000_000, 9_000_000])
-def test_only_the_value_that_is_too_large_is_refused(sockets: list[str], size: int) -> None:
+@pytest.mark.parametrize("size", [2_200_000, 5_000_000, 9_000_000])
+def test_only_the_value_that_is_too_large_is_refused(way, size: int) -> None:
     async def main() -> list[Any]:
-        async with AsyncClient(sockets[0]) as client:
+        async with way.client(AsyncClient, 1) as client:
             values = [b"x"] * 50 + [bytes(size)] + [b"x"] * 50
             puts = (client.kv.put(f"large/{n}", value) for n, value in enumerate(values))
             return list(await asyncio.gather(*puts, return_exceptions=True))
@@ -132,7 +143,7 @@ def test_only_the_value_that_is_too_large_is_refused(sockets: list[str], size: i
     assert (error.code, error.outcome) == (Code.TOO_LARGE, Outcome.NOT_APPLIED)
     assert error.details["limit"] == "max_entry_bytes"
     assert not [result for result in results if isinstance(result, BaseException)]
-    with Client(sockets[0]) as client, pytest.raises(AdminError, match="max_entry_bytes"):
+    with way.client(Client, 1) as client, pytest.raises(AdminError, match="max_entry_bytes"):
         client.kv.put("large", bytes(size))
 
 
@@ -170,15 +181,109 @@ def test_a_socket_that_another_user_may_have_put_there_gets_no_request(
     assert os.read(told, 100) == b"nothing"
 
 
-def test_the_types_of_methods_are_known(sockets: list[str]) -> None:
-    """mypy checks this; at run time it is one request by each client."""
+def test_the_types_of_methods_are_known(way) -> None:
+    assert inspect.signature(Client.status).return_annotation is StatusReply
+    assert get_type_hints(Client("s").kv.get)["return"] == KeyValue | None
+    assert get_type_hints(Kv.delete)["return"] is KvResult
+    assert get_type_hints(Kv.range)["return"] == Items[KeyValue]
+    assert get_type_hints(AsyncKv.range)["return"] == AsyncItems[KeyValue]
+    assert inspect.iscoroutinefunction(AsyncKv.put)
+    assert not inspect.iscoroutinefunction(Kv.put)
+    with pytest.raises(TypeError, match=r"^grant\(\) missing"):
+        Client("s").kv.grant()
 
     async def main() -> None:
-        async with AsyncClient(sockets) as client:
+        async with way.client(AsyncClient) as client:
             assert_type(await client.status(timeout=5), StatusReply)
             assert_type([pair async for pair in client.kv.range("a")], list[KeyValue])
 
     asyncio.run(main())
-    with Client(sockets) as client:
+    with way.client(Client) as client:
         assert_type(client.status(cluster=True), StatusReply)
         assert_type(client.kv.get("a"), KeyValue | None)
+
+
+def test_a_delete_of_any_size(cluster):
+    count, seen = 10_500, []
+    with cluster.by("tls").client(Client, timeout=60) as client:
+        for start in range(0, count, 500):
+            client.kv.txn(success=[kv.put(b"big/%05d" % n, "") for n in range(start, start + 500)])
+        client.kv.put("big0", "after the range")
+        for atomic in ({"atomic": True}, {"prev": True}):
+            with pytest.raises(AdminError, match="more than 10000 keys"):
+                client.kv.delete("big/", prefix=True, **atomic)
+
+        def fail_midway(deleted):
+            client.close()
+
+        with pytest.raises(AdminError, match="1000 keys were deleted before") as caught:
+            client.kv.delete("big/", prefix=True, progress=fail_midway)
+        assert (caught.value.outcome, caught.value.details["deleted"]) == (Outcome.UNKNOWN, "1000")
+        assert client.kv.count("big/") == count - 1000
+        client.kv.txn(success=[kv.put(b"big/x%d" % n, "") for n in range(600)])
+
+        result = client.kv.delete_range("big/", progress=seen.append, idempotency_key="once")
+        assert result.deleted == seen[-1] == count - 400
+        assert len(result.parts) == len(seen) > 1
+        assert [pair.key for pair in client.kv.range("big")] == [b"big0"]
+        client.kv.put("big/later", "")
+        assert client.kv.delete_range("big/", idempotency_key="once").deleted == 0
+        assert not client.kv.delete_range("big/").parts
+
+
+def test_reads_at_a_revision(way):
+    with way.client(Client) as client:
+        then = client.kv.txn(success=[kv.put(f"old/{n}", "then") for n in range(5)]).revision
+        client.kv.delete("old/1")
+        client.kv.put("old/2", "now")
+        client.kv.put("old/9", "now")
+        assert client.kv.get("old/1", rev=then).value == b"then"
+        assert client.kv.get("old/9", rev=then) is None
+        pairs = client.kv.range("old/", rev=then, page=2)
+        assert [pair.value for pair in pairs] == [b"then"] * 5
+        assert pairs.revision == then
+        assert client.kv.count("old/", rev=then) == 5
+        with pytest.raises(AdminError, match="REFUSED"):
+            client.kv.get("old/1", rev=then + 1000)
+
+
+def test_a_call_names_its_state_machine(way):
+    with way.client(Client) as client:
+        client.propose(b"no command of kv", state_machine="log")
+        [many] = client.propose_many([b"nor this"], state_machine="log")
+        assert many.error is None
+        client.propose(kv.put("named", "yes"), state_machine="kv")
+        found = kv.read_query(client.query(kv.get("named"), state_machine="kv").result)
+        assert found.kvs[0].value == b"yes"
+        with pytest.raises(AdminError, match="nosuch"):
+            client.propose(b"x", state_machine="nosuch")
+
+
+def test_results_have_the_forms_of_both_releases(way):
+    with way.client(Client) as client:
+        first = client.kv.put("form", "1", prev=True)
+        assert not first.prev
+        assert not first.HasField("prev")
+        second = client.kv.put("form", "2", prev=True)
+        assert second.prev.value == second.prev[0].value == b"1"
+        assert second.HasField("prev")
+        assert isinstance(second, KvResult)
+        assert second == KvResult.FromString(second.SerializeToString())
+        assert pickle.loads(pickle.dumps(second)).prev.value == b"1"
+        assert MessageToDict(second)["prev"][0]["version"] == "1"
+        failed = client.kv.cas("form", "3", expect_absent=True)
+        assert (failed.succeeded, failed.current.value) == (False, b"2")
+        assert not client.kv.cas("form", None, expect_value="2").HasField("current")
+        swap = kv.KvCommand(cas=kv.KvCompareAndSwap(key=b"form", absent=True, put=b"4"))
+        assert kv.read_result(client.propose(swap.SerializeToString()).result).current.value == b"4"
+        delete = kv.KvCommand(delete=kv.KvDelete(key=b"form", prev_kv=True))
+        assert kv.read_result(client.propose(delete.SerializeToString()).result).prev.value == b"4"
+
+
+def test_the_timeout_of_a_watch_counts_from_its_last_change(way):
+    with way.client(Client) as client, ThreadPoolExecutor() as threads:
+        waiting = threads.submit(list, client.kv.watch("quiet", timeout=0.5))
+        while not waiting.done():
+            client.kv.put("busy", "")
+            wait([waiting], 0.05)
+        assert waiting.exception().code is Code.TIMEOUT

@@ -28,6 +28,7 @@ from raftwire.errors import AdminError, Code, LocalError, Outcome
 from raftwire.frame import encode_frame
 from raftwire.proto import admin_pb2 as pb, kv_pb2
 from tests.harness.fake_node import FakeConnection, FakeNode, Handler
+from tests.unit.raftwire.fake_port import FakeCertificates, FakePort
 
 
 class Facing(Protocol):
@@ -117,23 +118,42 @@ def attribute(client: object, path: str) -> Callable[..., Any]:
 Make = Callable[..., Facing]
 
 
-@pytest.fixture(params=[Blocking, Asyncio, Uvloop])
-def make(request: pytest.FixtureRequest) -> Iterator[Make]:
+@pytest.fixture(scope="module")
+def tls(tmp_path_factory):
+    return FakeCertificates(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture(
+    params=[
+        (Blocking, "unix"),
+        (Asyncio, "unix"),
+        (Uvloop, "unix"),
+        (Blocking, "tls"),
+        (Uvloop, "tls"),
+    ],
+    ids=lambda pair: f"{pair[0].__name__}-{pair[1]}",
+)
+def make(request: pytest.FixtureRequest, tls) -> Iterator[Make]:
     made: list[Facing] = []
+    kind, transport = request.param
 
     def build(*sockets: str, **options: Any) -> Facing:
-        made.append(request.param(*sockets, **options))
+        made.append(kind(*sockets, cacert=tls.ca, discover=False, **options))
         return made[-1]
 
+    build.tls = tls if transport == "tls" else None
     yield build
     for facing in made:
         facing.close()
 
 
 @pytest.fixture
-def node() -> Iterator[Callable[[Handler], FakeNode]]:
+def node(request) -> Iterator[Callable[[Handler], FakeNode]]:
+    tls = request.getfixturevalue("make").tls if "make" in request.fixturenames else None
     with ExitStack() as stack:
-        yield lambda handler: stack.enter_context(FakeNode(handler))
+        yield lambda handler: stack.enter_context(
+            FakeNode(handler) if tls is None else FakePort(handler, tls)
+        )
 
 
 Node = Callable[[Handler], FakeNode]
@@ -436,6 +456,54 @@ def test_after_not_leader_the_next_socket_is_used(make: Make, node: Node) -> Non
     assert len(one.requests) == 1
 
 
+def frozen(request: Request, connection: FakeConnection) -> bool:
+    """Read nothing more until the client has left."""
+    while connection.sock.recv(65536):
+        pass
+    return False
+
+
+def test_a_hung_node_is_left_within_the_timeout(make: Make, node: Node) -> None:
+    one, two = node(frozen), node(always(lambda: propose_reply(6)))
+    assert make(one.socket, two.socket, timeout=600)("propose", b"x", "key").index == 6
+    results = make(one.socket, two.socket, timeout=600)("propose_many", [(b"x", "key")])
+    assert results[0].reply.index == 6
+
+
+def test_a_write_without_a_key_stays_with_a_hung_node(make: Make, node: Node) -> None:
+    one, two = node(frozen), node(always(propose_reply))
+    client = make(one.socket, two.socket)
+    with pytest.raises(AdminError) as caught:
+        client("propose", b"x", timeout=0.6)
+    assert caught.value.outcome is Outcome.UNKNOWN
+    assert two.requests == []
+    assert client("propose", b"x").index == 1
+
+
+def test_a_slow_node_that_answers_pings_is_not_left(make: Make, node: Node) -> None:
+    if make.tls:
+        pytest.skip("the fake port answers pings itself")
+    held = []
+
+    def after_two_pings(request: Request, connection: FakeConnection) -> bool:
+        held.append(request)
+        if request.HasField("hello"):
+            connection.answer(request, Response(leader=1, hello=pb.HelloReply()))
+        if len(held) == 3:
+            connection.answer(held[0], propose_reply(7))
+        return True
+
+    one, two = node(after_two_pings), node(always(propose_reply))
+    assert make(one.socket, two.socket, timeout=600)("propose", b"x", "key").index == 7
+
+
+def test_a_removed_node_is_left(make: Make, node: Node) -> None:
+    one, two = node(always(lambda: refusal(Code.NOT_MEMBER))), node(always(propose_reply))
+    assert make(one.socket, two.socket)("propose", b"x").index == 1
+    with pytest.raises(AdminError, match="NOT_MEMBER"):
+        make(one.socket, timeout=600)("propose", b"x")
+
+
 # ---- many at once --------------------------------------------------------------------------------
 
 
@@ -493,6 +561,8 @@ def test_propose_many_continues_after_a_lost_connection(make: Make, node: Node) 
 
 
 def test_an_answer_is_read_when_a_later_request_cannot_be_written(make: Make, node: Node) -> None:
+    if make.tls:
+        pytest.skip("TCP drops what is not sent yet when it resets a connection")
     held: Queue[tuple[Request, FakeConnection]] = Queue()
 
     def hold(request: Request, connection: FakeConnection) -> bool:

@@ -1,0 +1,124 @@
+"""Every wait of the clients can be ended from another thread or task."""
+
+import asyncio
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from raftwire import AdminError, AsyncClient, Client, Code, Outcome, admin
+from tests.harness.fake_node import FakeNode
+from tests.harness.processes import DEADLINE, wait_for
+
+FOREVER = 3600
+
+
+def silent(request, connection):
+    return True
+
+
+def overloaded(request, connection):
+    error = AdminError(Code.OVERLOADED, "later", retry_after_ms=1_000_000)
+    connection.answer(request, admin.error_response(0, error))
+    return True
+
+
+WAITS = {
+    "read": (lambda client: client.kv.get("k"), Outcome.NOT_APPLIED),
+    "write": (lambda client: client.propose(b"x"), Outcome.UNKNOWN),
+    "keyed write": (lambda client: client.propose(b"x", "key"), Outcome.UNKNOWN),
+    "count": (lambda client: client.kv.count(), Outcome.NOT_APPLIED),
+    "range": (lambda client: client.kv.range(), Outcome.NOT_APPLIED),
+    "watch": (lambda client: client.kv.watch("k"), Outcome.NOT_APPLIED),
+    "snapshot": (lambda client: client.snapshot_save(print, allow_stale=True), Outcome.NOT_APPLIED),
+    "many": (lambda client: client.propose_many([b"x"] * 1000, inflight=2), Outcome.NOT_APPLIED),
+}
+
+
+def finish(result):
+    return list(result) if hasattr(result, "__next__") else result
+
+
+async def afinish(result):
+    return [item async for item in result] if hasattr(result, "__anext__") else await result
+
+
+@pytest.mark.parametrize("what", WAITS)
+def test_closing_a_client_ends_its_waits(what):
+    begin, outcome = WAITS[what]
+    with FakeNode(silent) as node, ThreadPoolExecutor() as threads:
+        client = Client(node.socket, timeout=FOREVER)
+        waiting = threads.submit(lambda: finish(begin(client)))
+        wait_for("the request", lambda: node.requests)
+        client.close()
+        error = waiting.exception(DEADLINE)
+    assert (error.code, error.outcome) == (Code.CANCELLED, outcome)
+
+
+@pytest.mark.parametrize("what", WAITS)
+def test_closing_an_asyncio_client_ends_its_waits(what):
+    begin, outcome = WAITS[what]
+
+    async def main(node):
+        client = AsyncClient(node.socket, timeout=FOREVER)
+        waiting = asyncio.create_task(afinish(begin(client)))
+        await asyncio.to_thread(wait_for, "the request", lambda: node.requests)
+        await client.aclose()
+        await asyncio.wait_for(waiting, DEADLINE)
+
+    with FakeNode(silent) as node, pytest.raises(AdminError) as caught:
+        asyncio.run(main(node))
+    assert (caught.value.code, caught.value.outcome) == (Code.CANCELLED, outcome)
+
+
+def test_closing_ends_the_pause_between_attempts():
+    with FakeNode(overloaded) as node, ThreadPoolExecutor() as threads:
+        client = Client(node.socket, timeout=FOREVER)
+        waiting = threads.submit(client.propose, b"x")
+        wait_for("the refusal", lambda: client.last)
+        client.close()
+        error = waiting.exception(DEADLINE)
+    assert (error.code, error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+def test_closing_an_iterator_ends_it_in_another_thread():
+    with FakeNode(silent) as node, ThreadPoolExecutor() as threads:
+        changes = Client(node.socket).kv.watch("k")
+        waiting = threads.submit(list, changes)
+        wait_for("the request", lambda: node.requests)
+        changes.close()
+        assert waiting.result(DEADLINE) == []
+
+
+def test_closing_an_iterator_ends_it_in_another_task():
+    async def main(node):
+        changes = AsyncClient(node.socket).kv.watch("k")
+        waiting = asyncio.create_task(afinish(changes))
+        await asyncio.to_thread(wait_for, "the request", lambda: node.requests)
+        await changes.aclose()
+        return await asyncio.wait_for(waiting, DEADLINE)
+
+    with FakeNode(silent) as node:
+        assert asyncio.run(main(node)) == []
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_resolver_that_hangs_does_not_outlast_the_timeout(kind, monkeypatch):
+    over = threading.Event()
+
+    def hang(*_, **__):
+        over.wait()
+        raise socket.gaierror(socket.EAI_NONAME, "no such name")
+
+    async def ask(client):
+        try:
+            await client.status()
+        finally:
+            over.set()
+
+    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    client = kind("http://localhost:1", timeout=0.1)
+    with pytest.raises(AdminError, match="CONNECT"):
+        client.status() if kind is Client else asyncio.run(ask(client))
+    over.set()
