@@ -13,10 +13,11 @@ from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.conditions import Conditions
 from raftd.consensus.health import MemberStatus
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.versions import MemberVersion, Versions
+from raftd.consensus.versions import Versions
 from raftd.membership.addresses import AddressBook
 from raftd.membership.join import announce
 from raftd.membership.peer_requests import Relays
+from raftd.membership.sessions import JoinSession, PeerSession, Protocol1Session, RelayedRequests
 from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
 from raftd.storage.kvstore import StoreError
@@ -37,7 +38,6 @@ from raftwire.peer import (
     HelloReply,
     PeerFrame,
     RefusedByPeer,
-    Relay,
     TimelineFacts,
 )
 from raftwire.proto.peer_pb2 import Announce, SetAddr
@@ -66,20 +66,10 @@ class Snapshots(Protocol):
         """Return what receives a snapshot on a connection."""
 
 
-class Requests(Protocol):
-    """Serves the requests that one member passes on for its clients."""
-
-    def serve(self, relay: Relay) -> bool:
-        """Serve a request; False if it is malformed."""
-
-    def lost(self) -> None:
-        """End them: the connection is gone."""
-
-
 class RequestServer(Protocol):
     """What serves requests."""
 
-    def for_member(self, peer_id: int) -> Requests:
+    def for_member(self, peer_id: int) -> RelayedRequests:
         """Return what serves the requests that a member passes on over a new connection."""
 
 
@@ -146,7 +136,7 @@ class Peers:
         # Connections that another one of the same peer has replaced.
         self._former: dict[int, Connection] = {}
         # By member; they continue when another connection of the same process replaces theirs.
-        self.requests: dict[int, Requests] = {}
+        self.requests: dict[int, RelayedRequests] = {}
 
     def attach(
         self,
@@ -162,7 +152,7 @@ class Peers:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
         self.conditions = conditions
-        conditions.tell = self._tell  # type: ignore[attr-defined, unused-ignore]
+        conditions.tell = self._tell
         self.versions = versions
         self._request_server = requests
 
@@ -578,83 +568,6 @@ class Peers:
             frame.announce.CopyFrom(announce)
             self.send_frame(leader_id, frame)
         return True
-
-
-class PeerSession(Session):
-    """The frames of one member."""
-
-    def __init__(self, peers: Peers, peer_id: int, connection: Connection) -> None:
-        self._peers = peers
-        self._peer_id = peer_id
-        self._connection = connection
-
-    def frame(self, frame: PeerFrame) -> bool:
-        """Hand on all parts of a frame; False if one is malformed."""
-        peers, peer_id = self._peers, self._peer_id
-        peers.heard[peer_id] = peers.loop.time()
-        link = peers.outbound.link(peer_id)
-        if link is not None and not link.state.reachable:
-            link.speaks()
-        if messages := frame.messages:
-            peers.node.receive(peer_id, messages)
-            if len(frame.ListFields()) == 1:
-                return True
-        if frame.HasField("forward"):
-            peers.node.proposals.receive_forward(peer_id, frame.forward)
-        member = not peers.node.raft.ignores(peer_id)
-        if frame.HasField("refused") and member:
-            peers.node.proposals.receive_refusal(frame.refused)
-        fine = True
-        if frame.HasField("relay"):
-            fine &= peer_id in peers.requests and peers.requests[peer_id].serve(frame.relay)
-        if frame.HasField("relay_reply"):
-            reply = frame.relay_reply
-            fine &= peers.relays.answered(peer_id, reply.id, reply.response)
-        if frame.HasField("condition"):
-            peers.conditions.heard(peer_id, frame.condition)
-        if frame.HasField("support") and peer_id in peers.connections:
-            peers.versions.heard(peer_id, frame.support)
-        if frame.HasField("announce") and member:
-            fine &= peers.announced(frame.announce, direct=False)
-        return fine
-
-    def lost(self) -> None:
-        """The connection is gone."""
-        self._peers.lost(self._peer_id, self._connection)
-
-
-class Protocol1Session(PeerSession):
-    """The frames of a member with protocol 1, which two incompatible releases both announce.
-
-    Only the later one sends its condition, once a second. Until a process has done that, its frames
-    are dropped and its link sends no Raft messages, so that neither side misreads an entry.
-    """
-
-    def __init__(self, peers: Peers, hello: Hello, connection: Connection) -> None:
-        super().__init__(peers, hello.node_id, connection)
-        self._incarnation = hello.incarnation
-        peers.versions.connected(hello.node_id, MemberVersion(hello.version[:100], 1, 1))
-
-    def frame(self, frame: PeerFrame) -> bool:
-        """Hand on a frame, once the sender is vetted."""
-        if frame.HasField("condition"):
-            self._peers.vetted[self._peer_id] = self._incarnation
-        return not self._peers.is_vetted(self._peer_id, self._incarnation) or super().frame(frame)
-
-
-class JoinSession(Session):
-    """The frames of a node that waits to be added: it announces itself, always in the same way."""
-
-    def __init__(self, peers: Peers, peer_id: int) -> None:
-        self._peers = peers
-        self._announce = Announce(id=peer_id)
-
-    def frame(self, frame: PeerFrame) -> bool:
-        """Take an announcement."""
-        former, self._announce = self._announce, frame.announce
-        if former.id != frame.announce.id or former.addr not in ("", frame.announce.addr):
-            return False
-        return self._peers.announced(frame.announce, direct=True)
 
 
 def _is_number(host: str) -> bool:
