@@ -6,11 +6,9 @@ from typing import Any, Final, NamedTuple, Protocol
 from google.protobuf.message import Message
 
 from raftd.etcd import cluster, keys, leases, locks, watches
-from raftd.etcd.call import Backend, Call
+from raftd.etcd.call import Call
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
-
-ClientPort = Backend
 
 
 class Receiver(Protocol):

@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftd.etcd import errors
 from raftd.etcd.gateway import Gateway
+from raftd.state_machine.kv.commands import commands_in
 from raftd.web import server
 from raftwire import kv
 from raftwire.admin import Request, Response
+from raftwire.proto.kv_pb2 import KvCommand
 from tests.harness.checkers import Spec, Violation
 from tests.harness.etcd import answered, asked
 
@@ -42,6 +44,15 @@ async def _post(node: EngineNode, path: str, body: bytes) -> server.Answer:
     replied = node.port.member.loop.create_future()
     answer.reply = lambda found: replied.done() or replied.set_result(found)
     return await replied
+
+
+def _as_proposed(data: bytes) -> bytes:
+    """Return a command as the client port proposes it."""
+    command = KvCommand.FromString(data)
+    for step in commands_in(command):
+        if step.HasField("range"):
+            step.range.exact_count = True
+    return command.SerializeToString()
 
 
 class Remote:
@@ -120,7 +131,7 @@ class Remote:
         model, request = self._world.checker.model, Request()
         floor = len(model.revisions)
         request.propose.data = self._world.encode_op(kind, key, value, other)
-        self.sent[request.propose.data] = (kind, key, value, other)
+        self.sent[_as_proposed(request.propose.data)] = (kind, key, value, other)
         if kind == "grant":
             model.promised[key] = self._world.time + int(value) * LEASE_MS
         response = await self._ask(node, request)
