@@ -23,6 +23,7 @@ def _example(_level: int, name: str) -> Iterator[str]:
 GENERATORS: Final[dict[str, Callable[..., Iterator[str]]]] = {
     "example": _example,
     "value": tables.value,
+    "default": tables.default,
     "python": python.reference,
     "methods": python.methods,
     "description": commands.description,
@@ -87,9 +88,10 @@ def _generate(found: re.Match[str], level: int) -> str:
     if name not in GENERATORS:
         raise PageError(f"no generator {name!r}; there are {', '.join(GENERATORS)}")
     before = found.string[: found.start()].rpartition("\n")[2]
-    if name == "value" and re.fullmatch(r"\s*(?:[-*]|\d+\.)?\s*", before):
+    is_inline = name in ("value", "default")
+    if is_inline and re.fullmatch(r"\s*(?:[-*]|\d+\.)?\s*", before):
         raise PageError("a value cannot begin a line: Markdown would show the line as raw HTML")
-    gap = "" if name == "value" else "\n\n"
+    gap = "" if is_inline else "\n\n"
     blocks = GENERATORS[name](level, *arguments)
     return gap.join([f"<!-- begin {found['call']} -->", *blocks, "<!-- end -->"])
 

@@ -40,6 +40,14 @@ def settings(level: int) -> Iterator[str]:
         yield table(("Key", "Flag", "Default"), rows)
 
 
+def default(_level: int, flag: str) -> Iterator[str]:
+    """Yield the default of one of raftd's options, which is named without its dashes."""
+    option = next((option for option in OPTIONS if option.flag_name == flag), None)
+    if option is None:
+        raise PageError(f"raftd has no option --{flag}")
+    yield _default(option)
+
+
 def _default(option: Option) -> str:
     if option.default in (None, "", (), {}):
         return ""
@@ -89,11 +97,11 @@ def _with_unit(name: str, number: float) -> str:
             if number and number % size == 0:
                 return f"{int(number // size):,} {unit}"
         return f"{number:,} ms"
-    return f"{number:,}"
+    return f"{number:,g} s" if "SECONDS" in words else f"{number:,}"
 
 
 def value(_level: int, dotted_name: str) -> Iterator[str]:
-    """Yield a constant, with a unit if its name has BYTES or MS in it."""
+    """Yield a constant, with a unit if its name has BYTES, MS or SECONDS in it."""
     found = pkgutil.resolve_name(dotted_name)
     if isinstance(found, int | float):
         yield _with_unit(dotted_name.rpartition(".")[2], found)

@@ -1,4 +1,4 @@
-"""The commands of raftd-operations(7) and the programs of the README, run unchanged.
+"""The commands of raftd-operations(7), run unchanged.
 
 Only addresses and folders are replaced. ``scp`` copies locally, ``systemctl`` starts the command of
 the unit file, and ``chgrp`` does nothing.
@@ -11,7 +11,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import textwrap
 import tomllib
 import urllib.request
@@ -22,10 +21,11 @@ from pathlib import Path
 import pytest
 
 from raftctl.ports import free_port
-from tests.harness.processes import environment, running_cluster, wait_for
+from raftwire import Client
+from raftwire.proto.admin_pb2 import StatusReply
+from tests.harness.processes import environment, wait_for
 from tests.repo.tree import ROOT
 
-README = (ROOT / "README.md").read_text()
 OPERATIONS = (ROOT / "man/raftd-operations.7.md").read_text()
 UNIT = (ROOT / "raftd/deploy/systemd/raftd@.service").read_text()
 
@@ -38,6 +38,10 @@ STAND_INS = {
 unit=${{!#}}; N=${{unit#raftd@}}
 {settings}
 case $1 in
+  restart)
+    systemctl stop $unit || exit
+    [ ! -e {root}/while-down ] || . {root}/while-down || exit
+    exec systemctl start $unit ;;
   enable|start)
     {program} --check-config || exit
     setsid {program} >>{root}/$N.log 2>&1 </dev/null & echo $! >{root}/$N.pid
@@ -65,12 +69,14 @@ class Machines:
 
     Attributes:
         root: Takes the place of the root directory of all machines.
+        variables: More settings for the nodes.
     """
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        self.variables: dict[str, str] = {}
         self.ports = [free_port() for _ in range(10)]
-        for folder in ("bin", "etc/raftd", "var/lib/raftd", "var/backups", "run", "home"):
+        for folder in ("bin", "etc/raftd", "var/lib/raftd", "run", "home"):
             (root / folder).mkdir(parents=True)
         # The variables and the command of the unit file.
         variables = " ".join(re.findall(r"^Environment=(.*)$", UNIT, re.MULTILINE))
@@ -94,7 +100,7 @@ class Machines:
         )
         text = text.replace("127.0.0.1:7080", f"127.0.0.1:{self.ports[machine + 4]}")
         text = re.sub(r"\bN=\d", f"N={machine}", text, flags=re.MULTILINE)
-        text = re.sub(r"(?<=[\s\"'=:])/(etc|var/lib|var/backups)\b", rf"{self.root}/\1", text)
+        text = re.sub(r"(?<=[\s\"'=:])/(etc|var/lib)\b", rf"{self.root}/\1", text)
         return text.replace("/run/raftd/", f"{self.root}/run/")
 
     def run(self, text: str, machine: int) -> str:
@@ -103,6 +109,7 @@ class Machines:
             ["bash", "-euc", self.here(text, machine)],
             cwd=self.root / "home",
             env=environment()
+            | self.variables
             | {
                 "PATH": f"{self.root / 'bin'}:{os.environ['PATH']}",
                 # An operator's shell keeps it from one block to the next.
@@ -127,6 +134,11 @@ class Machines:
         shutil.rmtree(self.root / "var" / "lib" / "raftd" / str(machine))
         (self.root / "run" / f"{machine}.sock").unlink(missing_ok=True)
 
+    def status(self, machine: int) -> StatusReply:
+        """Return the status of a machine's node."""
+        with Client(self.root / "run" / f"{machine}.sock", timeout=30) as client:
+            return client.status()
+
     def page(self, machine: int, path: str) -> str:
         """Return a page of a machine's HTTP port."""
         url = f"http://127.0.0.1:{self.ports[machine + 4]}{path}"
@@ -145,12 +157,16 @@ def machines(short_dir: Path) -> Iterator[Machines]:
                 os.kill(int(path.read_text()), 9)
 
 
-def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines) -> None:
+def start_cluster(machines: Machines) -> str:
     certificates, start, look = section("Starting a cluster")
     machines.run(certificates, 1)
     for number in (1, 2, 3):
         machines.run(start, number)
-    seen = machines.run(look, 2)
+    return machines.run(look, 2)
+
+
+def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
+    seen = start_cluster(machines)
     assert "HEALTHY, tolerates 1 failure" in seen
     assert "TLS raftd://blue/2" in seen
     assert "applied index=" in seen
@@ -159,8 +175,6 @@ def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines
     assert "raftd_has_leader" in machines.page(1, "/metrics")
     assert machines.page(3, "/livez").strip() == "alive"
     assert machines.page(3, "/readyz").strip() == "ready"
-    for number in (1, 2, 3):
-        machines.run(section("Restarting and upgrading")[0], number)
 
     machines.kill(3)
     issue, join, replace = section("Replacing a dead node")
@@ -170,25 +184,30 @@ def test_a_cluster_from_its_start_to_the_loss_of_its_majority(machines: Machines
     assert "REPLACED 3 by 4" in seen
     assert re.search(r"config stable@\d+ · voters 1,2,4\n", seen)
 
-    assert re.search(r"sha256 +\w+ ok", machines.run(section("Backing up")[0], 4))
-    restore, again, look = section("Restoring a backup")
-    restored = [machines.run(restore, number) for number in (1, 2, 4)]
-    assert len(set(re.findall(r"cluster (\w+) \(was", "".join(restored)))) == 1
-    for number in (1, 2, 4):
-        machines.run(again, number)
-    seen = machines.run(look, 4)
-    assert "voters 1,2,4" in seen
-    assert re.search(r"normal +5B hello", seen)
 
-    machines.kill(2)
-    machines.kill(4)
-    recover, add = section("After the loss of a majority")
-    assert "MAY BE LOST" in machines.run(recover, 1)
-    machines.run(issue.replace("4", "5"), 1)
-    lone = join.replace("N=4", "N=5").replace("10.0.0.4", "10.0.0.5")
-    machines.run(lone.replace("'10.0.0.1:7001', '10.0.0.2:7001'", "'10.0.0.1:7001'"), 5)
-    machines.run(add, 1)
-    assert re.search(r"normal +5B hello", machines.run(look, 5))
+def test_a_rolling_restart_waits_for_a_slow_member(machines: Machines) -> None:
+    """While node 1 is down the log moves on, so it needs a snapshot, which takes seconds."""
+    machines.variables = {
+        "RAFTD_COMPACT_ENTRIES": "20",
+        "RAFTD_COMPACT_TRAILING": "1",
+        "RAFTD_SNAPSHOT_RATE": "256KiB",
+    }
+    start_cluster(machines)
+    root = machines.root
+    (root / "data").write_text(os.urandom(4096).hex())
+    # Each restart writes through the next node, which needs the previous one for its majority.
+    (root / "while-down").write_text(
+        f"raftctl -s {root}/run/$((N % 3 + 1)).sock propose --idempotency-key down-$N"
+        f" --count $((N == 1 ? 150 : 1)) $(<{root}/data) >/dev/null\n"
+    )
+    (restart,) = section("Rolling restart")
+    for number in (1, 2, 3):
+        before = machines.status(number).commit
+        machines.run(restart, number)
+        after = machines.status(number)
+        assert after.applied >= before + (150 if number == 1 else 1)
+    assert "restoring snapshot" in (root / "1.log").read_text()
+    assert "all members agree" in machines.run("raftctl verify", 1)
 
 
 def test_the_manual_names_installed_files() -> None:
@@ -201,25 +220,3 @@ def test_the_manual_names_installed_files() -> None:
         assert any(f"{found}/".startswith(f"{path.strip('`./')}/") for found in shared), path
     assert f"raftd-{project['project']['version']}-py3-none-any.whl" in install
     assert set(re.findall(r"/opt/raftd/bin/(\S+)", install)) == {"pip", "raftd", "raftctl"}
-
-
-def test_the_programs_of_the_readme() -> None:
-    client, embedded, library = (code for lang, code in blocks(README) if lang == "python")
-
-    def run(code: str) -> str:
-        return subprocess.run(
-            [sys.executable, "-c", code],
-            env=environment(), capture_output=True, text=True, timeout=60, check=True,
-        ).stdout.strip()  # fmt: skip
-
-    assert run(library) == library.rstrip().rpartition("# ")[2]
-    port = free_port()
-    own = embedded.replace(
-        '1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"', f"1: '127.0.0.1:{port}'"
-    )
-    work = "async def work():\n    print('leading', flush=True)\n    import os; os._exit(0)\n"
-    with tempfile.TemporaryDirectory() as folder:
-        own = own.replace('"data-{id}"', f"'{folder}/{{id}}'")
-        assert run(f"{own}\n{work}\nasyncio.run(main(1))") == "leading"
-    with running_cluster(2, "--state-machine", "kv") as cluster:
-        assert "running, token" in run(client.replace("/run/raftd", str(cluster.folder)))

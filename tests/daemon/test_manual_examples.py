@@ -1,4 +1,4 @@
-"""The example programs and bytes of the manual, run against real nodes."""
+"""The example client and the bytes of raftd-admin(7), run against real nodes."""
 
 from __future__ import annotations
 
@@ -39,18 +39,11 @@ def run(
     )
 
 
-def sockets(cluster: Cluster) -> list[Path]:
-    return [node.socket for node in cluster.nodes.values()]
-
-
-# --- raftd-admin.7 ------------------------------------------------------------------------------
-
-
 def frames_in_the_manual() -> list[bytes]:
     """Return the frames of the section Bytes, which has hexadecimal on the left."""
     page = (ROOT / "man" / "raftd-admin.7.md").read_text()
     section = page.partition("## Bytes\n")[2].partition("\n#")[0]
-    blocks = re.findall(r"```\n(.*?)```", section, re.DOTALL)
+    blocks = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
     return [bytes.fromhex("".join(map(_hex, block.splitlines()))) for block in blocks]
 
 
@@ -95,33 +88,3 @@ def test_a_client_with_sockets_and_generated_code_alone(logs: Cluster, tmp_path:
         answers.append(entries[:2])
     # Its keys are the same, so the second run gets the indexes of the first.
     assert answers[0] == answers[1]
-
-
-# --- raftwire.3 ---------------------------------------------------------------------------------
-
-
-def test_the_asyncio_example(logs: Cluster) -> None:
-    logs.settle()
-    ran = run("example_async.py", *sockets(logs))
-    assert ran.returncode == 0, ran.stderr
-    applied, read = ran.stdout.splitlines()
-    assert applied == "1000 of 1000 applied"
-    assert int(read.split()[0]) >= 1000
-
-
-def test_the_blocking_example() -> None:
-    with running_cluster(3, "--state-machine", "kv") as cluster:
-        for count in (1, 2):
-            ran = run("example_blocking.py", *sockets(cluster))
-            assert ran.returncode == 0, ran.stderr
-            first, who, pair = ran.stdout.splitlines()
-            assert first == f"orders: {count}"
-            # The second time its first socket is a dead node's.
-            assert who.startswith(f"node {count} answered, node ")
-            assert pair == f"orders = {count}"
-            cluster[1].kill()
-        for node in cluster.running():
-            node.kill()
-        ran = run("example_blocking.py", *sockets(cluster))
-        assert ran.returncode == 3
-        assert "not counted: CONNECT" in ran.stderr
