@@ -36,12 +36,18 @@ class Bars:
             self._draw(f"\x1b[{len(self._rows)}A\x1b[J")
 
     def update(self, key: int, done: int, total: int, note: str = "") -> None:
-        """Show how much is done; ``key`` is a member's id, or 0 if it concerns no single one."""
+        """Show how much is done; ``key`` is a member's id, or 0 if it concerns no single one.
+
+        A ``total`` of 0 is not known, and gives no bar.
+        """
         name = f"{self._title}: node {key}" if key else self._title
         if self._live:
             up = f"\x1b[{len(self._rows)}A" if self._rows else ""
-            bar = "#" * (WIDTH * done // total if total else 0)
-            self._rows[key] = f"{name} [{bar:.<{WIDTH}}] {done}/{total} {note}"
+            amount = f" {done:,}" if done else ""
+            if total:
+                bar = "#" * (WIDTH * min(done, total) // total)
+                amount = f" [{bar:.<{WIDTH}}] {done}/{total}"
+            self._rows[key] = f"{name}{amount} {note}"
             # A row that the terminal continues on a second line would not be drawn over.
             columns = shutil.get_terminal_size().columns
             rows = [safe(row)[:columns] for row in self._rows.values()]
@@ -49,7 +55,8 @@ class Bars:
         elif time.monotonic() - self._told.get(key, self._began) >= EVERY:
             self._told[key] = time.monotonic()
             about = f": {note.removeprefix('is ')}" if note else ""
-            line = f"{name} at {done} of {total}{about}"
+            amount = f" at {done} of {total}" if total else f" at {done:,}" if done else ""
+            line = f"{name}{amount}{about}"
             if line != self._said.get(key):
                 self._said[key] = line
                 self._out.note(line)

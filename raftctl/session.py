@@ -47,14 +47,16 @@ class Session:
     def sockets(self) -> list[str]:
         """Return the admin sockets, or the URLs of the client ports, to try in order."""
         self.settings.used.update(("sockets", "endpoints"))
-        if self.settings.endpoints:
-            if self.settings.sockets or self.settings.id is not None:
-                raise click.UsageError(
-                    "RAFTCTL_ENDPOINT is set together with RAFTCTL_SOCKET or RAFTCTL_ID: unset one"
-                )
-            return list(self.settings.endpoints)
-        if self.settings.sockets:
-            return list(self.settings.sockets)
+        sources = self.settings.sources
+        variables = {name for name in sources if sources[name] is ParameterSource.ENVIRONMENT}
+        flags = sources.keys() - variables
+        by_flag = not flags.isdisjoint(("sockets", "id", "endpoints"))
+        if "endpoints" in variables and variables & {"sockets", "id"} and not by_flag:
+            raise click.UsageError(
+                "RAFTCTL_ENDPOINT is set together with RAFTCTL_SOCKET or RAFTCTL_ID: unset one"
+            )
+        if self.settings.sockets or self.settings.endpoints:
+            return list(self.settings.sockets or self.settings.endpoints)
         from raftwire import paths
 
         if self.settings.id is not None:

@@ -26,6 +26,6 @@ def run_offline(
     with Bars(session.out, verb) as bars:
 
         def progress(said: Mapping[str, Any]) -> None:
-            bars.update(0, said["done"], said["total"] or said["done"], said["note"])
+            bars.update(0, said["done"], said["total"], said["note"])
 
         return run_tool(verb, arguments, item=item, progress=progress)

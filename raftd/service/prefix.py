@@ -152,8 +152,8 @@ def _require_within(keys: _Keys, prefix: bytes) -> None:
         if keys.range_end:
             named = f"the range from {_text(keys.key)} to {_text(keys.range_end)}"
         elif keys.prefix:
-            named = f"the prefix {_text(keys.key)}"
-        raise _refusal(prefix, f"{named} is outside")
+            named = f"the prefix {_text(keys.key)}" if keys.key else "the whole store"
+        raise _refusal(prefix, f"{named} reaches beyond them")
 
 
 def _parse(kind: type[M], data: bytes, prefix: bytes) -> M:

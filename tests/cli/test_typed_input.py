@@ -9,6 +9,7 @@ import pytest
 
 from raftctl import output, progress_bar
 from raftctl.cli import run
+from raftctl.ports import free_port
 from raftwire import kv
 from tests.harness.ctl import on
 from tests.harness.processes import environment, running_cluster
@@ -266,3 +267,22 @@ def test_a_fenced_write_needs_its_lock(node, ctl, monkeypatch):
         client.kv.put("f", "mine")
         assert [run([*start, *each, "--fenced"]) for each in writes] == [4, 4, 4]
         assert client.kv.get("f").value == b"mine"
+
+
+@pytest.mark.parametrize(
+    ("variables", "flags", "code"),
+    [
+        (["ENDPOINT", "SOCKET"], [], 2),
+        (["ENDPOINT", "SOCKET"], ["-s"], 0),
+        (["ENDPOINT"], ["-s"], 0),
+        (["SOCKET"], ["--endpoint"], 3),
+        (["ENDPOINT"], [], 3),
+    ],
+)
+def test_a_flag_names_the_node_before_any_variable(node, monkeypatch, variables, flags, code):
+    nobody = f"http://127.0.0.1:{free_port()}"
+    values = {"ENDPOINT": nobody, "--endpoint": nobody, "SOCKET": node.socket, "-s": node.socket}
+    for name in variables:
+        monkeypatch.setenv(f"RAFTCTL_{name}", str(values[name]))
+    words = [str(word) for flag in flags for word in (flag, values[flag])]
+    assert run(["status", *words, "--timeout", "200ms" if code else "60s"]) == code
