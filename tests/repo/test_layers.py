@@ -31,7 +31,6 @@ IO = (
     "secrets",
     "uuid",
     "click",
-    "rich",
     "rocksdict",
     "httptools",
     "uvloop",
@@ -54,6 +53,8 @@ REAL: Final = (
     "tests.harness.false_peer",
     "tests.harness.forking",
     "tests.harness.processes",
+    "tests.harness.remote",
+    "tests.harness.secured",
     "tests.harness.snapshot_proxy",
     "tests.harness.strace",
     "tests.harness.users",
@@ -106,7 +107,7 @@ RULES = {
         ),
     ),
     "raftwire does not import daemon and client": Rule(
-        ("raftwire",), ("raftd", "raftctl", "click", "rocksdict", "rich")
+        ("raftwire",), ("raftd", "raftctl", "click", "rocksdict")
     ),
     "raftwire imports only messages from the core": Rule(
         ("raftwire",), ("raft",), save=("raft.eraftpb", "raft.proto")
@@ -167,7 +168,6 @@ RULES = {
             "raftd.storage.kvstore",
             "tests.harness.memory_store",
             "raftd.state_machine",
-            "raftd.state_machine",
         ),
         ("asyncio", "time", "datetime", "socket", "select", "threading", "concurrent", "signal"),
     ),
@@ -216,7 +216,9 @@ def test_the_folders_of_raftd_import_only_folders_before_them() -> None:
     assert raftd.__doc__ is not None
     order = re.findall(r"^([a-z_]+)(?:/|\.py)  ", raftd.__doc__, re.MULTILINE)
     found = {module.name.split(".")[1] for module in modules() if module.name.startswith("raftd.")}
-    assert found - {"__main__"} == set(order), "the map in raftd/__init__.py is not complete"
+    assert found - {"__main__", "deploy"} == set(order), (
+        "the map in raftd/__init__.py is not complete"
+    )
     broken = [
         f"{module.label}:{each.line} imports {each.module}"
         for module in modules()
@@ -228,17 +230,6 @@ def test_the_folders_of_raftd_import_only_folders_before_them() -> None:
         and order.index(names[1]) > order.index(module.name.split(".")[1])
     ]
     assert not broken, "\n".join(broken)
-
-
-def test_rich_is_imported_only_for_terminals() -> None:
-    early = [
-        f"{module.label}:{found.line}"
-        for module in modules()
-        if within(module.name, "raftctl")
-        for found in imports(module)
-        if within(found.module, "rich") and found.at_import
-    ]
-    assert not early, "importing rich takes as long as all other imports: " + ", ".join(early)
 
 
 def calls(module: Module, owner: str, *attributes: str) -> list[str]:

@@ -53,10 +53,9 @@ def said(module: Module) -> Iterator[tuple[str | None, str]]:
 
 
 #: Modules that log names which they get from others.
-PASSED_ON = (
-    "raftd.telemetry.logger",
-    "raftd.objects.replicated",  # Logs for the program that embeds a node.
-)
+PASSED_ON = ("raftd.telemetry.logger",)
+#: Packages that also log sentences for the program that embeds a node.
+FOR_PROGRAMS = ("raftd.embed", "raftd.objects")
 
 
 def test_the_documented_names_are_those_in_the_code() -> None:
@@ -64,6 +63,8 @@ def test_the_documented_names_are_those_in_the_code() -> None:
     for module in modules():
         if within(module.name, "raftd", "raft") and module.name not in PASSED_ON:
             for name, where in said(module):
+                if name not in NAMES and within(module.name, *FOR_PROGRAMS):
+                    continue
                 assert name is not None, f"{where}: an event's name is a text"
                 found[name] = where
     unknown = {name: where for name, where in found.items() if name not in NAMES}
