@@ -153,7 +153,7 @@ def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
                 nonlocal done
                 stream.write(data)
                 done += len(data)
-                bars.update(0, done, done, "bytes received")
+                bars.update(0, done, 0, "bytes received")
 
             bars.update(0, 0, 0, "the node is writing the snapshot")
             timeout = session.settings.deadline(MAKE_TIMEOUT)

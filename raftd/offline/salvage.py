@@ -49,7 +49,9 @@ _NAMED_MAX: Final = 100
 def run(arguments: Arguments) -> Result:
     """Copy all that can be read to the data directory ``to``, and say what is lost."""
     target = Path(arguments["to"])
-    with locked(arguments) as source:
+    # A failing disk is often mounted read-only; then no node runs on it, and no lock can be taken.
+    read_only = not os.access(arguments["data_dir"], os.W_OK)
+    with locked({**arguments, "read_only": read_only}) as source:
         if target.resolve().is_relative_to(source.resolve()):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
         if not (source / DB_DIR).is_dir():

@@ -212,7 +212,12 @@ class RocksStore:
         path = Path(data_dir)
         with _io_errors(path):
             cls._require_database(path)
-            return cls(path, None, torn=_torn_tail(path) if stopped else None)
+            store = cls(path, None, torn=_torn_tail(path) if stopped else None)
+            # The mode that passes over a torn tail also stops silently at damage before it.
+            if store.torn_bytes and store.recovered.sequence < synced_sequence(path):
+                store.close()
+                raise CorruptionError(f"the write-ahead log in {path / DB_DIR} is damaged")
+            return store
 
     @staticmethod
     def _require_database(path: Path) -> None:

@@ -1,10 +1,9 @@
-"""`python -m tests.bench.volume`: much data through a real cluster, within bounds of memory and disk.
+"""`python -m tests.bench.volume`: much data through a real cluster, in bounded memory and disk.
 
-Four cases. *move*: a large kv state is sent to a new node while clients write. *many*: millions
-of small proposals go through a cluster; disk, memory and log are looked at on the way. *start-up*: a
-node whose log holds a million entries is started again. *keys*: see `tests.bench.volume_keys`. A
-bound passed makes the exit status 1, so that small sizes serve as a test and large ones as a
-measurement.
+Four cases. *move*: a large kv state is sent to a new node while clients write. *many*: millions of
+small proposals go through a cluster, whose disk, memory and log are sampled. *start-up*: a node
+whose log holds a million entries is started again. *keys*: see `tests.bench.volume_keys`. Exceeding
+a limit makes the exit status 1, so that small sizes serve as a test and large ones as a benchmark.
 """
 
 from __future__ import annotations
@@ -283,7 +282,7 @@ def start_up(folder: Path, load: Load, entries: int, limits: Limits, say: Say) -
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.volume",
-        description="Send much data through a real cluster, and see that memory and disk stay small.",
+        description="Send much data through a real cluster; check its use of memory and disk.",
     )
     parser.add_argument("what", nargs="*", metavar="CASE", help=f"of {', '.join(CASES)}; all")
     parser.add_argument("--gigabytes", type=float, default=1.0, help="of the state to move")

@@ -19,9 +19,11 @@ import pytest
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftwire import AdminError
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
+from tests.harness.strace import may_trace
 
 CORRUPT = 9
 IDENTITY = 4
+DISK = 74
 PUTS = 200
 
 Damage = Callable[[Path], None]
@@ -194,6 +196,36 @@ def test_16_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None
     else:
         assert node.wait() in (IDENTITY, CORRUPT), node.last_lines()
         assert '"serving"' not in node.last_lines(40)
+
+
+@pytest.mark.parametrize(
+    ("call", "error", "pattern"),
+    [
+        ("fdatasync,fsync", "EDQUOT", ""),
+        pytest.param("read", "EIO", "*.log", marks=pytest.mark.long),
+        pytest.param("read", "EIO", "MANIFEST-*", marks=pytest.mark.long),
+        pytest.param("pread64", "EIO", "*.sst", marks=pytest.mark.long),
+        pytest.param("openat", "EIO", "*.sst", marks=pytest.mark.long),
+        pytest.param("openat", "EROFS", "LOCK", marks=pytest.mark.long),
+        pytest.param("openat", "EIO", "CURRENT", marks=pytest.mark.long),
+    ],
+)
+def test_an_io_error_at_the_start_is_not_called_damage(
+    node: Node, monkeypatch: pytest.MonkeyPatch, call: str, error: str, pattern: str
+) -> None:
+    if why_not := may_trace():
+        pytest.skip(why_not)
+    only = ["-P", str(largest(node.data_dir, pattern))] if pattern else []
+    faults = ["-e", f"trace={call}", "-e", f"inject={call}:error={error}"]
+    with monkeypatch.context() as patched:
+        strace = ["strace", "-f", "--seccomp-bpf", "-o", "/dev/null", *only, *faults]
+        patched.setattr(node, "prefix", strace)
+        node.start()
+        refused(node, DISK, "start the node again")
+    assert "add it again" not in node.last_lines()
+    node.start()
+    assert answers(node), node.last_lines()
+    read_all(node)
 
 
 def test_23_a_directory_of_another_user_or_read_only(node: Node) -> None:

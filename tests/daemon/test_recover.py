@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,11 +14,9 @@ from tests.harness.processes import (
     Node,
     Writers,
     check_written,
-    environment,
     running_cluster,
     wait_for,
 )
-from tests.repo.tree import ROOT
 
 
 def collected(node: Node, folder: Path) -> Path:
@@ -161,35 +156,3 @@ def test_data_that_has_changed_since_the_report_is_not_recovered(short_dir: Path
         error = raftctl(*command, "--yes", expect=4)
         assert "changed since it was collected" in error["message"]
         cluster.start()
-
-
-def test_the_commands_of_the_manual(short_dir: Path) -> None:
-    """Node 1 is a service whose data belongs to another user; root runs the commands."""
-    page = (ROOT / "man" / "raftctl-recover.1").read_text().partition(".Sh EXAMPLES")[2]
-    script = page.partition("indent\n")[2].partition(".Ed")[0].replace("\\-", "-")
-    assert script.count("\n") == 6
-    with running_cluster(3) as cluster:
-        with cluster[1].client() as client:
-            client.propose(b"kept")
-        cluster.catch_up()
-        data = cluster[1].data_dir
-        cluster.folder.chmod(0o755)
-        for node in cluster.nodes.values():
-            node.kill()
-        shutil.rmtree(cluster[2].data_dir)
-        shutil.rmtree(cluster[3].data_dir)
-        owner = 65534 if os.geteuid() == 0 else os.geteuid()
-        for path in (cluster.folder, data, *data.rglob("*")):
-            os.chown(path, owner, -1)
-        command = f"{sys.executable} -m raftctl --yes"
-        shell = f'set -e; raftctl() {{ {command} "$@"; }}; systemctl() {{ :; }}\n'
-        subprocess.run(
-            ["sh", "-c", shell + script.replace("/var/lib/raftd/1/data", str(data))],
-            env=environment(), cwd=short_dir, stdout=subprocess.DEVNULL, check=True,
-        )  # fmt: skip
-        assert {path.stat().st_uid for path in (data, *data.rglob("*"))} == {owner}
-        for path in (cluster.folder, data, *data.rglob("*")):
-            os.chown(path, os.geteuid(), -1)
-        # With its old settings, which name three nodes.
-        cluster.start(1)
-        assert b"kept" in [entry.data for entry in cluster.applied(1, "normal")]

@@ -4,6 +4,8 @@ import hashlib
 import random
 import re
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -12,7 +14,8 @@ from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftwire import AdminError
 from tests.harness.ctl import raftctl
-from tests.harness.processes import running_cluster
+from tests.harness.processes import environment, running_cluster
+from tests.harness.strace import may_trace
 
 IN_TABLES, IN_WAL = 120, 20
 VALUES = {
@@ -130,6 +133,34 @@ def test_with_a_missing_file_the_rest_is_salvaged(cluster, pattern):
     done, missing = salvage(cluster)
     assert done["lost"]
     assert len(missing) == {"*.sst": IN_TABLES, "*.log": IN_WAL}.get(pattern, 0)
+
+
+@pytest.mark.long
+def test_a_failing_disk_is_salvaged(cluster):
+    """It is mounted read-only, and one read of a table fails."""
+    node, failing = cluster[1], cluster.folder / "damaged"
+    node.data_dir.rename(failing)
+    mount = ["mount", "--bind", "-o", "ro", failing, failing]
+    if may_trace() or subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("nothing may be mounted or traced here")
+    table = max((failing / "db").glob("*.sst"), key=lambda path: path.stat().st_size)
+    # The first read takes a megabyte; after it, the table is read page by page.
+    fault = ["-P", table, "-e", "trace=pread64", "-e", "inject=pread64:error=EIO:when=1..2"]
+    command = ["offline", "salvage", "--data-dir", failing, "--to", node.data_dir]
+    try:
+        done = subprocess.run(
+            ["strace", "-f", "-o", "/dev/null", *fault, sys.executable, "-m", "raftctl", *command],
+            env=environment(),
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+    finally:
+        subprocess.run(["umount", "-l", failing], check=True)
+    assert "LOST: " in done.stdout
+    cluster.start()
+    with node.client(30.0) as client:
+        assert client.kv.get("k100").value == VALUES[b"k100"]
 
 
 def test_keys_of_other_tables_are_kept_across_a_damaged_block(tmp_path):

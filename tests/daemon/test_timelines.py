@@ -1,10 +1,13 @@
 """Each restore and each recovery is a new history, which nothing of an earlier one can harm."""
 
+import asyncio
 import shutil
 from dataclasses import astuple, dataclass
 
 import pytest
 
+import raftd
+from raftctl.ports import free_port
 from raftd.failpoints import VARIABLE
 from raftwire import AdminError
 from tests.harness.ctl import raftctl
@@ -172,6 +175,7 @@ def test_a_kill_at_the_first_start_is_survived(backups, place):
             assert client.kv.get("saved").value == b"newer"
 
 
+@pytest.mark.long
 def test_one_plan_applied_to_two_copies_gives_two_histories():
     with running_cluster(1, *OPTIONS) as cluster:
         node, copy = cluster[1], cluster.folder / "copy"
@@ -192,3 +196,47 @@ def test_one_plan_applied_to_two_copies_gives_two_histories():
             after = write(cluster)
             assert after.are_above(before)
             before = after
+
+
+class Tally(raftd.Replicated):
+    """A class that only this program has."""
+
+    def __init__(self):
+        super().__init__()
+        self.total = 0
+
+    @raftd.replicated
+    def add(self, amount):
+        self.total += amount
+        return self.total
+
+
+@pytest.mark.parametrize("way", ["restore", pytest.param("recover", marks=pytest.mark.long)])
+def test_classes_of_an_embedding_program_are_covered(short_dir, way):
+    peers, data = {1: f"127.0.0.1:{free_port()}"}, short_dir / "data"
+    socket, backup, crashed = short_dir / "socket", short_dir / "backup", short_dir / "crashed"
+
+    async def run(save):
+        default, named = Tally(), Tally()
+        options = {"state_machine": default, "objects": {"named": named}, "admin_socket": socket}
+        async with raftd.Node(1, peers, data_dir=data, **options) as node:
+            totals = await default.add(1), await named.add(10)
+            revision = (await node.kv.put("key", "value")).revision
+            if save:
+                shutil.copytree(data, crashed)  # These writes are only in its log.
+                await asyncio.to_thread(raftctl, "-s", socket, "snapshot", "save", backup)
+            return totals, revision
+
+    assert asyncio.run(run(save=True))[0] == (1, 10)
+    shutil.rmtree(data)
+    if way == "restore":
+        where = ("--id", "1", "--data-dir", data, "--peers", f"1={peers[1]}")
+        raftctl("snapshot", "restore", backup, *where)
+    else:
+        crashed.rename(data)
+        raftctl("recover", "collect", "--data-dir", data, "--out", short_dir / "report")
+        raftctl("recover", "plan", short_dir / "report", "--force", "--out", short_dir / "plan")
+        raftctl("recover", "apply", short_dir / "plan", "--data-dir", data, "--yes")
+    totals, revision = asyncio.run(run(save=False))
+    assert totals == (2, 20)
+    assert revision > 10**15

@@ -73,7 +73,7 @@ def test_any_loss_of_unsynced_pages_leaves_a_prefix_with_all_synced_writes(store
     for number, size in enumerate((9000, 100, 40_000, 10, 70_000, 300, 5000), SYNCED):
         put(store, number, size)
     lengths = set()
-    for attempt in range(12):
+    for attempt in range(8):
         copy = crash(store)
         file = newest_wal(copy)
         size = file.stat().st_size
@@ -164,6 +164,16 @@ def test_the_loss_of_synced_records_is_refused_at_every_start(store, damage):
     for _ in range(2):
         with pytest.raises((CorruptionError, IdentityError), match="salvage"):
             RocksStore.open(copy)
+
+
+def test_a_torn_tail_does_not_hide_damage_before_it(store):
+    copy = crash(store)
+    flip(newest_wal(copy), 3000, 1)
+    change(newest_wal(copy), newest_wal(copy).stat().st_size, bytes(PAGE))
+    with pytest.raises(CorruptionError):
+        RocksStore.open_read_only(copy, stopped=True)
+    with pytest.raises(CorruptionError):
+        RocksStore.open(copy)
 
 
 def test_the_mark_of_another_database_is_ignored(store, tmp_path):

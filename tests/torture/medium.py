@@ -376,6 +376,12 @@ class Medium:
     def statfs(self, path: str) -> dict[str, int]:
         """Tell of much room."""
         return {
-            "f_bsize": _BLOCK, "f_frsize": _BLOCK, "f_blocks": _BLOCKS, "f_bfree": _BLOCKS,
-            "f_bavail": _BLOCKS, "f_files": _BLOCKS, "f_ffree": _BLOCKS, "f_namemax": 255,
-        }  # fmt: skip
+            "f_bsize": _BLOCK,
+            "f_frsize": _BLOCK,
+            "f_blocks": _BLOCKS,
+            "f_bfree": _BLOCKS,
+            "f_bavail": _BLOCKS,
+            "f_files": _BLOCKS,
+            "f_ffree": _BLOCKS,
+            "f_namemax": 255,
+        }

@@ -232,9 +232,14 @@ class PowerCutInstalling(PowerCutInLoop, CrashInstalling):
 def kinds() -> list[type[Fault]]:
     """Return what there is in rounds in which the power fails."""
     return [
-        *KINDS, PowerCut, PowerCutOfAll, PowerCutOfMajority,
-        PowerCutInLoop, PowerCutMaking, PowerCutInstalling,
-    ]  # fmt: skip
+        *KINDS,
+        PowerCut,
+        PowerCutOfAll,
+        PowerCutOfMajority,
+        PowerCutInLoop,
+        PowerCutMaking,
+        PowerCutInstalling,
+    ]
 
 
 def main(arguments: list[str] | None = None) -> int:

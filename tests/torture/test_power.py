@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import os
 import random
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.rocksdb import RocksStore
 from tests.harness.checkers import Violation
 from tests.harness.processes import wait_for
 from tests.torture.judge import check_with_log
@@ -195,6 +199,54 @@ def test_nothing_is_lost_with_the_power() -> None:
     for line in tally.lines():
         print(line)
     assert tally.faults.total() > 0, "no power cut provably happened"
+
+
+WRITER = """
+import random, sys
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.rocksdb import RocksStore
+store, rng = RocksStore.open(sys.argv[1]), random.Random(sys.argv[2])
+number = sum(1 for _ in store.scan(ColumnFamily.META))
+while True:
+    number += 1
+    batch = store.new_batch()
+    batch.put(ColumnFamily.META, b"%08d" % number, b"")
+    family = rng.choice([ColumnFamily.LOG, ColumnFamily.STATE])
+    size = rng.choice([9, 9000, 400_000])
+    batch.put(family, b"%d" % (number % 20), rng.randbytes(size))
+    store.write(batch)
+    synced = rng.random() < 0.1
+    if synced:
+        store.sync()
+    print(number if synced else 0, flush=True)
+"""
+
+
+@mounted
+@pytest.mark.long
+def test_a_store_keeps_a_prefix_with_all_synced_batches(
+    disk: ForgetfulDisk, rng: random.Random
+) -> None:
+    """Large batches, so that the power also fails while RocksDB switches to a new WAL file."""
+    store = RocksStore.create(disk.path)
+    store.side_delete("initializing")
+    store.close()
+    torn = 0
+    for _ in range(25):
+        seed = str(rng.random())
+        command = [sys.executable, "-c", WRITER, str(disk.path), seed]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
+            assert writer.stdout is not None
+            lines = [writer.stdout.readline() for _ in range(rng.randint(1, 100))]
+            writer.kill()
+            synced = max(map(int, [*lines, *writer.stdout]))
+        disk.forget(seed)
+        store = RocksStore.open(disk.path)
+        kept = [int(key) for key, _ in store.scan(ColumnFamily.META)]
+        torn += bool(store.torn_bytes)
+        store.close()
+        assert kept == list(range(1, max(len(kept), synced) + 1))
+    assert torn
 
 
 def blackout(*options: str) -> None:
