@@ -25,7 +25,7 @@ ITEMS_MAX: Final = 10_000
 DEPTH_MAX: Final = 32
 """Messages inside each other."""
 
-_STEP_BYTES: Final = 64 * KIB
+_STEP_BYTES: Final = 32 * KIB
 """JSON that is written in one step, unless a single pair has more."""
 
 # So many digits show that a number is too large; reading all of them would take long.

@@ -36,7 +36,7 @@ BULK_PAIRS: Final = 1000
 
 _PAIR_COST: Final = 1 * KIB
 _OPERATION_COST: Final = 8 * KIB
-_STEP_COST: Final = 512 * KIB
+_STEP_COST: Final = 256 * KIB
 """The work of one step, in bytes copied: a pair, or an operation of a transaction, adds so many."""
 
 _READ_ATTEMPTS: Final = 3
@@ -222,8 +222,8 @@ class _Reading(_Work):
         self._operations += 1
         if self._operations >= TXN_COMMANDS_MAX:
             raise too_many_operations()
-        # What an operation reads and does not return is not known here: a few may be large.
-        if self._step_ends(_STEP_COST // 4 if keys.range_end else _OPERATION_COST):
+        # What a range reads and does not return is not known here.
+        if self._step_ends(_STEP_COST if keys.range_end else _OPERATION_COST):
             yield
 
     def _holds(self, compare: kv.KvCompare) -> Steps[bool]:

@@ -28,7 +28,7 @@ TO_THE_END: Final = b"\x00"
 
 _PAIR_COST: Final = 1 * KIB
 _COUNTED_COST: Final = 256
-_STEP_COST: Final = 512 * KIB
+_STEP_COST: Final = 256 * KIB
 """The work of one step, in bytes read: a pair that is looked at, or only counted, adds so many."""
 
 _RUN_PAIRS: Final = 500

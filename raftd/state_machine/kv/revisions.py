@@ -13,6 +13,7 @@ from raftd.state_machine.history import History, Page
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted, Reader
 from raftd.state_machine.kv.records import KEY, creates, unpack_changes
 from raftd.state_machine.kv.refusals import Reason, refused
+from raftwire.limits import KIB
 
 Pair = tuple[bytes, bytes]
 """A stored key and its record."""
@@ -24,6 +25,8 @@ _KEPT_BYTES: Final = 128
 """Records up to this size are kept in a `Rewind`. Larger ones are read again when needed."""
 
 _STEP_REVISIONS: Final = 500
+_STEP_BYTES: Final = 128 * KIB
+"""Of the history in one step; a single revision may be larger."""
 
 
 def check_revision(history: History, revision: int, newest: int) -> None:
@@ -45,7 +48,7 @@ def _compacted(why: str, revision: int) -> CommandRefused:
 def changes_after(history: History, reader: Reader, revision: int, start: int) -> Page:
     """Return some of the changes from ``start`` on, for a read at ``revision``."""
     try:
-        return history.read(reader, start, _STEP_REVISIONS)
+        return history.read(reader, start, _STEP_REVISIONS, _STEP_BYTES)
     except HistoryCompacted as error:
         raise _compacted(f"the history continues at {error.first}", revision) from None
 
@@ -146,12 +149,14 @@ class PastReader:
         raise _compacted(f"revision {changed_at} did not keep the values that it replaced", wanted)
 
 
-def scan(reader: Reader, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+def scan(
+    reader: Reader, start: bytes, end: bytes, *, limit: int = 0, reverse: bool = False
+) -> Iterator[Pair]:
     """Yield the pairs of a range as they are now; one key needs no iterator of the store."""
     if end == start + b"\x00":
         record = reader.get(start)
         return iter(() if record is None else ((start, record),))
-    return reader.scan(start, end, reverse=reverse) if start < end else iter(())
+    return reader.scan(start, end, limit=limit, reverse=reverse) if start < end else iter(())
 
 
 def overlay(

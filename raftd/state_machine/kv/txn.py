@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import ApplyContext, CommandRefused, Reader
 from raftd.state_machine.kv.claims import Claims
+from raftd.state_machine.kv.commands import is_bounded
 from raftd.state_machine.kv.ranges import (
     PAGE_BYTES_MAX,
     PAGE_PAIRS_MAX,
@@ -53,7 +54,7 @@ T = TypeVar("T")
 # Everything else waits while a command is applied, so all its work is bounded.
 
 DELETE_KEYS_MAX: Final = 10_000
-"""Keys that one command may delete or compare."""
+"""Keys that one command may delete or compare, or count without ``exact_count``."""
 
 READ_KEYS_MAX: Final = 50_000
 """Keys that the ranges of one transaction may return, sort or count."""
@@ -130,6 +131,7 @@ class Transaction:
         self._rewinds: dict[int, Rewind] = {}
         # What has been used of the limits.
         self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
+        self._counts_left = DELETE_KEYS_MAX
 
     # -- commands --------------------------------------------------------------------------------
 
@@ -215,7 +217,12 @@ class Transaction:
     def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
         """Return all pairs up to the limit of the range itself, or refuse the transaction."""
         reader = self._reader_at(wanted.revision) if wanted.revision else self
-        found = self._charged(reader.scan(*span_of(wanted), reverse=is_reversed(wanted)))
+        partly = wanted.limit or wanted.count_only
+        whole = wanted.exact_count or wanted.sort_target or is_bounded(wanted)
+        most = wanted.limit + self._counts_left + 1 if partly and not whole else 0
+        found = self._charged(
+            reader.scan(*span_of(wanted), limit=most, reverse=is_reversed(wanted))
+        )
         selection = _at_once(select(found, wanted, TXN_ANSWER_BYTES_MAX))
         page = pb.KvQueryResult(more=selection.more, read_revision=wanted.revision)
         for stored, record in selection.pairs:
@@ -224,19 +231,24 @@ class Transaction:
             fill(page.kvs.add(), stored[1:], shown)
         if page.more:
             page.next = page.kvs[-1].key
+        page.count = selection.count if page.more or wanted.exact_count else 0
         if wanted.exact_count:
-            page.count = selection.count + _at_once(count_rest(found))
-        elif page.more and not wanted.count_only:
-            most = min(DELETE_KEYS_MAX, READ_KEYS_MAX - self._range_keys)
-            page.count = selection.count + _at_once(count_rest(islice(found, most)))
-        elif wanted.count_only:
-            most = max(0, min(DELETE_KEYS_MAX, READ_KEYS_MAX - self._range_keys - 1))
-            for stored, _ in islice(found, most):
-                page.count += 1
-                page.next = stored[1:]
-            page.more = next(found, None) is not None
-            page.next = page.next if page.more else b""
+            page.count += _at_once(count_rest(found))
+        elif page.more or wanted.count_only:
+            self._count_some(found, page, count_only=wanted.count_only)
         return page
+
+    def _count_some(
+        self, rest: Iterator[Pair], page: pb.KvQueryResult, *, count_only: bool
+    ) -> None:
+        """Count as many of the remaining keys as the ranges before have left room for."""
+        last = b""
+        for stored, _ in islice(rest, self._counts_left):
+            last = stored
+            page.count += 1
+            self._counts_left -= 1
+        if count_only and next(rest, None) is not None:
+            page.more, page.next = True, last[1:]
 
     def _reader_at(self, revision: int) -> PastReader:
         """Return a reader of the state at a revision before this transaction."""
@@ -274,7 +286,7 @@ class Transaction:
         else:
             keys = sorted((key for key in changes if start <= key < end), reverse=reverse)
         changed = ((k, changes[k].record if changes[k].kind == PUT else None) for k in keys)
-        stored = scan(self._context, start, end, reverse=reverse)
+        stored = scan(self._context, start, end, limit=limit and limit + len(keys), reverse=reverse)
         return islice(overlay(stored, changed, reverse=reverse) if keys else stored, limit or None)
 
     # -- limits ----------------------------------------------------------------------------------
@@ -358,7 +370,7 @@ class Version1Transaction(Transaction):
     def __init__(self, store: Store, context: ApplyContext) -> None:
         super().__init__(store, context)
         self._pairs_left, self._bytes_left = PAGE_PAIRS_MAX, PAGE_BYTES_MAX
-        self._counts_left = self._looks_left = DELETE_KEYS_MAX
+        self._looks_left = DELETE_KEYS_MAX
 
     def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
         if is_sorted(wanted):
