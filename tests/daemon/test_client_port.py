@@ -2,77 +2,29 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import http.client
 import json
 import shutil
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import etcd3gw
+import grpc
 import pytest
 from tooz import coordination
 
 from raftctl.ports import free_port
 from raftwire import kv
+from tests.etcd.grpc_client import GrpcClient
+from tests.etcd.servers import Ports, b64
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, wait_for
-
-
-def b64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-class Ports:
-    """A cluster with client ports, and certificates for its clients."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.tls = cluster.folder / "tls"
-        self.ports: dict[int, int] = {}
-        raftctl("tls", "init", "--cluster", "blue", "--dir", self.tls)
-        raftctl("tls", "issue", "1", "2", "3", "--host", "127.0.0.1", "--dir", self.tls)
-        self.issue("writer", "--read-write")
-        self.issue("reader")
-        for node in cluster.nodes.values():
-            self.ports[node.id] = free_port()
-            node.arguments += [
-                "--tls-ca", f"{self.tls}/ca.crt", "--tls-cert", f"{self.tls}/node-{node.id}.crt",
-                "--tls-key", f"{self.tls}/node-{node.id}.key",
-                "--client-ca", f"{self.tls}/client-ca.crt",
-                "--client-listen", f"127.0.0.1:{self.ports[node.id]}",
-            ]  # fmt: skip
-
-    def issue(self, name: str, *options: str) -> Any:
-        return raftctl("tls", "issue-client", name, "--dir", self.tls, *options)
-
-    def client(self, node_id: int = 1, name: str = "client-writer") -> Any:
-        return etcd3gw.client(
-            host="127.0.0.1", port=self.ports[node_id], protocol="https", timeout=10,
-            ca_cert=str(self.tls / "ca.crt"), cert_cert=str(self.tls / f"{name}.crt"),
-            cert_key=str(self.tls / f"{name}.key"),
-        )  # fmt: skip
-
-    def connect(self, name: str, node_id: int = 1) -> http.client.HTTPSConnection:
-        context = ssl.create_default_context(cafile=str(self.tls / "ca.crt"))
-        context.load_cert_chain(self.tls / f"{name}.crt", self.tls / f"{name}.key")
-        port = self.ports[node_id]
-        return http.client.HTTPSConnection("127.0.0.1", port, timeout=30, context=context)
-
-    def post(
-        self, path: str, body: Any, name: str = "client-writer", **headers: str
-    ) -> tuple[int, dict[str, Any]]:
-        with contextlib.closing(self.connect(name)) as connection:
-            text = body if isinstance(body, str) else json.dumps(body)
-            connection.request("POST", f"/v3/{path}", text, headers)
-            answer = connection.getresponse()
-            return answer.status, json.loads(answer.read())
 
 
 @pytest.fixture(scope="module")
@@ -435,3 +387,85 @@ def test_plaintext_is_for_this_host_alone() -> None:
         assert '"revision":"2"' in done.stdout
         with cluster.client() as client:
             assert client.kv.get("greeting").value == b"hello"  # type: ignore[union-attr]
+
+
+# --- gRPC with certificates -------------------------------------------------------------------
+
+
+def grpc_code(client: GrpcClient, path: str, **fields: Any) -> str:
+    try:
+        client.call(path, **fields)
+    except grpc.RpcError as error:
+        return error.code().name
+    return "OK"
+
+
+def test_curl_keeps_json_on_the_port_that_grpc_uses(ports: Ports) -> None:
+    with ports.grpc("writer") as client:
+        client.call("kv/put", key=b"alpn", value=b"both")
+    tls, url = ports.tls, f"https://127.0.0.1:{ports.ports[2]}/v3/kv/range"
+    command = ["curl", "-sS", "--noproxy", "*", "--cacert", tls / "ca.crt", url]
+    command += ["--cert", tls / "client-reader.crt", "--key", tls / "client-reader.key"]
+    done = subprocess.run([*command, "-d", '{"key":"YWxwbg=="}'], capture_output=True, check=True)
+    assert json.loads(done.stdout)["kvs"][0]["value"] == b64("both")
+    assert '"key":"alpn"' in ports.cluster[2].log_path.read_text().replace(": ", ":")
+
+
+def test_grpc_has_the_same_rights(ports: Ports) -> None:
+    with ports.grpc("reader") as client:
+        assert grpc_code(client, "kv/range", key=b"k") == "OK"
+        assert grpc_code(client, "kv/txn", success=[{"request_range": {"key": b"k"}}]) == "OK"
+        for path, fields in {
+            "kv/put": {"key": b"k"},
+            "kv/txn": {"failure": [{"request_put": {"key": b"k"}}]},
+            "lock/lock": {"name": b"k"},
+            "election/resign": {"leader": {"key": b"k", "rev": 2}},
+        }.items():
+            assert grpc_code(client, path, **fields) == "PERMISSION_DENIED", path
+
+
+def test_a_prefix_holds_in_every_method_and_a_deny_ends_open_calls(ports: Ports) -> None:
+    ports.issue("team", "--read-write", "--prefix", "team/")
+    with ports.grpc("team") as client, ports.grpc("writer") as writer:
+        own, foreign = (each.call("lease/grant", TTL=300).ID for each in (client, writer))
+        writer.call("kv/put", key=b"secret", lease=own)
+        assert grpc_code(client, "lock/lock", name=b"team/job", lease=own) == "OK"
+        assert grpc_code(client, "kv/range", key=b"team/", range_end=b"team0") == "OK"
+        outside = {"key": b"team/", "range_end": b"\0"}
+        for path, fields in [
+            ("kv/range", outside),
+            ("kv/range", {"key": b"secret", "serializable": True}),
+            ("kv/txn", {"compare": [{"key": b"secret"}]}),
+            ("kv/txn", {"failure": [{"request_txn": {"success": [{"request_range": outside}]}}]}),
+            ("kv/deleterange", outside),
+            ("kv/compaction", {"revision": 2}),
+            ("lock/lock", {"name": b"job", "lease": own}),
+            ("election/leader", {"name": b"job"}),
+        ]:
+            assert grpc_code(client, path, **fields) == "PERMISSION_DENIED", (path, fields)
+        assert grpc_code(client, "kv/put", key=b"team/k", lease=foreign) == "NOT_FOUND"
+        assert [each.ID for each in client.call("lease/leases").leases] == [own]
+        assert client.call("lease/timetolive", ID=foreign).TTL == -1
+        assert client.call("lease/timetolive", ID=own, keys=True).keys == [b"team/job/%x" % own]
+        with client.stream("watch") as stream:
+            stream.send(create_request=outside)
+            assert stream.next().cancel_reason == "etcdserver: permission denied"
+            stream.send(create_request={"key": b"team/k"})
+            assert not stream.next().canceled
+            raftctl("tls", "deny", "team", node=ports.cluster[1])
+            with pytest.raises(grpc.RpcError) as raised:
+                stream.next()
+            assert raised.value.code().name == "UNAUTHENTICATED"
+
+
+def test_the_lock_of_the_manual_waits_for_one_of_raftwire(ports: Ports) -> None:
+    ports.issue("reports", "--read-write")
+    example = Path(__file__).parents[2] / "man" / "examples" / "etcd3gw_lock.py"
+    command = [sys.executable, example, f"127.0.0.1:{ports.ports[3]}"]
+    with ports.cluster.client(timeout=30) as client:
+        with client.lock("nightly-report", ttl=60):
+            program = subprocess.Popen(command, cwd=ports.tls, stdout=subprocess.PIPE)
+            wait_for("its claim", lambda: client.kv.count("nightly-report/") == 2)
+            assert program.poll() is None
+        assert program.communicate(timeout=60)[0] == b"running\n"
+        assert client.kv.count("nightly-report/") == 0

@@ -1,14 +1,20 @@
-"""raftd and etcd with plaintext client ports on this host, and what talks to both."""
+"""raftd and etcd with client ports on this host, and their clients."""
 
 import base64
 import contextlib
 import http.client
 import json
 import os
+import ssl
 import subprocess
 import tempfile
+from typing import Any
+
+import etcd3gw
 
 from raftctl.ports import free_port
+from tests.etcd.grpc_client import GrpcClient
+from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, wait_for
 
 
@@ -58,6 +64,56 @@ class PlainCluster(Cluster):
         self.ports = {node_id: Port(free_port()) for node_id in self.nodes}
         for node_id, port in self.ports.items():
             self[node_id].arguments += ["--client-listen", port.address, "--insecure-clients"]
+
+
+class Ports:
+    """A cluster with client ports, and certificates for its clients."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.tls = cluster.folder / "tls"
+        self.ports: dict[int, int] = {}
+        raftctl("tls", "init", "--cluster", "blue", "--dir", self.tls)
+        raftctl("tls", "issue", "1", "2", "3", "--host", "127.0.0.1", "--dir", self.tls)
+        self.issue("writer", "--read-write")
+        self.issue("reader")
+        for node in cluster.nodes.values():
+            self.ports[node.id] = free_port()
+            node.arguments += [
+                "--tls-ca", f"{self.tls}/ca.crt", "--tls-cert", f"{self.tls}/node-{node.id}.crt",
+                "--tls-key", f"{self.tls}/node-{node.id}.key",
+                "--client-ca", f"{self.tls}/client-ca.crt",
+                "--client-listen", f"127.0.0.1:{self.ports[node.id]}",
+            ]  # fmt: skip
+
+    def issue(self, name: str, *options: str) -> Any:
+        return raftctl("tls", "issue-client", name, "--dir", self.tls, *options)
+
+    def client(self, node_id: int = 1, name: str = "client-writer") -> Any:
+        return etcd3gw.client(
+            host="127.0.0.1", port=self.ports[node_id], protocol="https", timeout=10,
+            ca_cert=str(self.tls / "ca.crt"), cert_cert=str(self.tls / f"{name}.crt"),
+            cert_key=str(self.tls / f"{name}.key"),
+        )  # fmt: skip
+
+    def connect(self, name: str, node_id: int = 1) -> http.client.HTTPSConnection:
+        context = ssl.create_default_context(cafile=str(self.tls / "ca.crt"))
+        context.load_cert_chain(self.tls / f"{name}.crt", self.tls / f"{name}.key")
+        port = self.ports[node_id]
+        return http.client.HTTPSConnection("127.0.0.1", port, timeout=30, context=context)
+
+    def post(
+        self, path: str, body: Any, name: str = "client-writer", **headers: str
+    ) -> tuple[int, dict[str, Any]]:
+        with contextlib.closing(self.connect(name)) as connection:
+            text = body if isinstance(body, str) else json.dumps(body)
+            connection.request("POST", f"/v3/{path}", text, headers)
+            answer = connection.getresponse()
+            return answer.status, json.loads(answer.read())
+
+    def grpc(self, name: str, node_id: int = 2) -> GrpcClient:
+        files = [self.tls / file for file in ("ca.crt", f"client-{name}.crt", f"client-{name}.key")]
+        return GrpcClient(f"127.0.0.1:{self.ports[node_id]}", files)
 
 
 @contextlib.contextmanager
