@@ -28,11 +28,11 @@ def nodes() -> Iterator[Cluster]:
 def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
     large = Load().run(nodes.sockets, clients=2, total=4, size=300_000, random=1)
     assert (large["ok"], large["failed"], large["errors"]) == (4, 0, {})
-    refused = Load().run(nodes.sockets, clients=2, total=4, size=2_000_000)
+    refused = Load().run(nodes.sockets, clients=2, total=4, size=2_200_000)
     assert (refused["ok"], refused["errors"]) == (0, {"TOO_LARGE": 4})
 
 
-@pytest.mark.parametrize("driver", ["c", *sorted(DRIVERS.keys() - {"aetcd"})])
+@pytest.mark.parametrize("driver", ["c", *DRIVERS])
 def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
     load = Load() if driver == "c" else python_load(driver)
     for op in ("put", "get"):

@@ -19,7 +19,7 @@ from raftd.storage.log_store import LogStore
 from raftwire import kv
 from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
 from raftwire.proto.admin_pb2 import LogReadReply
-from raftwire.proto.kv_pb2 import KvQueryResult, KvResult, KvWatch, KvWatchEvents
+from raftwire.proto.kv_pb2 import KvQuery, KvQueryResult, KvResult, KvWatch, KvWatchEvents
 from raftwire.proto.peer_pb2 import ControlCommand
 from tests.legacy.machines import Tally
 from tests.legacy.old_data import OldLog, random_log, write_members
@@ -154,6 +154,28 @@ def test_members_agree_wherever_they_were_upgraded(old_source, tmp_path, seed, m
         assert state == states[0]
 
 
+def test_a_lagging_member_keeps_no_previous_value_that_the_others_lack(old_source, tmp_path):
+    log = OldLog()
+    log.control(set_settings={"history_count": 6})
+    for number in range(9):
+        log.kv(put={"key": b"k%d" % (number % 4), "value": b"%d" % number * 5000})
+    log.kv(delete_range={"key": b"k", "prefix": True})
+    log.kv(put={"key": b"other"})
+    members = [(str(at), 1, 2, at, log.last) for at in (8, log.last)]
+    old = write_members(old_source, tmp_path, "kv", log, members)
+    with (
+        closing(Upgraded(tmp_path / "8")) as lagging,
+        closing(Upgraded(tmp_path / str(log.last))) as current,
+    ):
+        lagging.commit_old(log, log.last)
+        assert lagging.records() == current.records()
+        lagging.elect()
+        assert_holds_what_the_release_held(lagging, "kv", log, old)
+        query = KvQuery(range={"key": b"k", "prefix": True, "revision": 9}).SerializeToString()
+        found = KvQueryResult.FromString(lagging.applier.query(query))
+        assert [pair.value[:1] for pair in found.kvs] == [b"8", b"5", b"6", b"7"]
+
+
 def test_membership_changes_have_the_effect_that_they_had(old_source, tmp_path):
     log = OldLog()
     log.add_learner(4, promote_when_caught_up=True)
@@ -221,6 +243,7 @@ def test_inherited_history_is_forgotten_when_new_history_fills_the_limit(old_sou
         assert all(key > b"\x00hc" + keys.pack_u64(30) for key in member.records()[3][0])
 
 
+@pytest.mark.long
 def test_an_empty_store_gets_the_first_revision_of_today(old_source, tmp_path):
     with upgraded(old_source, tmp_path, "kv", OldLog()) as member:
         member.elect()

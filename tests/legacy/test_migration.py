@@ -171,6 +171,7 @@ def test_damaged_old_data_is_not_migrated(lone, tmp_path):
     assert not (data_dir / directory.MIGRATION_DIR).exists()
 
 
+@pytest.mark.long
 def test_the_remains_of_a_migration_do_not_replace_other_data(lone):
     with Cluster(1, *KV) as cluster:
         node = cluster[1]
@@ -294,11 +295,12 @@ def test_nodes_that_are_upgraded_one_by_one_end_up_equal(old_source):
 
 
 _MIGRATE = """
-import resource, sys
+import os, sys
 from pathlib import Path
 from raftd.legacy.directory import open_store_blocking
+from tests.bench.machine import peak_rss_mb
 open_store_blocking(Path(sys.argv[1]), lambda _: None, lambda _: None).close()
-print(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024)
+print(round(peak_rss_mb(os.getpid())))
 """
 
 
@@ -315,5 +317,4 @@ def test_memory_does_not_grow_with_the_data(old_source, tmp_path):
         write_members(old_source, folder, "kv", log, members, report=False)
         command = [sys.executable, "-c", _MIGRATE, folder / "1"]
         peak_mb[count] = int(subprocess.check_output(command, env=environment()))
-    print(peak_mb)
-    assert peak_mb[200_000] < 1.3 * peak_mb[50_000]
+    assert peak_mb[200_000] < 1.3 * peak_mb[50_000], peak_mb
