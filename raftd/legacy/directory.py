@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, cast
@@ -187,7 +187,6 @@ def _build(
 ) -> Iterator[Progress]:
     """Make the migration's folder a complete, durable data directory, or remove it."""
     folder = directory / MIGRATION_DIR
-    needed = sum(file.stat().st_size for file in (directory / DB_DIR).iterdir())
     try:
         with closing(RocksStore.create(folder)) as target:
             yield from _copy(store, log_time_ms, target)
@@ -201,10 +200,11 @@ def _build(
     except BaseException as error:
         shutil.rmtree(folder, ignore_errors=True)
         if isinstance(error, OSError | StoreWriteError | StoreReadError | DataDirError):
+            needed = 2 * _bytes_in(directory / DB_DIR)
             raise StoreWriteError(
                 f"the data of release {layout.RELEASE} could not be migrated"
                 f" ({error.__cause__ or error}); it is unchanged; the converted copy needs about"
-                f" {2 * needed // 10**6 + 1} MB of free space in {directory}; free space or repair"
+                f" {needed // 10**6 + 1} MB of free space in {directory}; free space or repair"
                 " the disk, then try again"
             ) from error
         raise
@@ -278,6 +278,14 @@ def _complete(directory: Path) -> None:
     hit("migrate.removed")
     shutil.rmtree(folder)
     sync_dir(directory)
+
+
+def _bytes_in(folder: Path) -> int:
+    total = 0
+    for file in folder.glob("*"):
+        with suppress(OSError):  # RocksDB removes files in the background.
+            total += file.stat().st_size
+    return total
 
 
 def _read(path: Path) -> bytes:
