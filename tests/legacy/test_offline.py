@@ -57,7 +57,12 @@ def assert_goes_on(cluster, old):
 def test_looking_changes_nothing(cluster, written):
     _, log, old = written
     data_dir = cluster[1].data_dir
-    before = files(data_dir / "db")
+
+    def contents():
+        """Without times: rocksdict writes its own small file again at every opening."""
+        return {file.name: file.read_bytes() for file in (data_dir / "db").iterdir()}
+
+    before = contents()
     info = raftctl("offline", "info", "--data-dir", data_dir)
     assert (info["format"], info["applied"], info["last_index"]) == (1, APPLIED, log.last)
     assert info["digest"] == old["digests"][APPLIED].hex()
@@ -68,7 +73,7 @@ def test_looking_changes_nothing(cluster, written):
     assert "control entry of release 8f384db" in shown.out, shown.err
     inspected = raftctl("snapshot", "inspect", info["snapshots"][0]["file"])
     assert (inspected["index"], inspected["digest"]) == (APPLIED, info["digest"])
-    assert files(data_dir / "db") == before
+    assert contents() == before
 
 
 def plan(cluster):
