@@ -72,7 +72,11 @@ def _own_classes(cls: type) -> list[type]:
 
 
 def _has_constructor(cls: type) -> bool:
-    if not inspect.isclass(cls) or issubclass(cls, enum.Enum) or getattr(cls, "_is_protocol", 0):
+    if (
+        not inspect.isclass(cls)
+        or issubclass(cls, enum.Enum)
+        or getattr(cls, "_is_protocol", False)
+    ):
         return False
     return any("__init__" in vars(base) for base in _own_classes(cls))
 
@@ -99,7 +103,7 @@ def _attributes(cls: type, public: dict[str, Any]) -> dict[str, str]:
         if isinstance(member, property | functools.cached_property):
             found[name] = inspect.getdoc(member) or ""
         elif inspect.isdatadescriptor(member) and "__doc__" in getattr(member, "__dict__", ()):
-            found[name] = member.__doc__
+            found[name] = member.__doc__ or ""
         elif isinstance(member, enum.Enum):
             found.setdefault(name, getattr(member, "text", ""))
     return found

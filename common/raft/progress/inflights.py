@@ -64,7 +64,7 @@ class Inflights:
             )
         if messages and messages[-1][0] > index:
             raise InvariantViolation(
-                "a message was sent behind a later one", {"index": index, "last": messages[-1][0]}
+                "a message was sent after a later one", {"index": index, "last": messages[-1][0]}
             )
         messages.append((index, bytes))
         self.bytes += bytes

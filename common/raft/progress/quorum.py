@@ -25,7 +25,7 @@ class CandidacyStatus(Enum):
 
 
 def votes_decide(rule: QuorumRule, votes: Mapping[int, bool]) -> CandidacyStatus:
-    """Judge an election by `votes` (id to granted): won by all sets, lost by any one."""
+    """Decide an election by `votes` (id to granted): won by all sets, lost by any one."""
     granted = {voter for voter, vote in votes.items() if vote}
     if all_have_quorum(rule, granted):
         return CandidacyStatus.Elected
