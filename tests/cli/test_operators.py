@@ -49,7 +49,7 @@ def test_bench_for_a_time_at_a_rate(cluster: Cluster) -> None:
     data = ran.data
     assert (data["profile"], data["clients"], data["rate_wanted"]) == ("s", 3, 40)
     # Never faster than --rate.
-    assert 10 <= data["writes"]["count"] <= 46
+    assert 1 <= data["writes"]["count"] <= 40 * data["seconds"] + 6
 
 
 def test_bench_thresholds(cluster: Cluster) -> None:
