@@ -546,6 +546,10 @@ class Applier:
             # while no reading of it can have been stored.
             self.clock.start(context.index, wanted.unix_ms)
         self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
+        if context.index > POSITIONS_SKIPPED and self.default.name != "kv":
+            # This data was restored. The history that it replaced may have used ``kv`` already.
+            store = self._enter("kv")
+            store.run(store.machine.restored)
         self._run_hooks("advance")
         return ApplyOutcome.APPLIED, b""
 
