@@ -1,1 +1,13 @@
-"""The API of etcd 3 on the client port, translated to requests of the service layer."""
+"""The API of etcd 3 on the client port: one implementation, and two protocols in front of it.
+
+proto/       etcd's messages
+errors.py    etcd's errors, and the conversion of the node's
+call.py      one call: its rights, its turns on the event loop, what it asks of the node
+commands.py  etcd's requests as commands of ``kv``
+keys.py, leases.py, watches.py, locks.py, cluster.py  the services
+api.py       the table of all methods and their paths
+codec.py     the messages in JSON
+gateway.py   JSON over HTTP/1.1
+grpc.py      gRPC over HTTP/2
+port.py      the server with both
+"""

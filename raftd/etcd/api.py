@@ -27,6 +27,7 @@ class Method(NamedTuple):
     Attributes:
         json_paths: After the version, with spaces between them.
         endless: Its responses keep coming.
+        blocks: Its one response may take any time.
     """
 
     grpc_path: str
@@ -35,6 +36,7 @@ class Method(NamedTuple):
     serve: Callable[[Call, Any], None] | None = None
     open: Callable[[Call], Receiver] | None = None
     endless: bool = False
+    blocks: bool = False
 
 
 _KV: Final = "/etcdserverpb.KV/"
@@ -74,9 +76,11 @@ METHODS: Final = (
         leases.time_to_live,
     ),
     Method(_LEASE + "LeaseLeases", "lease/leases kv/lease/leases", pb.Empty, leases.leases),
-    Method(_LOCK + "Lock", "lock/lock", pb.LockRequest, locks.lock),
+    Method(_LOCK + "Lock", "lock/lock", pb.LockRequest, locks.lock, blocks=True),
     Method(_LOCK + "Unlock", "lock/unlock", pb.UnlockRequest, locks.unlock),
-    Method(_ELECTION + "Campaign", "election/campaign", pb.CampaignRequest, locks.campaign),
+    Method(
+        _ELECTION + "Campaign", "election/campaign", pb.CampaignRequest, locks.campaign, blocks=True
+    ),
     Method(_ELECTION + "Proclaim", "election/proclaim", pb.ProclaimRequest, locks.proclaim),
     Method(_ELECTION + "Leader", "election/leader", pb.LeaderRequest, locks.leader),
     Method(

@@ -58,6 +58,22 @@ class Responder(Protocol):
         """Return when the client has taken enough of what was sent; at once if it has."""
 
 
+class _Nobody:
+    """The responder of a call that has ended."""
+
+    def send(self, message: Message) -> None:
+        return
+
+    def end(self, error: EtcdError | None) -> None:
+        return
+
+    async def drain(self) -> None:
+        return
+
+
+_NOBODY: Final = _Nobody()
+
+
 class Backend:
     """What all calls on one node share."""
 
@@ -344,13 +360,16 @@ class Call(Caller):
     def end(self, error: EtcdError | None = None) -> None:
         """End the call, and tell its client."""
         if not self.gone:
+            responder = self.responder
             self.cancel()
-            self.responder.end(error)
+            responder.end(error)
 
     def cancel(self) -> None:
         """End the call in silence: its client is gone. A proposal may still be applied."""
         self.gone = True
         self._then = None
+        # The two refer to each other, and a large answer must not wait for the garbage collector.
+        self.responder = _NOBODY
         if self.tasks or self._own_tasks:
             for task in (*self.tasks.values(), *self._own_tasks):
                 task.cancel()
@@ -384,7 +403,7 @@ class Call(Caller):
         return awaited.future
 
 
-class _Awaited:
+class _Awaited(_Nobody):
     """A responder that completes a future."""
 
     def __init__(self, future: "asyncio.Future[Any]") -> None:
@@ -399,6 +418,3 @@ class _Awaited:
     def end(self, error: EtcdError | None) -> None:
         if error is not None and not self.future.done():
             self.future.set_exception(error)
-
-    async def drain(self) -> None:
-        return

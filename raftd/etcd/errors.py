@@ -45,8 +45,8 @@ NO_LEADER: Final = Status.UNAVAILABLE, "etcdserver: no leader"
 STOPPED: Final = Status.UNAVAILABLE, "etcdserver: server stopped"
 TOO_MANY_REQUESTS: Final = Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
 FUTURE: Final = Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
+TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
 
-_TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
 _LEADER_CHANGED: Final = Status.UNAVAILABLE, "etcdserver: leader changed"
 
 _BY_CODE: Final[Mapping[str, _Known]] = {
@@ -97,7 +97,7 @@ def from_admin(error: AdminError) -> EtcdError:
     if error.code == Code.UNSUPPORTED:
         status = Status.UNAVAILABLE if error.retryable else Status.UNIMPLEMENTED
         return EtcdError(status, f"not supported: {error.message}")
-    return EtcdError(*_BY_CODE.get(error.code, _TIMED_OUT), error.message)
+    return EtcdError(*_BY_CODE.get(error.code, TIMED_OUT), error.message)
 
 
 def from_refusal(error: CommandRefused) -> EtcdError:

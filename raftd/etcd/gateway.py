@@ -104,6 +104,7 @@ class _Exchange(Pending):
 
     def __init__(self, backend: Backend, user: User, method: Method, request: Request) -> None:
         self._method = method
+        self.waits = method.endless or method.blocks
         self._body = bytearray()
         self._call = call = Call(backend, user, self)
         call.requires_leader = request.headers.get("grpc-metadata-hasleader") == "true"

@@ -266,6 +266,10 @@ class GrpcConnection(asyncio.Protocol):
                 left -= stream.write(left)
             except StreamClosedError:
                 stream.drop()
+            except ProtocolError as error:
+                self.backend.service.contain(error)
+                self._close(ErrorCodes.INTERNAL_ERROR)
+                return
         if data := self.h2.data_to_send():
             self._transport.write(data)
         if self._sending and self._writable:

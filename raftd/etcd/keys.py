@@ -99,7 +99,9 @@ def txn(call: Call, request: pb.TxnRequest) -> None:
     command = kv.KvCommand()
     commands.txn(request, command.txn)
     if all(each.HasField("range") for each in commands_in(command)):
-        _read_only_txn(call, command.txn)
+        steps_given = (*request.success, *request.failure)
+        stale = bool(steps_given) and all(each.request_range.serializable for each in steps_given)
+        _read_only_txn(call, command.txn, stale=stale)
         return
     cuts = call.backend.member.versions.current < 2
 
@@ -111,7 +113,7 @@ def txn(call: Call, request: pb.TxnRequest) -> None:
     call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
 
 
-def _read_only_txn(call: Call, wanted: kv.KvTxn) -> None:
+def _read_only_txn(call: Call, wanted: kv.KvTxn, *, stale: bool) -> None:
     for keys in _keys_read(wanted):
         call.authorize_query(kv.KvQuery(range=kv.KvRange(key=keys.key, range_end=keys.range_end)))
 
@@ -129,7 +131,7 @@ def _read_only_txn(call: Call, wanted: kv.KvTxn) -> None:
                 if not (error.reason == Reason.COMPACTED and moved and attempts):
                     raise
 
-    call.read(partial(call.answer_in_steps, steps()))
+    call.read(partial(call.answer_in_steps, steps()), stale=stale)
 
 
 def _keys_read(wanted: kv.KvTxn) -> Iterator[kv.KvCompare | kv.KvRange]:
@@ -184,7 +186,16 @@ class _Reading(_Work):
         at = kv.KvRange(revision=self.revision)
         at.MergeFrom(wanted)
         reader = self._backend.reader
-        return machine.pager.read(reader, at, machine.revision, self._bytes_left, may_cut=may_cut)
+        steps = machine.pager.read(reader, at, machine.revision, self._bytes_left, may_cut=may_cut)
+        try:
+            while self._backend.reader is reader:
+                next(steps)
+                yield
+        except StopIteration as done:
+            selection: Selection = done.value
+            return selection
+        # The history of the former state is being deleted, and could look complete.
+        raise EtcdError(*errors.TIMED_OUT, "the node has installed a snapshot meanwhile; ask again")
 
     def range(
         self, wanted: kv.KvRange, response: pb.RangeResponse, *, may_cut: bool = False

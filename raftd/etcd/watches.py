@@ -71,7 +71,6 @@ class _Watch:
         self.progress = request.progress_notify
         # The numbers of the filters are those of the types of event that they leave out.
         self.filters = {kind for kind in pb.Event.EventType.values() if kind in request.filters}
-        self.sending = False
 
 
 class WatchStream:
@@ -82,6 +81,8 @@ class WatchStream:
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
         self._requests_ended = False
+        # Held from reading changes until they are sent, so that one response is made at a time.
+        self._turn = asyncio.Lock()
         self._sent_up_to = 0  # The newest revision of which an event was sent.
         self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
         call.backend.supervise(call)
@@ -155,16 +156,9 @@ class WatchStream:
         pace.told(follower.position)
         try:
             while True:
-                await self._call.responder.drain()
-                found = follower.read()
-                events = [each for each in found.events if each.type not in watch.filters]
-                if events:
-                    await self._send_events(watch, events, found.revision)
-                    pace.told(follower.position)
-                elif watch.progress and pace.due(follower.position):
-                    self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
-                    pace.told(follower.position)
-                del found, events  # They may be large, and the client slow.
+                async with self._turn:
+                    await self._call.responder.drain()
+                    await self._send_changes(watch, pace)
                 waits = follower.position > self._backend.machine.revision
                 await follower.wait(told=not watch.progress or pace.knows(follower.position))
                 if waits:
@@ -181,10 +175,20 @@ class WatchStream:
             )
             self._end_if_idle()
 
+    async def _send_changes(self, watch: _Watch, pace: Pace) -> None:
+        found = watch.follower.read()
+        events = [each for each in found.events if each.type not in watch.filters]
+        if events:
+            await self._send_events(watch, events, found.revision)
+        elif watch.progress and pace.due(watch.follower.position):
+            self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
+        else:
+            return
+        pace.told(watch.follower.position)
+
     async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
         response = pb.WatchResponse(watch_id=watch.id)
         self._backend.stamp(response.header, up_to)
-        watch.sending = True
         for number, found in enumerate(events, 1):
             event = response.events.add()
             if found.type == kv.KvWatchEvent.DELETE:
@@ -195,7 +199,6 @@ class WatchStream:
             if number % _STEP_EVENTS == 0:
                 await asyncio.sleep(0)
         await self._call.emit(response)
-        watch.sending = False
         self._sent_up_to = max(self._sent_up_to, events[-1].kv.mod_revision)
 
     async def _report_progress(self) -> None:
@@ -205,12 +208,14 @@ class WatchStream:
         not exist yet there is none to tell, and as in etcd the request is dropped.
         """
         machine, watches = self._backend.machine, self._watches.values()
-        while all(watch.start <= machine.revision + 1 for watch in watches):
-            revision = min([machine.revision, *(each.follower.reached - 1 for each in watches)])
-            wanted = max(self._progress_wanted, self._sent_up_to)
-            if revision >= wanted and not any(watch.sending for watch in watches):
-                self._send(pb.WatchResponse(watch_id=NO_WATCH), revision)
-                break
+        while True:
+            async with self._turn:
+                if any(watch.start > machine.revision + 1 for watch in watches):
+                    break
+                revision = min([machine.revision, *(each.follower.reached - 1 for each in watches)])
+                if revision >= max(self._progress_wanted, self._sent_up_to):
+                    self._send(pb.WatchResponse(watch_id=NO_WATCH), revision)
+                    break
             await asyncio.sleep(_PROGRESS_POLL_SECONDS)
         self._progress_wanted = 0
         self._end_if_idle()

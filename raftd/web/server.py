@@ -96,6 +96,9 @@ class Pending(ABC):
     reply: Callable[[Answer], None]
     """Set by the server, before the event loop runs anything else."""
 
+    waits = False
+    """It may wait without end, so a client that closes its side of the connection has left."""
+
     @abstractmethod
     def cancel(self) -> None:
         """Note that the client is gone."""
@@ -278,6 +281,9 @@ class Connection(asyncio.Protocol):
             protocol = self._speak(name if name in self.server.protocols else HTTP1)
         protocol.data_received(data)
 
+    def eof_received(self) -> bool | None:
+        return self._protocol is not None and self._protocol.eof_received()
+
     def pause_writing(self) -> None:
         if self._protocol is not None:
             self._protocol.pause_writing()
@@ -370,7 +376,7 @@ class _Http1(asyncio.Protocol):
         self._waiting: deque[Request] = deque()  # The first one is being answered.
         self._pending: Pending | None = None  # It may still be making the body of its answer.
         self._answering: Pending | asyncio.Future[Any] | None = None
-        self._paused = False
+        self._paused = self._streaming = False
         self._writable = asyncio.Event()
         self._writable.set()
 
@@ -413,6 +419,14 @@ class _Http1(asyncio.Protocol):
                 self._resumed = request
                 self._parser = httptools.HttpRequestParser(self)
                 data = "\r\n".join([*lines, "", ""]).encode("latin-1") + data[upgrade.args[0] :]
+
+    def eof_received(self) -> bool:
+        """Keep the connection open for the answers, if they will end; TLS cannot do that."""
+        waits = self._streaming or (self._pending is not None and self._pending.waits)
+        if waits or not self._waiting or self._connection.certificate is not None:
+            return False
+        self._waiting[-1].keep_alive = False
+        return True
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -548,6 +562,7 @@ class _Http1(asyncio.Protocol):
         self._server.hold(self._connection, -len(request.body))
         request.body = b""
         whole = isinstance(body, (bytes, bytearray))
+        self._streaming = not whole
         old = request.version == "1.0"
         if old and not whole:
             request.keep_alive = False  # It knows no chunks: the body ends with the connection.
@@ -562,6 +577,7 @@ class _Http1(asyncio.Protocol):
             self._answering = self._loop.create_task(self._send_slowly(request, head, body))
 
     def _sent(self) -> None:
+        self._streaming = False
         if not self._waiting.popleft().keep_alive:
             self._connection.close()
         self._answer_next()

@@ -192,6 +192,16 @@ def test_a_lock_passes_on_in_order_and_waiters_that_leave_take_their_claims(clie
     assert waiting[1].result().key == b"queue/%x" % patient
 
 
+def test_a_waiter_in_json_takes_its_claim_back_when_its_connection_ends(cluster, client):
+    holder, waiter = lease(client), lease(client)
+    client.call("lock/lock", name=b"json", lease=holder)
+    with cluster.ports[1].connect() as connection:
+        body = json.dumps({"name": b64("json"), "lease": waiter})
+        connection.request("POST", "/v3/lock/lock", body)
+        wait_for("the claim", lambda: claims(client, b"json") == [holder, waiter])
+    wait_for("the claim to go", lambda: claims(client, b"json") == [holder])
+
+
 def test_an_election_is_observed_from_leader_to_leader(cluster, client, other):
     assert failure(lambda: client.call("election/leader", name=b"boss"))[1] == "election: no leader"
     first = client.call("election/campaign", name=b"boss", lease=lease(client), value=b"ann").leader
@@ -262,6 +272,8 @@ def test_watches_end_on_a_removed_member_without_a_leader_and_at_a_stop():
             assert failure(strict.next) == no_leader
             assert next(lines)["error"]["message"] == no_leader[1]
             assert failure(lambda: client.call("kv/put", 30, REQUIRE_LEADER, key=b"k")) == no_leader
+            stale = {"request_range": {"key": b"k", "serializable": True}}
+            assert client.call("kv/txn", success=[stale]).responses[0].response_range.count == 1
             assert cluster[1].terminate() == 0
             assert failure(plain.next) == ("UNAVAILABLE", "etcdserver: server stopped")
 

@@ -23,6 +23,8 @@ class Echo(asyncio.Protocol):
 
 
 class Later(Pending):
+    waits = True
+
     def __init__(self):
         self.cancelled = asyncio.Event()
 
@@ -103,6 +105,24 @@ def test_a_steady_upload_may_take_longer_than_a_request_and_a_trickle_may_not():
     steady = exchange(head % 300_000, *[bytes(10_000)] * 30, pause=0.1, request=2.0)
     assert steady.startswith(b"HTTP/1.1 200")
     assert exchange(head % 30, *[b"x"] * 30, pause=0.02, request=0.2) == b""
+
+
+def test_a_client_that_closes_its_side_after_the_request_gets_its_answer():
+    async def run():
+        sent = asyncio.Event()
+
+        async def handle(request):
+            await sent.wait()
+            await asyncio.sleep(0.05)
+            return echo(request)
+
+        async with connected(handle) as (reader, writer):
+            writer.write(b"POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx")
+            writer.write_eof()
+            sent.set()
+            assert (await reader.read()).endswith(b"<x>")
+
+    asyncio.run(run())
 
 
 def test_an_answer_without_a_task_keeps_its_place_and_ends_with_its_client():

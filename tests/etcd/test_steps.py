@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import json
 import sys
 
@@ -140,6 +141,19 @@ def test_long_reads_of_a_client_take_turns_also_when_some_are_given_up(short_dir
             for _, replied in begun[1::2]:
                 assert len(json.loads((await replied).body)["kvs"]) == 2000
             assert not port.backend.long_reads
+
+    asyncio.run(run())
+
+
+def test_a_long_read_ends_when_a_snapshot_replaces_the_state(short_dir, monkeypatch):
+    async def run():
+        async with node_in_this_loop(short_dir) as port:
+            await port.fill(2000)
+            _, replied = port.begin("kv/range", ALL)
+            await port.post("kv/range", {"key": b64("k")})
+            hosted = port.backend.member.applier.hosted["kv"]
+            monkeypatch.setattr(hosted, "reader", copy.copy(hosted.reader))
+            assert (await replied).status == 503
 
     asyncio.run(run())
 

@@ -65,7 +65,8 @@ class Pager:
     ) -> Generator[None, None, Selection]:
         """Return the steps that read a range and count all of its keys; see `select`.
 
-        The answer is of the moment of this call, whatever is applied between the steps.
+        The answer is of the moment of this call, whatever is applied between the steps. Do not
+        continue them after a snapshot has replaced ``reader``.
         """
         span, revision, reverse = span_of(wanted), wanted.revision or newest, is_reversed(wanted)
         if revision == newest:
