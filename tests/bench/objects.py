@@ -73,7 +73,10 @@ class _Members:
 
 def compare(folder, scale, rounds, seconds, say):
     """Return the medians for few and many items, with one call and with many in flight."""
-    names = ["raftd", *(["pysyncobj"] if importlib.util.find_spec("pysyncobj") else [])]
+    names = ["raftd", "pysyncobj"]
+    if importlib.util.find_spec("pysyncobj") is None:
+        print("PySyncObj is left out: pip install pysyncobj", file=sys.stderr)
+        names.pop()
     sizes, found = (FEW, max(math.ceil(MANY * scale), FEW + 1)), {}
     with ExitStack() as stack:
         systems = {name: _Members(stack, name, folder / name) for name in names}
