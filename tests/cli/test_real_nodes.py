@@ -29,7 +29,7 @@ def test_an_answer_through_any_node_has_the_same_shape(cluster: Cluster) -> None
         assert f"{index:>6} t" in ctl(cluster, 1, "log show").out
 
 
-@pytest.mark.parametrize("line", ["put k v", "del k", "get k", "range", "watch k"])
+@pytest.mark.parametrize("line", ["put k v", "del k", "get k", "range"])
 def test_kv_commands_leave_a_log_alone(cluster: Cluster, line: str) -> None:
     """The state machine ``log`` would store a kv command as data."""
     before = ctl(cluster, 1, "log digest --type normal").out

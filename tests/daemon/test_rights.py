@@ -383,6 +383,19 @@ def test_a_client_without_tls_is_not_kept_waiting(cluster):
     assert logged(cluster[3], "client connection refused")[-1]["reason"] == "http request"
 
 
+def test_the_node_names_mistakes_of_the_client(cluster):
+    plaintext = cluster.url(3).replace("https", "http")
+    assert run_ctl("--endpoint", plaintext, "--timeout=1s", "health").code == 3
+    doubting = ssl.create_default_context(cafile=cluster.tls / "client-ca.crt")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        doubting.wrap_socket(
+            socket.create_connection(("127.0.0.1", cluster.ports[3]), 30),
+            server_hostname="127.0.0.1",
+        )
+    for reason in ("wrong version number", "tlsv1 alert unknown ca"):
+        wait_for(reason, lambda reason=reason: reason in cluster[3].log_path.read_text())
+
+
 # --- limits and the audit log -----------------------------------------------------------------
 
 
@@ -515,3 +528,12 @@ def test_the_prefix_holds_over_grpc(cluster):
         assert etcdctl("a-writer", *words).returncode != 0, words
     assert lease not in etcdctl("a-writer", "lease", "list").stdout
     assert "expired" in etcdctl("a-writer", "lease", "timetolive", "--keys", lease).stdout
+
+
+def test_health_and_doctor_judge_a_certificate_by_its_lifetime():
+    with Secured(1) as one:
+        raftctl("tls", "issue", "1", "--renew", "--days", "3", "--dir", one.tls)
+        one.start()
+        assert on(one[1], "--timeout=30s", "wait", "healthy").code == 0
+        findings = on(one[1], "doctor", "--json").data["findings"]
+        assert {each["state"] for each in findings if each["check"] == "tls"} == {"ok"}

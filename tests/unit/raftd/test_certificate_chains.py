@@ -188,7 +188,7 @@ def test_a_chain_made_by_openssl(tmp_path, key):
         ["raftd-client://blue/rw/a?prefix="],
         ["raftd-client://blue/rw/a?prefix=a&prefix=b"],
         ["raftd-client://blue/rw/a?Prefix=a"],
-        ["raftd-client://blue/root/a"],
+        ["raftd-client://blue/owner/a"],
         ["raftd-client://green/rw/a"],
         ["raftd-client://blue/rw/a?prefix=a/", "raftd-client://blue/rw/a"],
         ["raftd://blue/1"],

@@ -7,18 +7,17 @@ import contextlib
 import gc
 import os
 import shutil
-import socket
 import ssl
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from raftctl.ports import free_port
 from raftd.config.daemon_config import DaemonConfig, load
 from raftd.transport.dial import dial
 from raftd.transport.inbound import Connection, Inbound, Session
@@ -101,9 +100,7 @@ class Listening:
         self.inbound = Inbound(self.members, self.told, security)
 
     async def __aenter__(self) -> Listening:
-        with closing(socket.socket()) as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.address = f"127.0.0.1:{free_port()}"
         await self.inbound.listen(self.address)
         return self
 
@@ -141,11 +138,11 @@ def test_two_nodes_of_a_cluster_meet(runner: asyncio.Runner, authority: Authorit
             assert dialer.transport is not None
             version = dialer.transport.get_extra_info("ssl_object").version()
             frame = PeerFrame()
-            frame.announce.id = 9
+            frame.announce.id, frame.announce.addr = 9, "h" * 250
             encoded = frame.SerializeToString()
-            # In one piece with more than a read's worth of bytes.
-            dialer.transport.write((len(encoded).to_bytes(4, "big") + encoded) * 100_000)
-            await until(lambda: len(listening.members.frames) == 100_000)
+            # In one piece with several reads' worth of bytes, and many frames in each read.
+            dialer.transport.write((len(encoded).to_bytes(4, "big") + encoded) * 4000)
+            await until(lambda: len(listening.members.frames) == 4000)
             dialer.abort()
             return str(version)
 
