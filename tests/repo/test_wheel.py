@@ -65,6 +65,17 @@ def test_the_wheel_has_types_and_license(names: set[str]) -> None:
     assert any(name.endswith("/licenses/LICENSE") for name in names)
 
 
+def test_the_wheel_has_the_manual_and_the_completions(names: set[str]) -> None:
+    shared = {name.partition(".data/data/share/")[2] for name in names}
+    manual = ROOT / "man"
+    expected = {f"man/man{page.name[-1]}/{page.name}" for page in manual.glob("*.[1-8]")}
+    for pattern in ("*.md", "examples/*.py", "images/*"):
+        expected |= {f"doc/raftd/{path.relative_to(manual)}" for path in manual.glob(pattern)}
+    assert expected - shared == set(), "add them to shared-data in pyproject.toml"
+    completions = [name for name in shared if name.startswith(("bash-", "fish/", "zsh/"))]
+    assert len(completions) == len(list((ROOT / "completions").iterdir()))
+
+
 @pytest.fixture(scope="module")
 def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Install the wheel into a new environment, which shares the dependencies of the tests."""
