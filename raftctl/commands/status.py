@@ -58,7 +58,7 @@ def _show_all(session: Session) -> None:
 
     items: list[dict[str, Any]] = []
     rows: list[list[object]] = []
-    for path in paths.find_sockets() or session.sockets():
+    for path in session.settings.endpoints or paths.find_sockets() or session.sockets():
         one = Session(Settings(**vars(session.settings) | {"sockets": (path,), "id": None}))
         try:
             reply = one.call(admin.status())

@@ -264,9 +264,11 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     groups = [("incoming", state.voters)]
     if state.voters_outgoing:
         groups.append(("outgoing", state.voters_outgoing))
-    out_of_sync = health.out_of_sync(node.cluster.facts())
+    # Without a leader nobody can catch up, and a member that is connected can vote.
+    lags = node.cluster.facts().lagging if node.cluster.leader else {}
+    lagging = {node_id: lag.text for node_id, lag in lags.items() if lag.blocks_commits}
     for name, voters in groups:
-        acked = [v for v in sorted(voters) if _acked(member, v, pending, out_of_sync)]
+        acked = [v for v in sorted(voters) if _acked(member, v, pending, lagging)]
         needed = majority(len(voters)) if voters else 0
         reply.majorities.append(
             pb.Majority(
@@ -289,8 +291,7 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         reply.waits_for[node_id] = planned.lag(node_id) or "is about to be promoted"
     reply.waits_for.update(planned.waits_for)
     if node.cluster.status is MemberStatus.MEMBER:
-        running = {k: why for k, why in out_of_sync.items() if k not in node.cluster.missing()}
-        reply.advice = _advice(phase, reply, running)
+        reply.advice = _advice(phase, reply, lagging)
     else:
         reason = member.health().reasons[0]
         reply.advice = f"{reason.text}; {reason.advice}"
@@ -298,12 +299,12 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     return reply
 
 
-def _acked(member: Member, node_id: int, pending: int, out_of_sync: Container[int]) -> bool:
+def _acked(member: Member, node_id: int, pending: int, lagging: Container[int]) -> bool:
     node = member.consensus
     if pending and node.is_leader:
         progress = node.raft.prs.get(node_id)
         return progress is not None and progress.matched >= pending
-    return node_id not in out_of_sync and (node_id == node.id or node.cluster.reachable(node_id))
+    return node_id not in lagging and (node_id == node.id or node.cluster.reachable(node_id))
 
 
 def _advice(phase: str, reply: pb.MemberStatusReply, lagging: Mapping[int, str]) -> str:
