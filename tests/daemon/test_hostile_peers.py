@@ -18,7 +18,8 @@ from tests.harness.processes import DEADLINE, Cluster, running_cluster
 
 ATTACKERS = 256
 TURN = 4.0
-"""Seconds after which an attacker begins again."""
+"""Seconds after which an attacker begins again; twice as many if that cut a frame short."""
+PIECE = 2**18
 PROPOSALS = 5
 """That must be applied meanwhile."""
 GROWTH_MAX = 256 * 2**20
@@ -45,6 +46,8 @@ class Enemy:
         self.to = node_id
         self.sent = 0
         self.rounds = 0
+        self.writing = False
+        self.turn = TURN
 
     def hello(self) -> bytes:
         return encode_frame(
@@ -60,8 +63,12 @@ class Enemy:
         await reader.read(4)
 
     async def write(self, writer: asyncio.StreamWriter, data: bytes) -> None:
-        writer.write(data)
-        await writer.drain()
+        """Send in pieces: a copy of each whole frame would keep this process too busy to send."""
+        self.writing = True
+        for start in range(0, len(data), PIECE):
+            writer.write(memoryview(data)[start : start + PIECE])
+            await writer.drain()
+        self.writing = False
         self.sent += len(data)
 
     async def run(self, attack: Attack) -> None:
@@ -77,8 +84,10 @@ class Enemy:
             # Under another id each time: one that has misbehaved is refused for a while.
             self.node_id += ATTACKERS
             try:
-                async with asyncio.timeout(TURN):
+                async with asyncio.timeout(self.turn):
                     await attack(self, reader, writer)
+            except TimeoutError:
+                self.turn *= 2 if self.writing else 1
             except OSError:
                 await asyncio.sleep(0.01)
             finally:
@@ -91,7 +100,7 @@ async def hold_back(
     """Send all of a maximal frame but its last byte, and wait."""
     await enemy.greet(reader, writer)
     await enemy.write(writer, PEER_FRAME_BYTES_MAX.to_bytes(4, "big"))
-    await enemy.write(writer, bytes(PEER_FRAME_BYTES_MAX - 1))
+    await enemy.write(writer, ALMOST_WHOLE)
     await asyncio.sleep(60)
 
 
@@ -103,6 +112,7 @@ def _maximal() -> bytes:
 
 
 MAXIMAL = _maximal()
+ALMOST_WHOLE = bytes(PEER_FRAME_BYTES_MAX - 1)
 BOMB = encode_frame(b"\x0a\x80\x80\x80\x01" + b"\x3a\x00" * 2**20)
 GARBAGE = random.Random(256).randbytes(2**20)
 
@@ -156,8 +166,8 @@ def resident(pid: int) -> int:
 async def besiege(cluster: Cluster) -> tuple[int, list[Enemy], int]:
     """Attack a follower; return its highest resident size, the attackers, proposals meanwhile."""
     victim = cluster[cluster.follower()]
-    status = victim.status()
-    assert status is not None
+    with victim.client(DEADLINE) as client:
+        status = client.status()
     enemies = [
         Enemy(n, victim.address, bytes.fromhex(status.cluster_id), victim.id)
         for n in range(ATTACKERS)
@@ -166,7 +176,7 @@ async def besiege(cluster: Cluster) -> tuple[int, list[Enemy], int]:
         asyncio.create_task(enemy.run(ATTACKS[n % len(ATTACKS)])) for n, enemy in enumerate(enemies)
     ]
     highest = done = 0
-    end = time.monotonic() + 4 * DEADLINE
+    end = time.monotonic() + 8 * DEADLINE
     while time.monotonic() < end and not (done > PROPOSALS and was_an_attack(enemies)):
         proposing = asyncio.create_task(asyncio.to_thread(propose, cluster))
         while not proposing.done():
@@ -186,7 +196,7 @@ def was_an_attack(enemies: list[Enemy]) -> bool:
 
 
 def propose(cluster: Cluster) -> int:
-    with cluster.client(timeout=10) as client:
+    with cluster.client(timeout=2 * DEADLINE) as client:
         client.propose(b"x" * 256, key=f"{time.monotonic_ns()}")
     return 1
 
@@ -224,16 +234,13 @@ def test_memory_is_bounded_and_the_group_goes_on() -> None:
         with cluster.client() as client:
             for n in range(200):
                 client.propose(b"%d" % n)
-        before = {node.id: node.status() for node in cluster.nodes.values()}
         idle = max(resident(node.pid) for node in cluster.nodes.values())
         highest, enemies, done = asyncio.run(besiege(cluster))
         assert highest - idle <= GROWTH_MAX, f"{(highest - idle) >> 20} MiB above idle"
         assert was_an_attack(enemies)
         assert done > PROPOSALS
         for node in cluster.nodes.values():
-            status, former = node.status(), before[node.id]
-            assert status is not None, node.last_lines()
-            assert former is not None
-            assert status.pid == former.pid
+            with node.client(DEADLINE) as client:
+                assert client.status().pid == node.pid
         cluster.settle()
         cluster.check_equal()

@@ -109,3 +109,28 @@ def test_member_add_shows_the_majority_that_the_new_voter_belongs_to():
         changed = raftctl("member", "change", "--voters", "1,3", node=cluster[1])
         assert changed["steps"] == ["added 3 as a learner", "3 caught up"]
         assert changed["config"]["voters"] == [1, third.id]
+
+
+@pytest.mark.long
+def test_a_rolling_restart_that_waits_for_healthy_keeps_the_writes_going():
+    """The procedure of raftd-operations(7), with a member that needs a slow snapshot first."""
+    with running_cluster(3, "--snapshot-rate", "256KiB", "--history-entries", "1000") as cluster:
+        cluster[3].terminate()
+        with cluster.client(1, 2, timeout=30) as client:
+            for _ in range(8):
+                client.propose(os.urandom(500_000))
+        cluster.catch_up()
+        for node_id in (1, 2):
+            with cluster[node_id].client(30) as client:
+                client.compact(keep=1, force=True)
+        for node_id in (3, 1, 2):
+            node = cluster[node_id]
+            if node.running:
+                node.terminate()
+                # The two others are a majority that works now, not once a snapshot has arrived.
+                others = cluster.nodes.keys() - {node_id}
+                with cluster.client(*others, timeout=8) as client:
+                    client.propose(b"during the restart", key=f"restart-{node_id}")
+            node.start()
+            raftctl("wait", "healthy", node=node)
+        assert raftctl("verify", node=cluster[1])["ok"]

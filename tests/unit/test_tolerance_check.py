@@ -1,0 +1,20 @@
+"""The check of "tolerates N failures" finds a health that takes connected for working."""
+
+from functools import partial
+
+import pytest
+
+from raftd.consensus import health
+from tests.simulation.engine import run, tolerance
+from tests.simulation.engine.swarm import draw
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("handicap", tolerance.HANDICAPS[:2], ids=lambda one: one.__name__)
+def test_counting_every_connected_voter_is_found_out(handicap, monkeypatch):
+    monkeypatch.setattr(health, "out_of_sync", lambda facts: dict(facts.missing))
+    monkeypatch.setattr(tolerance, "HANDICAPS", [handicap])
+    monkeypatch.setattr(run, "check_tolerance", partial(tolerance.check_tolerance, share=1))
+    seeds = (seed for seed in range(2000) if draw(seed).mode == "engine")
+    violation = next(filter(None, (run.Run(seed).run().violation for seed in seeds)))
+    assert "no write succeeds" in str(violation)
