@@ -6,13 +6,13 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from raftctl import guard
+from raftctl.launch import command_line
 from raftwire.lock import Lock
 
 GRACE_SECONDS: Final = 5.0
@@ -136,7 +136,7 @@ class GuardedCommand:
                     os.getpgrp(),
                 )
                 process = subprocess.Popen(  # noqa: S603  (our own module)
-                    [sys.executable, "-I", "-S", guard.__file__, *map(str, numbers), *argv],
+                    command_line(guard.__name__, *map(str, numbers), *argv),
                     env=environment,
                     process_group=0,
                     pass_fds=[theirs.fileno()],

@@ -36,6 +36,9 @@ ELSEWHERE: Final = frozenset(
 _HOPELESS: Final = 1000
 """Counted as so many failures: an endpoint whose refusal will not pass is tried last."""
 
+_ELECTION_S: Final = 2.5
+"""With the default settings, an election is over by then; a node without a leader is cut off."""
+
 _VERDICT_S: Final = 3.5
 """With the default settings, a node without a leader has refused a write by then. Leaving it
 earlier would turn an outcome that is about to be definite into an unknown one."""
@@ -63,11 +66,16 @@ STREAM_PATIENCE: Final = Patience(2.0, 2.0, 0.0, reads=True)
 
 
 @lru_cache(maxsize=64)
-def patience_of(timeout: float, rounds: int, leaderless_after: float | None) -> Patience:
+def patience_of(timeout: float, rounds: int, *, writes: bool, needs_leader: bool) -> Patience:
     """Return the patience of a call. It doubles with each round: all members may just be slow."""
     ping_after = min(max(timeout / 8, 0.15), 0.5) * 2 ** min(rounds, 10)
-    if leaderless_after is None:
-        leaderless_after = max(_VERDICT_S, timeout / 2) if timeout < 20 else 10.0
+    if rounds or not needs_leader:
+        # Once every member was asked, only a node's own verdict says more.
+        leaderless_after = inf
+    elif writes:
+        leaderless_after = min(max(_VERDICT_S, timeout / 2), 3 * _VERDICT_S)
+    else:
+        leaderless_after = min(_ELECTION_S, timeout / 2)
     return Patience(ping_after, 2 * ping_after, leaderless_after)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 
@@ -111,13 +110,8 @@ class BaseClient:
         """Return when a call leaves a silent node for another one; None: it does not."""
         if not (call.repeatable and self.retries and self._route.has_choice):
             return None
-        if scope is not Scope.LEADER:
-            return patience_of(timeout, attempts.rounds if attempts else 0, inf)
-        if attempts is None:
-            return patience_of(timeout, 0, None if call.writes else 0.0)
-        # Once every member was asked, only a node's own verdict says more.
-        leaderless_after = inf if attempts.rounds else None if call.writes else 0.0
-        return patience_of(timeout, attempts.rounds, leaderless_after)
+        rounds = attempts.rounds if attempts else 0
+        return patience_of(timeout, rounds, writes=call.writes, needs_leader=scope is Scope.LEADER)
 
     def _stream_patience(self, *, resumable: bool = True) -> Patience | None:
         return STREAM_PATIENCE if resumable and self._route.has_choice else None

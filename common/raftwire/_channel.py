@@ -98,6 +98,12 @@ class Channel:
         self._frames.clear()
         return data if self._tls is None else self._tls.encrypt(data)
 
+    @property
+    def is_preparing(self) -> bool:
+        """Whether an answer is outstanding for which `prepare` holds calls back."""
+        probing = self._probing and self._is_first_release is None and self._probe_error is None
+        return self._greeting or probing
+
     def is_reusable(self, now: float) -> bool:
         """Return whether further requests should use this connection."""
         if self.closed or self._cancels > _CANCELS_MAX:

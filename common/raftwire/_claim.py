@@ -37,6 +37,9 @@ _WATCH_DELAY_S: Final = 0.02
 
 _RELEASE_S: Final = 5.0
 
+_RESTARTS_MAX: Final = 2
+"""How often a claim that vanishes is put again although the time to wait is up."""
+
 DELETED: Final = "its key was deleted, or its lease has ended"
 NOT_RENEWED: Final = "its lease could not be renewed in time"
 
@@ -96,6 +99,7 @@ class Claim:
         self._request_timeout = request_timeout
         self._renewals = renewals
         self._granted = False
+        self._restarts = 0
         self._ahead: KeyValue | None = None
         # The watch of the holder begins after this revision; 0: the key must be read first.
         self._revision = 0
@@ -133,8 +137,17 @@ class Claim:
                 if self._time_left() <= 0 and not self.waited:
                     raise  # To say that the lock is held would be a guess.
                 yield Pause(min(_RETRY_S, self._time_left()))
-            if self.waited and self._time_left() <= 0:
+            if self._time_left() > 0:
+                continue
+            if self.waited:
                 return False
+            if self._restarts > _RESTARTS_MAX:
+                raise AdminError(
+                    Code.TIMEOUT,
+                    f"the claim to the lock {self.name!r} was deleted, or its lease ended, "
+                    f"{self._restarts} times before the lock could be taken",
+                    hint="use a longer ttl, and do not delete the keys below the lock's name",
+                )
 
     def _time_left(self) -> float:
         return self._deadline - _clock.now()
@@ -189,6 +202,7 @@ class Claim:
     def _start_again(self) -> None:
         """Queue again at the end, because the lease or the key is gone."""
         self._granted, self.token, self._ahead = False, 0, None
+        self._restarts += 1
 
     def _grant(self) -> Steps[None]:
         lease = self.lease = Lease(self.lease.ttl, self._renewals)
@@ -300,6 +314,8 @@ def _is_unreachable(error: AdminError) -> bool:
 
 def _is_transient(error: AdminError) -> bool:
     """Return whether an error may pass: a restart, an election, an overload, a lagging watch."""
+    if error.code == Code.QUOTA:
+        return False  # It needs an operator, who should hear of it.
     return error.retryable or error.code in ELSEWHERE or error.code == Code.COMPACTED
 
 
@@ -369,11 +385,7 @@ class BaseLock:
 
     @property
     def fence(self) -> Fence:
-        """The holder's key and token, for ``fence=`` in another process.
-
-        Raises:
-            LockLost: The lock is not acquired.
-        """
+        """The holder's key and token, for another process; raises LockLost if not acquired."""
         if self._held is None:
             raise LockLost(self.name, "it is not acquired, or was released")
         return self._held.fence

@@ -86,18 +86,21 @@ class Link(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._unreachable: AdminError | None = None
         self._waiters: dict[int, tuple[Answer, float, Patience | None, float]] = {}
-        # Ordered, so that requests are sent in the order of their calls.
-        self._preparing: dict[asyncio.Future[None], None] = {}
+        # With their time limits. Ordered, so that requests are sent in the order of their calls.
+        self._preparing: dict[asyncio.Future[None], float] = {}
         # One timer for all waiters.
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = inf
         self._flush_due = False
+        # When connecting or greeting last advanced; 0: it has not begun.
+        self._progress_at = 0.0
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
 
     # ---- connecting ------------------------------------------------------------------------------
 
     async def _dial(self, unproven: bool) -> None:
         endpoint, url = self.channel.endpoint, self.channel.url
+        self._progress_at = monotonic()
         try:
             if url is None:
                 await self.loop.create_unix_connection(lambda: self, sock=connect(endpoint))
@@ -148,25 +151,35 @@ class Link(asyncio.Protocol):
         self, call: Call[Any], connect_by: float, deadline: float, waits: Waits
     ) -> None:
         """Wait until a call may be sent, or raise an AdminError."""
-        channel = self.channel
+        channel, began_at = self.channel, monotonic()
+        held_back = False
         while not channel.closed:
+            waits.check()
             now = monotonic()
             prepared = self._transport is not None and channel.prepare(call, now)
-            if prepared and self.writable:
+            # Those that were held back all go on together, or each would be woken many times.
+            if prepared and (self.writable or (held_back and now < deadline)):
                 return
-            limit = deadline if prepared else connect_by
+            held_back = prepared
+            # Time in which a busy event loop has not run the connection is not the node's fault.
+            late = max(0.0, (self._progress_at or now) - began_at)
+            limit = deadline if prepared else min(connect_by + late, max(connect_by, deadline))
             if now >= limit:
                 raise (not_taken if prepared else not_greeted)(channel.endpoint)
-            self.flush()
+            if not prepared:
+                self.flush_soon()
             changed: asyncio.Future[None] = self.loop.create_future()
-            self._preparing[changed] = None
+            self._preparing[changed] = limit
+            if limit < self._wakes_at:
+                self._wake_at(limit)
             try:
-                await wait_on(changed, limit - now, waits)
+                await (changed if waits is self._owner else wait_on(changed, inf, waits))
             finally:
                 del self._preparing[changed]
         raise self._unreachable or channel.lost(call, sent=False)
 
     def _changed(self) -> None:
+        self._progress_at = monotonic()
         for future in self._preparing:
             settle(future)
 
@@ -228,6 +241,7 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         channel = self.channel
+        was_preparing = channel.is_preparing
         for response in channel.incoming(data):
             found = self._waiters.pop(response.id, None)
             if found is not None and not found[0].done():
@@ -239,8 +253,11 @@ class Link(asyncio.Protocol):
                     self._transport.pause_reading()
         if channel.closed:
             self.close()
-        elif self._preparing:
-            self._changed()
+        elif was_preparing:
+            self.flush()  # The handshake and the probe go on in several steps.
+            self._progress_at = monotonic()
+            if not channel.is_preparing:
+                self._changed()
 
     def _wake_at(self, time: float) -> None:
         if self._timer is not None:
@@ -261,6 +278,11 @@ class Link(asyncio.Protocol):
                 settle(answer, error)
             else:
                 wake_at = min(wake_at, deadline, now + patience.step)
+        for changed, limit in self._preparing.items():
+            if limit <= now:
+                settle(changed)
+            else:
+                wake_at = min(wake_at, limit)
         self._wakes_at = inf
         if wake_at < inf:
             self._wake_at(wake_at)

@@ -102,12 +102,7 @@ class AsyncLock(BaseLock):
         task, self._block = self._block, None
         # As asyncio.timeout does: tell this lock's cancellation from those of others.
         ours = self._cancelled and task is not None and task.uncancel() <= self._cancelling
-        try:
-            await self._release()
-        except asyncio.CancelledError as late:
-            if not ours or isinstance(error, asyncio.CancelledError):
-                raise
-            error = error or late
+        await self._release()
         if self.lost and (error is None or (ours and isinstance(error, asyncio.CancelledError))):
             raise LockLost(self.name, self._reason) from error
 

@@ -398,7 +398,8 @@ class _Watch(Stream[KvWatchEvent]):
         """Return the changes of an answer."""
         if reply.revision > self.revision:
             self.revision = reply.revision
-            self._ask.start_revision = reply.revision + 1
+            # A watch may begin at a revision that does not exist yet.
+            self._ask.start_revision = max(self._ask.start_revision, reply.revision + 1)
             self.call.request.watch.data = self._ask.SerializeToString()
         return reply.events
 

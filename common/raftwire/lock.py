@@ -12,6 +12,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from os import getpid
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
@@ -57,9 +58,6 @@ class Lock(BaseLock):
             rounded up to whole seconds.
         timeout: How long to wait for another holder, seconds; None: without limit.
         on_lost: Called once if the lock is lost while it is held.
-
-    Attributes:
-        lost: A ``threading.Event``, set when the lock is lost.
     """
 
     def __init__(
@@ -73,6 +71,7 @@ class Lock(BaseLock):
         on_lost: Callable[[], object] | None = None,
     ) -> None:
         super().__init__(name, value, ttl, timeout)
+        #: A ``threading.Event``, set when the lock is lost.
         self.lost = threading.Event()
         self._client = client
         self._on_lost = on_lost
@@ -210,7 +209,8 @@ class Lock(BaseLock):
         if is_thread:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # Child processes inherit it.
         if self._on_lost is not None:
-            self._on_lost()
+            with suppress(LockLost):  # It may call release().
+                self._on_lost()
 
 
 def __getattr__(name: str) -> Any:

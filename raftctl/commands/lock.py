@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import time
+from collections.abc import Iterator
 from math import ceil
 from typing import Any
 
@@ -14,9 +15,11 @@ import click
 from raftctl.command import Group, argument, command, option
 from raftctl.errors import CtlError
 from raftctl.options import DURATION, FROM_ONE
-from raftctl.output import format_ms, printable
+from raftctl.output import Rows, format_ms, printable
+from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import kv as wire
+from raftwire.client import Client
 from raftwire.errors import AdminError, LockLost
 from raftwire.kv_methods import read
 from raftwire.message_json import to_dict
@@ -82,6 +85,8 @@ def elect(
     if argv:
         value = socket.gethostname() if value is None else value
         return _run(session, name, value, argv, ttl, wait, grace)
+    for option_name in filter(session.given, ("value", "ttl", "wait", "grace")):
+        session.out.warn(f"--{option_name} has no effect without a COMMAND")
     with session.client() as client:
         leader = client.holder(name)
     if leader is None:
@@ -208,22 +213,41 @@ def keep_alive(
 @command("list", lease)
 def list_(session: Session) -> None:
     """List the leases, the time that they have left, and their first keys."""
-    rows: list[dict[str, Any]] = []
-    more = True
-    with session.client() as client:
-        while more:
-            page = client.kv.call(read(wire.leases(after=rows[-1]["id"] if rows else 0)))
-            more = page.more
-            times = client.leases([each.id for each in page.leases]).leases
-            left = {each.id: each.left_ms for each in times}
-            for each in page.leases:
-                found = client.kv.call(read(wire.leases(each.id))).leases
-                keys = [printable(key) for key in found[0].keys] if found else []
+    out = session.out
+    with session.client() as client, Count(out, "leases", printing=out.format != "json") as count:
+        leases = _leases(client, count)
+        if out.format == "json":
+            rows = Rows()
+            for row in leases:
+                rows.extend([row])
+            session.note_answer()
+            out.result({"leases": rows})
+        elif out.format == "ndjson":
+            out.result({"leases": leases}, rows="leases")
+        else:
+            cells = (
+                [
+                    row["id"],
+                    format_ms(row["ttl_ms"]),
+                    format_ms(row["left_ms"]),
+                    " ".join(row["keys"]),
+                ]
+                for row in leases
+            )
+            out.result({}, lambda: out.table(["LEASE", "TTL", "LEFT", "KEYS"], cells))
+
+
+def _leases(client: Client, count: Count) -> Iterator[dict[str, Any]]:
+    after, done, more = 0, 0, True
+    while more:
+        page = client.call(read(wire.leases(after=after)))
+        more = page.more
+        times = client.leases([each.id for each in page.leases]).leases
+        left = {each.id: each.left_ms for each in times}
+        for each in page.leases:
+            after, done = each.id, done + 1
+            count.update(done)
+            # Without an answer, it has ended since the page was read.
+            for found in client.call(read(wire.leases(each.id))).leases:
                 times_ms = {"ttl_ms": each.ttl * 1000, "left_ms": left[each.id]}
-                rows.append({"id": each.id, **times_ms, "keys": keys})
-    cells = [
-        [row["id"], format_ms(row["ttl_ms"]), format_ms(row["left_ms"]), " ".join(row["keys"])]
-        for row in rows
-    ]
-    headers = ["LEASE", "TTL", "LEFT", "KEYS"]
-    session.out.result({"leases": rows}, lambda: session.out.table(headers, cells), rows="leases")
+                yield {"id": each.id, **times_ms, "keys": [printable(key) for key in found.keys]}
