@@ -92,7 +92,7 @@ def main(arguments: list[str] | None = None) -> int:
             make, chosen = offered[seed % len(offered)]
             remains = options.folder / f"failed-{seed}"
             one = Round(seed, min(options.round, max(5.0, left)), chosen, tell, make, remains, stop)
-            one.jobs = True
+            one.jobs = one.grpc = True
             try:
                 run.tally.add(one.run())
             except Exception as error:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 import random
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, TypeVar
@@ -85,19 +86,53 @@ class JsonClient(Client):
     def _answers(self, endpoint: str, call: Call[T], timeout: float | None) -> Iterator[T]:
         try:
             with self._open(endpoint, call, timeout) as answer:
-                for line in answer:
-                    found = json.loads(line)
-                    found = found.get("result", found)
-                    if "compact_revision" in found:
-                        details = {"first_index": int(found["compact_revision"])}
-                        raise AdminError(Code.COMPACTED, found["cancel_reason"], details=details)
-                    if "header" in found and "created" not in found:
-                        yield read_answer(call, answered(call.request, found))
+                lines = map(json.loads, answer)
+                yield from _results(call, (found.get("result", found) for found in lines))
         except TimeoutError:
             raise timed_out(call, timeout or 0) from None
         except (OSError, HTTPException, ValueError):
             pass
         raise connection_lost(call, endpoint)
+
+
+class GrpcClient(JsonClient):
+    """The same by etcd's gRPC API; ``reach`` returns the address of a node's client port."""
+
+    def _answers(self, endpoint: str, call: Call[T], timeout: float | None) -> Iterator[T]:
+        # Imported late: a process that has used grpcio cannot fork any more.
+        import grpc
+
+        from tests.etcd import grpc_client
+
+        try:
+            with grpc_client.GrpcClient(self._reach(endpoint)) as client:
+                if call.body != "watch":
+                    yield read_answer(call, client.ask(call.request, timeout))
+                    return
+                with closing(client.watch(call.request, timeout)) as responses:
+                    yield from _results(call, responses)
+        except LookupError:
+            raise connection_lost(call, endpoint, sent=False) from None
+        except grpc.RpcError as error:
+            status = error.code().name
+            if status == "DEADLINE_EXCEEDED":
+                raise timed_out(call, timeout or 0) from None
+            if status in ("UNKNOWN", "INTERNAL", "DATA_LOSS", "UNIMPLEMENTED"):
+                raise Violation("port", f"gRPC answers {status}: {error.details()}") from None
+            if status not in ("UNAVAILABLE", "CANCELLED"):
+                code = Code.OVERLOADED if status == "RESOURCE_EXHAUSTED" else Code.REFUSED
+                raise AdminError(code, error.details()) from None
+        raise connection_lost(call, endpoint)
+
+
+def _results(call: Call[T], responses: Iterable[dict[str, Any]]) -> Iterator[T]:
+    """Convert responses of etcd's API, as JSON has them, to results of the call."""
+    for found in responses:
+        if "compact_revision" in found:
+            details = {"first_index": int(found["compact_revision"])}
+            raise AdminError(Code.COMPACTED, found.get("cancel_reason", ""), details=details)
+        if "header" in found and not {"created", "canceled"} & found.keys():
+            yield read_answer(call, answered(call.request, found))
 
 
 class Visitors(Threads):

@@ -46,6 +46,7 @@ class Round:
         stop: Once set, the faults end early; what there was of them is judged.
         tally: What was done; to be counted only when `run` has returned.
         jobs: Also run commands under ``raftctl lock``, and signal them.
+        grpc: Some clients use gRPC; afterwards this process cannot fork without exec.
     """
 
     seed: int
@@ -57,6 +58,7 @@ class Round:
     stop: Event = field(default_factory=Event)
     tally: Tally = field(default_factory=Tally)
     jobs: bool = False
+    grpc: bool = False
 
     def __post_init__(self) -> None:
         self._told: list[str] = []
@@ -89,6 +91,7 @@ class Round:
         """
         self._say(f"seed {self.seed}: {self.size} nodes, {' '.join(self.options)}")
         scene = self.make(self.size, random.Random(f"scene {self.seed}"), *self.options)
+        scene.grpc = self.grpc
         with scene:
             try:
                 scene.start()

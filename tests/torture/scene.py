@@ -23,7 +23,7 @@ from raftwire.proto.admin_pb2 import StatusReply
 from tests.harness.checkers import Violation
 from tests.harness.processes import DEADLINE, Cluster, Node, wait_for
 from tests.torture.proxy import Proxies
-from tests.torture.remote import JsonClient
+from tests.torture.remote import GrpcClient, JsonClient
 
 YEAR = 365 * 24 * 3600.0
 
@@ -103,6 +103,8 @@ class Scene(Cluster):
 
     where = "loopback"
     """The word for where its rounds run."""
+    grpc = False
+    """Whether some clients use gRPC. Its threads cannot enter network namespaces."""
     true_clocks = True
     """Whether the nodes' wall clocks are this machine's."""
 
@@ -177,8 +179,14 @@ class Scene(Cluster):
 
     def remote(self, sockets: list[str], **options: Any) -> Client:
         """Return a client of the nodes with these admin sockets, by each way in, in turn."""
-        ways = (Client, partial(JsonClient, self.reach), Client, self.by_url)
+        ways = [Client, partial(JsonClient, self.reach), Client, self.by_url]
+        if self.grpc and self.where in ("loopback", "power"):
+            ways.append(partial(GrpcClient, self.client_address))
         return ways[next(self._visits) % len(ways)](sockets, **options)
+
+    def client_address(self, path: str) -> str:
+        """Return the client port of the node with this admin socket."""
+        return f"127.0.0.1:{self.node(int(Path(path).stem)).client_port}"
 
     def by_url(self, sockets: list[str], **options: Any) -> Client:
         """Return a client that sends raftwire's frames to the client ports of these nodes."""

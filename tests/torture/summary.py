@@ -44,7 +44,7 @@ class Tally:
     partial_logs: int = 0
     """Rounds in which entries were compacted before they were read: judged by the search alone."""
     remote: int = 0
-    """Writes and reads that were answered by client ports."""
+    """Writes and reads that were answered by etcd's API."""
     watched: int = 0
     """Changes that a watcher saw, each once and in order."""
     holds: int = 0
@@ -85,7 +85,7 @@ class Tally:
             f"{self.acknowledged} writes acknowledged, {self.reads} linearizable reads answered, "
             f"{self.unknown} writes with unknown outcome ({self.unknown_applied} were applied), "
             f"{self.refused} refused; a lock held {self.holds} times, by one client at a time; "
-            f"{self.remote} answers by client ports; {self.watched} changes seen by a watcher"
+            f"{self.remote} answers by etcd's API; {self.watched} changes seen by a watcher"
         )
         yield (
             f"order by the log: {self.rounds - self.partial_logs} rounds whole, "
