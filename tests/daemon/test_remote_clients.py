@@ -224,6 +224,23 @@ def test_renewed_files_are_picked_up(cluster, connect, tmp_path, monkeypatch):
     wait_for("the new certificate", lambda: access() != "ro")
 
 
+def test_a_client_with_a_prefix_has_locks_fences_and_watches(cluster, tmp_path):
+    options = ("--read-write", "--prefix", "app/", "--dir", cluster.tls, "--out", tmp_path)
+    raftctl("tls", "issue-client", "tenant", *options)
+    files = client_files(tmp_path, "tenant") | {"cacert": cluster.files["cacert"]}
+    with Client(cluster.url(cluster.follower()), timeout=DEADLINE, **files) as client:
+        lock = client.lock("app/job", ttl=3600)
+        assert lock.acquire()
+        assert not client.lock("app/job").acquire(timeout=0.1)
+        client.kv.put("app/data/1", "v", fence=lock)
+        assert client.kv.delete_range("app/data/", fence=lock).deleted == 1
+        assert client.last.node == cluster.leader()
+        client.kv.delete(lock.fence.key)
+        assert lock.lost.wait(DEADLINE)
+        with pytest.raises(AdminError, match="PERMISSION"):
+            client.lock("other/job").acquire()
+
+
 def refusal(ask):
     with pytest.raises(AdminError) as caught:
         ask(lambda client: client.kv.put("k", "v"))

@@ -910,6 +910,16 @@ def test_a_watch_misses_nothing_after_a_lost_connection(
     assert kv_pb2.KvWatch.FromString(two.requests[0].watch.data).start_revision == 4 + die_after
 
 
+def test_a_watch_from_a_later_revision_does_not_resume_before_it(make: Make, node: Node) -> None:
+    def not_yet(request: Request, connection: FakeConnection) -> bool:
+        reply = pb.WatchReply(data=kv_pb2.KvWatchEvents(revision=3).SerializeToString())
+        connection.answer(request, Response(watch=reply), more=True)
+        return False
+
+    client = make(node(not_yet).socket, node(watch_handler()).socket)
+    assert client("kv.watch", "k", start_revision=9, take=1)[0].kv.mod_revision == 9
+
+
 # ---- both clients --------------------------------------------------------------------------------
 
 
