@@ -121,6 +121,7 @@ def dump(
         "to": high,
         "types": types,
         "raw": raw,
+        "progress": out.format == "json",  # The other formats print as they read.
     }
     found = run_offline(session, "log-dump", arguments, item=item)
     if out.format == "json":

@@ -9,7 +9,7 @@ from typing import Any
 from raftd.offline import recover
 from raftd.offline.backup import describe_configuration
 from raftd.offline.opening import opened, snapshot_files
-from raftd.offline.protocol import Arguments, Result, emit
+from raftd.offline.protocol import Arguments, Progress, Result, emit
 from raftd.snapshot.files import SnapshotFile, load
 from raftd.snapshot.format import SnapshotError
 from raftd.state_machine.clock import ClusterClock
@@ -87,7 +87,10 @@ def dump_log(arguments: Arguments) -> Result:
     with opened(arguments) as store:
         end = store.last_index() + 1
         low, high = max(arguments["from"], store.first_index()), min(arguments["to"] or end, end)
+        progress = Progress("log entries", high - low)
         for entry, _ in store.iterate(low, high) if low < high else ():
+            if arguments.get("progress"):
+                progress(entry.index - low)
             shown = describe(entry)
             if types and shown.type not in types:
                 continue

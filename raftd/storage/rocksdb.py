@@ -1,4 +1,4 @@
-"""The key-value store on RocksDB: with its options, the only place that knows rocksdict.
+"""The key-value store on RocksDB. Only this module and ``rocksdb_*`` know rocksdict.
 
 Six properties of rocksdict 0.3.29, each measured, shape this module:
 
@@ -9,7 +9,7 @@ Six properties of rocksdict 0.3.29, each measured, shape this module:
 * A write with ``sync=True`` keeps the GIL through the fsync; ``flush_wal(True)`` lets it go.
   Batches are written unsynced and ``sync`` flushes the WAL.
 * A ``Snapshot``'s iterators show the present, not the moment of the snapshot. A view holds
-  iterators made at its moment instead: each of them does stand still.
+  iterators made at its moment instead: each of them keeps its moment.
 * ``ReadOptions.set_iterate_lower_bound`` sets the *upper* bound. Scans seek to their start instead.
 * An upper bound is freed with its ReadOptions while the iterator still reads it: scans then end
   early, without an error. Scans compare keys with their end themselves.

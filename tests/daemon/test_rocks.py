@@ -528,3 +528,26 @@ def test_the_bounds_of_a_scan_stay_allocated(data_dir: Path, reverse: bool) -> N
             assert found == sorted(keys[first : first + 9], reverse=reverse)
     finally:
         store.close()
+
+
+@pytest.mark.long
+def test_a_lookup_among_a_million_keys_reads_a_few_blocks(data_dir: Path) -> None:
+    """A table's whole filter would not fit into the cache, and be read for every lookup."""
+
+    def key(number: int) -> bytes:
+        return b"\0kuser/%010d" % (number * 2654435761 % 2**32)
+
+    def bytes_read() -> int:
+        return int(Path("/proc/thread-self/io").read_text().split()[1])
+
+    store = RocksStore.create(data_dir)
+    for low in range(0, 1_000_000, 50_000):
+        batch = store.new_batch()
+        batch.put_all(STATE, sorted((key(n), bytes(33)) for n in range(low, low + 50_000)))
+        store.write(batch)
+    store.flush()
+    store.compact(STATE, None, None)
+    before = bytes_read()
+    assert all(store.get(STATE, key(number)) for number in range(0, 1_000_000, 1000))
+    assert bytes_read() - before < 1000 * 16_384
+    store.close()
