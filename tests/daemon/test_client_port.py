@@ -145,17 +145,24 @@ def test_a_certificate_decides_what_its_client_may_do(ports: Ports) -> None:
     put = {"key": b64("right"), "value": b64("1")}
     assert ports.post("kv/put", put)[0] == 200
     reads = {
-        "kv/range": {"key": b64("right")}, "cluster/member/list": {}, "lease/leases": {},
-        "maintenance/status": {}, "lease/timetolive": {"ID": 5},
-    }  # fmt: skip
+        "kv/range": {"key": b64("right")},
+        "cluster/member/list": {},
+        "lease/leases": {},
+        "maintenance/status": {},
+        "lease/timetolive": {"ID": 5},
+    }
     for path, body in reads.items():
         assert ports.post(path, body, "client-reader")[0] == 200, path
     nested = {"success": [{"request_txn": {"success": [{"request_put": put}]}}]}
     writes = {
-        "kv/put": put, "kv/deleterange": {"key": b64("right")}, "kv/txn": nested,
-        "kv/compaction": {"revision": 1}, "lease/grant": {"TTL": 5}, "lease/keepalive": {"ID": 5},
+        "kv/put": put,
+        "kv/deleterange": {"key": b64("right")},
+        "kv/txn": nested,
+        "kv/compaction": {"revision": 1},
+        "lease/grant": {"TTL": 5},
+        "lease/keepalive": {"ID": 5},
         "lease/revoke": {"ID": 5},
-    }  # fmt: skip
+    }
     for path, body in writes.items():
         status, answer = ports.post(path, body, "client-reader")
         assert (status, answer["code"]) == (403, 7), path
@@ -278,14 +285,19 @@ def test_errors_are_those_of_etcd(ports: Ports) -> None:
 
 def test_transactions_compare_and_nest(ports: Ports) -> None:
     key, other = b64("txn/a"), b64("txn/b")
-    inner = {"compare": [{"key": key, "target": "VERSION", "version": "0"}],
-             "success": [{"requestPut": {"key": other, "value": b64("2")}}]}  # fmt: skip
+    inner = {
+        "compare": [{"key": key, "target": "VERSION", "version": "0"}],
+        "success": [{"requestPut": {"key": other, "value": b64("2")}}],
+    }
     body = {
         "compare": [{"key": key, "target": "CREATE", "create_revision": 0}],
-        "success": [{"request_put": {"key": key, "value": b64("1")}}, {"request_txn": inner},
-                    {"request_range": {"key": b64("txn/"), "range_end": b64("txn0")}}],
+        "success": [
+            {"request_put": {"key": key, "value": b64("1")}},
+            {"request_txn": inner},
+            {"request_range": {"key": b64("txn/"), "range_end": b64("txn0")}},
+        ],
         "failure": [{"request_delete_range": {"key": key, "prev_kv": True}}],
-    }  # fmt: skip
+    }
     _, answer = ports.post("kv/txn", body)
     assert answer["succeeded"]
     put, txn, found = answer["responses"]
@@ -303,10 +315,13 @@ def test_ranges_are_sorted_as_in_etcd(ports: Ports) -> None:
         lines = "\n".join(b64(value))  # As many encoders write them.
         assert ports.post("kv/put", {"key": b64(f"sort/{key}"), "value": lines})[0] == 200
     cases: list[tuple[dict[str, str], str]] = [
-        ({}, "ab"), ({"sort_order": "DESCEND"}, "cb"), ({"sort_target": "CREATE"}, "bc"),
-        ({"sort_target": "MOD", "sort_order": "DESCEND"}, "ba"), ({"sort_target": "VALUE"}, "ba"),
+        ({}, "ab"),
+        ({"sort_order": "DESCEND"}, "cb"),
+        ({"sort_target": "CREATE"}, "bc"),
+        ({"sort_target": "MOD", "sort_order": "DESCEND"}, "ba"),
+        ({"sort_target": "VALUE"}, "ba"),
         ({"sort_target": "VERSION", "sort_order": "DESCEND"}, "ba"),
-    ]  # fmt: skip
+    ]
     for order, expected in cases:
         wanted = {"key": b64("sort/"), "range_end": b64("sort0"), "limit": 2, **order}
         _, alone = ports.post("kv/range", wanted)
@@ -382,8 +397,10 @@ def test_plaintext_is_for_this_host_alone() -> None:
         url = f"http://127.0.0.1:{port}"
         done = subprocess.run(
             ["curl", "-sS", f"{url}/v3alpha/kv/put", "-d", body, f"{url}/health"],
-            capture_output=True, check=True, text=True,
-        )  # fmt: skip
+            capture_output=True,
+            check=True,
+            text=True,
+        )
         assert '"revision":"2"' in done.stdout
         with cluster.client() as client:
             assert client.kv.get("greeting").value == b"hello"  # type: ignore[union-attr]

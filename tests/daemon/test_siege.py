@@ -91,9 +91,16 @@ def start(attack: Callable[[], None]) -> int:
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     with Cluster(
-        3, "--state-machine", "kv", "--election-timeout", "1s" if SECONDS else "10s",
-        "--admin-mode", "0666", "--admin-readonly-group", str(WATCHERS),
-    ) as made:  # fmt: skip
+        3,
+        "--state-machine",
+        "kv",
+        "--election-timeout",
+        "1s" if SECONDS else "10s",
+        "--admin-mode",
+        "0666",
+        "--admin-readonly-group",
+        str(WATCHERS),
+    ) as made:
         made.folder.chmod(0o755)
         make_certificates(made.folder / "tls", 1, 2, 3, 9)
         for node in made.nodes.values():

@@ -80,21 +80,31 @@ class Ports:
         for node in cluster.nodes.values():
             self.ports[node.id] = free_port()
             node.arguments += [
-                "--tls-ca", f"{self.tls}/ca.crt", "--tls-cert", f"{self.tls}/node-{node.id}.crt",
-                "--tls-key", f"{self.tls}/node-{node.id}.key",
-                "--client-ca", f"{self.tls}/client-ca.crt",
-                "--client-listen", f"127.0.0.1:{self.ports[node.id]}",
-            ]  # fmt: skip
+                "--tls-ca",
+                f"{self.tls}/ca.crt",
+                "--tls-cert",
+                f"{self.tls}/node-{node.id}.crt",
+                "--tls-key",
+                f"{self.tls}/node-{node.id}.key",
+                "--client-ca",
+                f"{self.tls}/client-ca.crt",
+                "--client-listen",
+                f"127.0.0.1:{self.ports[node.id]}",
+            ]
 
     def issue(self, name: str, *options: str) -> Any:
         return raftctl("tls", "issue-client", name, "--dir", self.tls, *options)
 
     def client(self, node_id: int = 1, name: str = "client-writer") -> Any:
         return etcd3gw.client(
-            host="127.0.0.1", port=self.ports[node_id], protocol="https", timeout=10,
-            ca_cert=str(self.tls / "ca.crt"), cert_cert=str(self.tls / f"{name}.crt"),
+            host="127.0.0.1",
+            port=self.ports[node_id],
+            protocol="https",
+            timeout=10,
+            ca_cert=str(self.tls / "ca.crt"),
+            cert_cert=str(self.tls / f"{name}.crt"),
             cert_key=str(self.tls / f"{name}.key"),
-        )  # fmt: skip
+        )
 
     def connect(self, name: str, node_id: int = 1) -> http.client.HTTPSConnection:
         context = ssl.create_default_context(cafile=str(self.tls / "ca.crt"))

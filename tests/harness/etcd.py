@@ -17,9 +17,13 @@ from raftwire.proto.kv_pb2 import (
 )
 
 _PATHS: Final = {
-    "put": "kv/put", "delete_range": "kv/deleterange", "txn": "kv/txn", "compact": "kv/compaction",
-    "lease_grant": "lease/grant", "lease_revoke": "lease/revoke",
-}  # fmt: skip
+    "put": "kv/put",
+    "delete_range": "kv/deleterange",
+    "txn": "kv/txn",
+    "compact": "kv/compaction",
+    "lease_grant": "lease/grant",
+    "lease_revoke": "lease/revoke",
+}
 
 
 def asked(request: Request) -> tuple[str, dict[str, Any]]:

@@ -32,11 +32,19 @@ PATIENCE: Final = 120.0
 USER: Final = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
 """PostgreSQL does not run as root."""
 
-AS_USER: Final = [
-    "setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups",
-    # The interpreter may lie where only root may look.
-    "--inh-caps=+dac_override", "--ambient-caps=+dac_override",
-] if os.geteuid() == 0 else []  # fmt: skip
+AS_USER: Final = (
+    [
+        "setpriv",
+        f"--reuid={USER}",
+        f"--regid={USER}",
+        "--clear-groups",
+        # The interpreter may lie where only root may look.
+        "--inh-caps=+dac_override",
+        "--ambient-caps=+dac_override",
+    ]
+    if os.geteuid() == 0
+    else []
+)
 
 
 class Postgres:
@@ -54,9 +62,12 @@ class Postgres:
             "name": name,
             "restapi": {"listen": rest, "connect_address": rest},
             "postgresql": {
-                "listen": database, "connect_address": database, "data_dir": f"{self.folder}/data",
+                "listen": database,
+                "connect_address": database,
+                "data_dir": f"{self.folder}/data",
                 "bin_dir": str(Path(shutil.which("postgres") or "").resolve().parent),
-                "pgpass": f"{self.folder}/pgpass", "use_unix_socket": False,
+                "pgpass": f"{self.folder}/pgpass",
+                "use_unix_socket": False,
                 "authentication": {
                     "superuser": {"username": "admin", "password": "secret"},
                     "replication": {"username": "copy", "password": "secret"},
@@ -64,7 +75,7 @@ class Postgres:
                 },
                 "parameters": {"unix_socket_directories": str(self.folder), "fsync": "off"},
             },
-        }  # fmt: skip
+        }
         # JSON is YAML.
         self.folder.joinpath("patroni.yml").write_text(json.dumps(settings | own))
 
@@ -72,9 +83,13 @@ class Postgres:
         """Start Patroni, which starts PostgreSQL."""
         with self.folder.joinpath("log").open("ab") as log:
             self._process = subprocess.Popen(
-                [*AS_USER, self._patroni, "patroni.yml"], cwd=self.folder, stdout=log, stderr=log,
-                env={"PATH": os.environ["PATH"], "HOME": str(self.folder)}, start_new_session=True,
-            )  # fmt: skip
+                [*AS_USER, self._patroni, "patroni.yml"],
+                cwd=self.folder,
+                stdout=log,
+                stderr=log,
+                env={"PATH": os.environ["PATH"], "HOME": str(self.folder)},
+                start_new_session=True,
+            )
 
     def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
         """Kill both, as when a host fails."""
@@ -117,9 +132,12 @@ def connection(*ports: int) -> str:
 def psql(port: int, query: str) -> list[str]:
     """Return the lines of a query's answer; none if there is no answer."""
     done = subprocess.run(
-        ["psql", "-XAtq", connection(port), "-c", query], capture_output=True, text=True,
-        check=False, timeout=60,
-    )  # fmt: skip
+        ["psql", "-XAtq", connection(port), "-c", query],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
     return done.stdout.split()
 
 
@@ -138,8 +156,11 @@ class Writer(threading.Thread):
         while not self._stopped.is_set():
             self._session = session = subprocess.Popen(
                 ["psql", "-XAtq", "-v", "ON_ERROR_STOP=1", connection(*self._ports)],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
-            )  # fmt: skip
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                text=True,
+            )
             assert session.stdin is not None
             assert session.stdout is not None
             with contextlib.suppress(OSError):
@@ -277,10 +298,17 @@ def raftds() -> Iterator[tuple[Cluster, dict[str, Any]]]:
         for node in cluster.nodes.values():
             hosts.append(f"127.0.0.1:{free_port()}")
             node.arguments += [
-                "--tls-ca", f"{tls}/ca.crt", "--tls-cert", f"{tls}/node-{node.id}.crt",
-                "--tls-key", f"{tls}/node-{node.id}.key", "--client-ca", f"{tls}/client-ca.crt",
-                "--client-listen", hosts[-1],
-            ]  # fmt: skip
+                "--tls-ca",
+                f"{tls}/ca.crt",
+                "--tls-cert",
+                f"{tls}/node-{node.id}.crt",
+                "--tls-key",
+                f"{tls}/node-{node.id}.key",
+                "--client-ca",
+                f"{tls}/client-ca.crt",
+                "--client-listen",
+                hosts[-1],
+            ]
         tls.chmod(0o755)
         shutil.chown(tls / "client-patroni.key", USER)
         cluster.start()
@@ -296,20 +324,25 @@ def main() -> None:
     patroni = Path(sys.argv[1]).resolve()
     with raftds() as (cluster, etcd3):
         settings = {
-            "scope": "demo", "etcd3": etcd3,
+            "scope": "demo",
+            "etcd3": etcd3,
             "bootstrap": {
                 "dcs": {
-                    "ttl": TTL, "loop_wait": 2, "retry_timeout": 5,
+                    "ttl": TTL,
+                    "loop_wait": 2,
+                    "retry_timeout": 5,
                     # Without a standby no write is acknowledged.
-                    "synchronous_mode": True, "synchronous_mode_strict": True,
+                    "synchronous_mode": True,
+                    "synchronous_mode_strict": True,
                     "postgresql": {"use_pg_rewind": True, "parameters": {"wal_log_hints": "on"}},
                 },
                 "initdb": ["data-checksums", {"encoding": "UTF8"}, {"locale": "C"}],
                 "pg_hba": [
-                    "host replication copy 127.0.0.1/32 md5", "host all all 127.0.0.1/32 md5",
+                    "host replication copy 127.0.0.1/32 md5",
+                    "host all all 127.0.0.1/32 md5",
                 ],
             },
-        }  # fmt: skip
+        }
         servers = [Postgres(cluster.folder, name, patroni, settings) for name in ("pg1", "pg2")]
         trial = Trial(cluster, servers)
         try:

@@ -291,13 +291,17 @@ def test_the_ranges_of_a_transaction_share_one_limit(monkeypatch: pytest.MonkeyP
     set_limit(monkeypatch, "PAGE_BYTES_MAX", 250)
     parts = bench.result(everything).parts
     assert [(len(each.range.kvs), each.range.more) for each in parts] == [
-        (2, True), (2, True), (0, True),
-    ]  # fmt: skip
+        (2, True),
+        (2, True),
+        (0, True),
+    ]
     set_limit(monkeypatch, "DELETE_KEYS_MAX", 7)
     parts = bench.result(txn(success=[look(b"", prefix=True, count_only=True)] * 3)).parts
     assert [(each.range.count, each.range.more) for each in parts] == [
-        (5, False), (2, True), (0, True),
-    ]  # fmt: skip
+        (5, False),
+        (2, True),
+        (0, True),
+    ]
 
 
 # -- leases ----------------------------------------------------------------------------------------
