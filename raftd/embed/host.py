@@ -18,6 +18,25 @@ after_fork: Final[dict[object, Callable[[], None]]] = {}
 """Tells each running node that it is in a child process, where it must do nothing."""
 
 
+_database_pids: Final[set[int]] = set()
+"""The process, this one or an ancestor, that has opened a database."""
+
+
+def claim_database() -> None:
+    """Note that this process is about to open a node's data.
+
+    Raises:
+        RuntimeError: It was forked from a process that had done so. RocksDB would wait for ever for
+            its threads, which a child does not have.
+    """
+    if _database_pids - {os.getpid()}:
+        raise RuntimeError(
+            "this process was forked from one that had started a node, so it cannot start one:"
+            " fork before the first start(), or use the start method spawn or forkserver"
+        )
+    _database_pids.add(os.getpid())
+
+
 def close_nodes() -> None:
     while at_exit:
         at_exit.popitem()[1]()
@@ -39,6 +58,10 @@ def abandon(owned: object, config: DaemonConfig, parent: int) -> None:
     open: after the parent's end they would keep its addresses in use, and its clients waiting.
     """
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(owned))
+    # RocksDB's static destructors would join threads that the child lacks, and crash it at exit.
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "on_exit"):
+        libc.on_exit(libc._exit, None)
     host, port = split_address(config.listen)
     # The admin socket keeps the temporary name under which it was bound.
     admin_name = f".{config.admin_socket.name[:40]}.{parent}"

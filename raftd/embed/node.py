@@ -132,10 +132,12 @@ class Node:
                 another state machine's.
             raftd.storage.kvstore.StoreError: The data is damaged, or another process uses it.
             OSError: An address cannot be bound.
-            RuntimeError: The node runs already.
+            RuntimeError: The node runs already, or this process was forked from one that had
+                started a node.
         """
         if self._starting or self._member is not None:
             raise RuntimeError(f"node {self.id} runs already")
+        host.claim_database()
         self._starting = True
         try:
             if self._closing is not None and not self._closing.done():

@@ -127,15 +127,16 @@ class NodeLink(Link):
         return result_of(await self.access.wait_async(self._propose(call)))
 
     async def _propose(self, call: Call) -> bytes | None:
-        access, retries = self.access, Retries(call, self.timeout)
-        access.running()
+        access, machine = self.access, self._machine
+        versions = access.running().versions
+        retries = Retries(call, self.timeout, (machine.version, *machine.seen))
         command, version = b"", 0
         while True:
             try:
                 if not self._prepared.is_set():
                     await self._wait_until_prepared(retries)
                 if version != retries.version:  # A retry must send the same bytes.
-                    command, version = self._command(call, retries.version), retries.version
+                    command, version = retries.command(versions.current), retries.version
                 return await access.propose(command, retries.key, retries.seconds, self._name)
             except AdminError as error:
                 await self._back_off(retries, error)
@@ -146,14 +147,6 @@ class NodeLink(Link):
         with suppress(TimeoutError):
             await access.wait_for(lambda: not access.is_runnable, seconds)
             retries.after(access.not_running(), last=True)
-
-    def _command(self, call: Call, version: int) -> bytes:
-        # With the program's own key, the same call must be the same bytes on every member.
-        repeatable = bool(call.idempotency_key)
-        seen = [] if repeatable else self._machine.seen
-        if self.access.running().versions.current < 2:
-            return call.command_v1(seen)
-        return call.command(seen, version, 1 if repeatable else self._machine.version)
 
     def read(self, call: Call, fresh: bool) -> Any:
         if fresh:

@@ -140,9 +140,8 @@ class _ClientLink(Link):
             raise AdminError(Code.CANCELLED, "the client is closed")
         return call.for_machine(self._name).returning(lambda reply: reply.result)
 
-    def _proposal(self, call: Call, retries: Retries) -> admin.Call[bytes]:
-        command = call.command(version=retries.version)
-        return self._request(admin.propose(command, retries.key, timeout=retries.seconds))
+    def _proposal(self, retries: Retries) -> admin.Call[bytes]:
+        return self._request(admin.propose(retries.command(), retries.key, timeout=retries.seconds))
 
     def _query(self, request: bytes, fresh: bool, retries: Retries) -> admin.Call[bytes]:
         # Further chunks are of the answer that was confirmed already.
@@ -154,7 +153,7 @@ class _ClientLink(Link):
         retries = Retries(call, self.timeout)
         while True:
             try:
-                result = self._client._blocking.call(self._proposal(call, retries))
+                result = self._client._blocking.call(self._proposal(retries))
             except AdminError as error:
                 time.sleep(retries.after(error))
             else:
@@ -164,7 +163,7 @@ class _ClientLink(Link):
         retries = Retries(call, self.timeout)
         while True:
             try:
-                request = self._proposal(call, retries)
+                request = self._proposal(retries)
                 result = await self._client._asynchronous().call(request)
             except AdminError as error:
                 await asyncio.sleep(retries.after(error))

@@ -134,7 +134,10 @@ class ObjectMachine(StateMachine):
         return f"{self._kind.__name__}.{describe_need(call)}"
 
     def cluster_version_needed(self, command: bytes) -> int:
-        call = self._parse(command)
+        try:
+            call = self._parse(command)
+        except RecursionError:
+            return 1  # `lacks` refuses it.
         if call.extended or "." in call.name or call.name == INITIALIZE:
             return 2
         spec, _ = layout(self._kind).methods.get(call.name, (None, None))

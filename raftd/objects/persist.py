@@ -19,7 +19,7 @@ _HEADER_KEY: Final = b"h"
 _HEADER: Final = Struct(">BQ?")
 """Format, revision, and whether the keys of dicts become strings."""
 _FORMAT: Final = 2
-_PATH: Final = re.compile(r"[^.\0]+(\.[^.\0]+)*")
+_PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
 
 
 def _prefix(path: str) -> bytes:

@@ -1,0 +1,96 @@
+"""Jobs that run on the leader: resigning, failing, and handing over."""
+
+import asyncio
+import queue
+import threading
+
+import pytest
+
+import raftd
+
+
+def in_thread(function, *args):
+    thread = threading.Thread(target=function, args=args, daemon=True)
+    thread.start()
+    return thread
+
+
+def test_a_thread_gets_terms_and_resigns(start):
+    cluster, terms = start("log", 3), queue.Queue()
+
+    def serve(id):
+        for term in cluster.node(id).leadership():
+            terms.put((id, term))
+            term.ended.wait()
+
+    threads = [in_thread(serve, id) for id in (1, 2, 3)]
+    id, term = terms.get(timeout=60)
+    for end in (
+        lambda id, term: term.resign(),
+        lambda id, term: cluster.node(id).resign(),
+        lambda id, term: cluster.partition(id),
+    ):
+        end(id, term)
+        assert term.ended.wait(60)
+        id, later = terms.get(timeout=60)
+        assert later > term
+        term = later
+    cluster.close()
+    for thread in threads:
+        thread.join(60)
+        assert not thread.is_alive()
+
+
+def test_the_only_member_resigns_and_gets_a_new_term(start):
+    terms = start().node(1).leadership()
+    first = next(terms)
+    with pytest.raises(ZeroDivisionError), first:
+        1 / 0  # noqa: B018
+    second = next(terms)
+    second.resign()
+    assert first < second < next(terms)
+
+
+def test_a_job_that_fails_moves_to_a_member_where_it_works(start, caplog):
+    cluster, runs = start("log", 3), []
+
+    async def job(node):
+        async for term in node._node.leadership():
+            async with term:
+                runs.append(node.id)
+                if len(runs) < 3:
+                    raise ConnectionError("the database is away")
+                await asyncio.Event().wait()
+
+    async def main():
+        tasks = [asyncio.create_task(job(cluster.node(id))) for id in (1, 2, 3)]
+        await asyncio.to_thread(cluster.wait_for, lambda: len(runs) >= 3)
+        assert sorted(runs[:3]) == [1, 2, 3]
+        # A member whose job is gone does not keep the leadership when it gets it again.
+        await asyncio.to_thread(cluster.node(runs[2]).resign)
+        await asyncio.to_thread(cluster.wait_for, lambda: len(runs) >= 4)
+        assert runs[3] == runs[2]
+        await asyncio.to_thread(cluster.close)
+        return await asyncio.gather(*tasks, return_exceptions=True)
+
+    assert sorted(map(bool, asyncio.run(main()))) == [False, True, True]
+    assert "a job has failed" in caplog.text
+
+
+def test_a_job_resigns_from_inside_its_block(tmp_path):
+    from raftctl.ports import free_port
+
+    async def main():
+        peers, seen = {1: f"127.0.0.1:{free_port()}"}, []
+        quick = {"heartbeat": 0.01, "election_timeout": 0.05}
+        async with raftd.Node(1, peers, data_dir=tmp_path, **quick) as node:
+            async for term in node.leadership():
+                async with term:
+                    if seen:
+                        return seen[0] < term
+                    seen.append(term)
+                    term.resign()
+                    await asyncio.Event().wait()
+        return False
+
+    assert asyncio.run(main())

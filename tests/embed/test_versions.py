@@ -1,0 +1,207 @@
+"""Upgrades and rollbacks of one's own classes and state machines."""
+
+import json
+import uuid
+
+import pytest
+
+import raftd
+from raftd.state_machine.applier import ApplyError
+
+
+class Shop(raftd.Replicated):
+    def __init__(self):
+        self.balance = 0
+        self.made_by = uuid.uuid4().hex
+
+    @raftd.replicated
+    def pay(self, amount):
+        self.balance += amount
+        return self.balance
+
+    @raftd.replicated
+    def price(self):
+        return 10
+
+
+class Shop2(Shop, version=2):
+    name = "Shop"
+
+    def __init__(self):
+        super().__init__()
+        self.balance = 1000
+        self.notes = raftd.ReplicatedDict({"first": "note"})
+
+    @raftd.replicated
+    def pay(self, amount, note=""):
+        if note:
+            self.notes[note] = amount
+        return super().pay(amount)
+
+    @raftd.replicated
+    def bonus(self):
+        self.balance += 1
+
+    @raftd.replicated(version=2)
+    def price(self):
+        return 12 if raftd.call_version() >= 2 else 10
+
+
+def refused(call, *args, **kwargs):
+    with pytest.raises(raftd.AdminError) as caught:
+        call(*args, **kwargs)
+    assert (caught.value.details.get("reason"), caught.value.outcome) == ("lacks", "not_applied")
+    return caught.value
+
+
+def works(call, *args, **kwargs):
+    try:
+        call(*args, **kwargs)
+    except raftd.AdminError:
+        return False
+    return True
+
+
+def test_a_rolling_upgrade_refuses_new_calls_until_every_member_has_them(start):
+    cluster = start(Shop, 3)
+    assert cluster[1].pay(5) == 5
+    for id in (1, 2):
+        cluster.restart(id, Shop2)
+    cluster.sync()
+    with raftd.ObjectClient(cluster.socket(2)) as client:
+        remote = client.connect(Shop2())
+        for shop in (cluster[1], remote):
+            assert "node 3 lacks Shop2.bonus()" in str(refused(shop.bonus))
+            assert refused(shop.pay, 1, note="x").details["members"] == "3"
+            refused(shop.pay, 1, "x")
+            refused(shop.notes.set, "a", 1)
+            assert shop.price() == 10
+        assert cluster[1].pay(1) == 6
+        cluster.kill(3)
+        refused(cluster[1].bonus)
+        cluster.restart(3, Shop2)
+        cluster.wait_for(lambda: works(remote.pay, 0, note="x") and works(cluster[1].bonus))
+        assert cluster[1].price() == remote.price() == 12
+    cluster.sync()
+    states = [json.loads(cluster.node(id).query(b"")) for id in (1, 2, 3)]
+    assert states[0] == states[1] == states[2]
+    assert (states[0]["balance"], cluster[3].notes) == (7, {"first": "note", "x": 0})
+    assert len({cluster[id].made_by for id in (1, 2, 3)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("call", "words"),
+    [
+        (lambda shop: shop.bonus(), r"Shop\.bonus\(\)"),
+        (lambda shop: shop.pay(1, note="x"), r"Shop\.pay\(1 argument, note=\)"),
+        (lambda shop: (shop.price(), shop.pay(1)), r"Shop\.price\(\) in version 2"),
+    ],
+)
+def test_code_that_cannot_apply_a_call_stops_and_loses_nothing(start, call, words):
+    cluster = start(Shop2)
+    for _ in range(20):
+        call(cluster[1])
+    cluster.kill(1)
+    cluster.restart(1, Shop)
+    with pytest.raises(ApplyError, match=f"{words}.* with version 2 of the class"):
+        cluster.sync()
+    with pytest.raises(ApplyError):
+        cluster[1].pay(1)
+    cluster.restart(1, Shop2)
+    cluster.sync()
+    assert cluster[1].balance == 1020
+
+
+def test_older_code_keeps_the_attributes_that_it_does_not_know(start):
+    cluster = start(Shop2)
+    cluster[1].pay(1, note="a")
+    cluster.restart(1, Shop)
+    assert cluster[1].pay(1) == 1002
+    cluster.restart(1, Shop2)
+    assert cluster[1].notes.copy.blocking() == {"first": "note", "a": 1}
+
+
+def test_a_module_that_one_member_lacks_stops_that_member_only(start):
+    class Importing(raftd.Replicated):
+        _missing = False
+
+        @raftd.replicated
+        def work(self):
+            if self._missing:
+                raise ModuleNotFoundError("No module named 'numpy'")
+            self.done = True
+
+    cluster = start(Importing, 3)
+    cluster[3]._missing = True
+    cluster[1].work()
+    assert "numpy" in str(cluster.wait_for(lambda: cluster.node(3).failure))
+    cluster.restart(3)
+    cluster.sync()
+    assert cluster[3].done
+
+
+def test_no_command_of_a_client_stops_a_member(start):
+    cluster = start(Shop)
+    cluster[1].pay(1)
+    for command in (
+        b"",
+        b"\xff",
+        b"[" * 100_000,
+        b'["gone", [' + b"[" * 3000 + b"]" * 3000 + b"], {}, []]",
+        b'["gone", [], {}, []]',
+        b'["pay", [], {}, []]',
+        b'["pay", [1], {}, [1]]',
+        b'["pay", [1], {}, [], {"version": 9}]',
+        b'["pay", [{"$raftd": ["os", []]}], {}, [], {"tagged": true}]',
+        b'["__init__", [], {}, []]',
+        b'["balance.add", [], {}, []]',
+        b'["@initialize", [["x", "@object os", null]], {}, []]',
+        b'["@initialize", [["x", "@dict", "[]"]], {}, []]',
+        b'["@initialize", [["_raftd", "1", null]], {}, []]',
+        b'["@initialize", [7], {}, []]',
+    ):
+        with pytest.raises(raftd.AdminError):
+            cluster.node(1).propose(command)
+    cluster.restart(1)
+    assert cluster[1].pay(1) == 2
+
+
+class Register(raftd.StateMachine):
+    name = "register"
+    verbs = ("set",)
+
+    def features(self):
+        return self.verbs
+
+    def lacks(self, command, features):
+        verb = command.decode().split()[0]
+        return "" if verb in features else f"the command {verb}"
+
+    def apply(self, context, command):
+        verb, _, value = command.partition(b" ")
+        if verb.decode() not in self.verbs:
+            raise raftd.CannotApply(f"it needs a version with the command {verb.decode()}")
+        context.put(b"value", value * (2 if verb == b"double" else 1))
+        return b""
+
+    def query(self, reader, request):
+        return reader.get(b"value") or b""
+
+
+class Register2(Register):
+    verbs = ("set", "double")
+
+
+def test_a_state_machine_has_the_same_means(start):
+    cluster = start("log", 2, objects={"register": Register2})
+    cluster.node(1).propose(b"double a", state_machine="register")
+    cluster.sync()
+    cluster.kill(2)
+    cluster.restart(2, objects={"register": Register})
+    assert "needs a version" in str(cluster.wait_for(lambda: cluster.node(2).failure))
+    cluster.restart(2, objects={"register": Register2})
+    cluster.sync()
+    cluster.restart(2, objects={"register": Register})
+    assert cluster.node(2).query(b"", state_machine="register") == b"aa"
+    error = refused(cluster.node(2).propose, b"double b", state_machine="register")
+    assert "node 2 lacks the command double" in str(error)
