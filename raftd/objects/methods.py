@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from threading import get_ident
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftd.objects.base import Scope, Stateful
 from raftd.objects.calls import Call, MethodSpec
@@ -85,10 +85,12 @@ class BoundMethod(Generic[P, R]):
         key = idempotency_key or self._idempotency_key
         return BoundMethod(self.__func__, self.__self__, key, timeout or self._timeout)
 
-    def __getattr__(self, name: str) -> Any:
-        if name not in ("__name__", "__qualname__", "is_replicated"):
-            raise AttributeError(f"a replicated method has no attribute {name!r}")
-        return getattr(self.__func__, name)
+    if not TYPE_CHECKING:  # Or type checkers would accept any attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            if name not in ("__name__", "__qualname__", "is_replicated"):
+                raise AttributeError(f"a replicated method has no attribute {name!r}")
+            return getattr(self.__func__, name)
 
     @property
     def __signature__(self) -> inspect.Signature:

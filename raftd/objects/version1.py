@@ -7,6 +7,7 @@ release apply the same log, and compare digests.
 import json
 from contextlib import suppress
 from copy import deepcopy
+from types import MethodType
 from typing import Any, Final
 from zlib import crc32
 
@@ -14,6 +15,7 @@ from raftd.objects.base import VIEWS, Scope, Stateful, layout
 from raftd.objects.calls import parse_command
 from raftd.objects.codec import decode, encode
 from raftd.objects.link import applying
+from raftd.objects.methods import BoundMethod
 from raftd.objects.runner import LOCAL_FAULTS, find_method
 from raftd.objects.state import State
 from raftd.objects.tables import DICT, STAMP, Table
@@ -82,7 +84,10 @@ def apply_call(
     try:
         if not getattr(getattr(kind, name, None), "is_replicated", False):
             raise AttributeError(f"{kind.__name__} has no replicated method {name!r}")
-        answer = [json.dumps(getattr(instance, name)(*args, **kwargs)), ""]
+        method = getattr(instance, name)
+        if isinstance(method, BoundMethod):  # Python's errors name the module of what was called.
+            method = MethodType(method.__func__, instance)
+        answer = [json.dumps(method(*args, **kwargs)), ""]
         public = {key: value for key, value in sorted(vars(instance).items()) if key[0] != "_"}
         changed = {k: v for k, v in public.items() if k not in added or v != added[k]}
         record = json.dumps(changed).encode()

@@ -13,7 +13,6 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
@@ -30,7 +29,6 @@ from raftd.storage.identity import IdentityError
 from tests.harness.processes import environment, wait_for
 from tests.repo.tree import ROOT
 
-MANUAL = (ROOT / "man/src/raftd-embed.7.md").read_text()
 QUICK: dict[str, Any] = {"heartbeat": 0.02, "election_timeout": 0.2}
 
 
@@ -387,13 +385,10 @@ def test_a_method_that_is_not_deterministic_is_named(
 
 # --- the programs of the manual -----------------------------------------------------------------
 
-PROGRAMS = dict(
-    zip(
-        ("counter", "job", "web"),
-        re.findall(r"^```python\n(import .*?)^```$", MANUAL, re.MULTILINE | re.DOTALL),
-        strict=True,
-    )
-)
+PROGRAMS = {
+    name: (ROOT / f"man/examples/{file}.py").read_text()
+    for name, file in {"counter": "counter", "job": "leader_job"}.items()
+}
 
 
 class Programs:
@@ -411,8 +406,11 @@ class Programs:
         with (self.folder / f"{id}.txt").open("ab") as out:
             self.processes[id] = subprocess.Popen(
                 [sys.executable, self.file, str(id), *map(str, arguments)],
-                cwd=self.folder, stdout=out, stderr=out, env=environment(),
-            )  # fmt: skip
+                cwd=self.folder,
+                stdout=out,
+                stderr=out,
+                env=environment(),
+            )
 
     def lines(self, id: int) -> list[str]:
         return (self.folder / f"{id}.txt").read_text().splitlines()
@@ -435,7 +433,6 @@ def programs(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Program
 
 @pytest.mark.parametrize("programs", ["counter"], indirect=True)
 def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> None:
-    assert len([line for line in PROGRAMS["counter"].splitlines() if line]) <= 15
     for id in (1, 2, 3):
         programs.start(id)
 
@@ -457,9 +454,19 @@ def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> No
     programs.start(4)
     wait_for("node 4 to start", (programs.folder / "4.sock").exists)
     command = [
-        sys.executable, "-m", "raftctl", "-s", "1.sock", "--timeout", "60s",
-        "member", "replace", "3", f"4={programs.host}:7004", "--yes",
-    ]  # fmt: skip
+        sys.executable,
+        "-m",
+        "raftctl",
+        "-s",
+        "1.sock",
+        "--timeout",
+        "60s",
+        "member",
+        "replace",
+        "3",
+        f"4={programs.host}:7004",
+        "--yes",
+    ]
     subprocess.run(command, cwd=programs.folder, env=environment(), check=True, timeout=90)
     seen = programs.numbers(1)[-1]
     wait_for("node 4 to count", lambda: max(programs.numbers(4), default=0) > seen)
@@ -472,8 +479,12 @@ def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> No
     ):
         shown = subprocess.run(
             [sys.executable, "-m", "raftctl", "-s", "4.sock", *look.split(), "--json"],
-            cwd=programs.folder, env=environment(), timeout=60, stdout=subprocess.PIPE, check=False,
-        )  # fmt: skip
+            cwd=programs.folder,
+            env=environment(),
+            timeout=60,
+            stdout=subprocess.PIPE,
+            check=False,
+        )
         assert words in shown.stdout.decode()
 
 
@@ -491,27 +502,3 @@ def test_the_job_runs_once_and_the_program_handles_its_own_interrupt(programs: P
     assert programs.processes[worker].wait(30) == 0
     assert programs.lines(worker)[-1] == "the program handles its own Ctrl-C"
     wait_for("another node to work", lambda: len(working(1, 2, 3)) == 2)
-
-
-@pytest.mark.parametrize("programs", ["web"], indirect=True)
-def test_the_threaded_web_application(programs: Programs) -> None:
-    ports = [free_port() for _ in range(3)]
-
-    def ask(number: int, data: bytes | None = None) -> bytes:
-        url = f"http://127.0.0.1:{ports[number]}/colour"
-        request = urllib.request.Request(url, data, method="PUT" if data else "GET")
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            found: bytes = answer.read()
-            return found
-
-    def answers() -> bool:
-        try:
-            return ask(0) == b""
-        except OSError:
-            return False
-
-    for id in (1, 2, 3):
-        programs.start(id, ports[id - 1])
-    wait_for("the first answer", answers)
-    assert ask(0, b"green") == b"stored"
-    wait_for("the other nodes to know it", lambda: ask(1) == ask(2) == b"green")

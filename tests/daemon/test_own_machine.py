@@ -27,7 +27,7 @@ def package(tmp_path: Path) -> Path:
     folder = tmp_path / "site"
     info = folder / "bank-1.0.dist-info"
     info.mkdir(parents=True)
-    shutil.copy(ROOT / "man" / "src" / "bank.py", folder)
+    shutil.copy(ROOT / "man" / "examples" / "bank.py", folder)
     (info / "METADATA").write_text(METADATA)
     (info / "entry_points.txt").write_text(ENTRY_POINTS)
     return folder

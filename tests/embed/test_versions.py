@@ -1,12 +1,14 @@
 """Upgrades and rollbacks of one's own classes and state machines."""
 
 import json
+import runpy
 import uuid
 
 import pytest
 
 import raftd
 from raftd.state_machine.applier import ApplyError
+from tests.repo.tree import ROOT
 
 
 class Shop(raftd.Replicated):
@@ -166,30 +168,11 @@ def test_no_command_of_a_client_stops_a_member(start):
     assert cluster[1].pay(1) == 2
 
 
-class Register(raftd.StateMachine):
-    name = "register"
+Register2 = runpy.run_path(str(ROOT / "man/examples/register.py"))["Register"]
+
+
+class Register(Register2):
     verbs = ("set",)
-
-    def features(self):
-        return self.verbs
-
-    def lacks(self, command, features):
-        verb = command.decode().split()[0]
-        return "" if verb in features else f"the command {verb}"
-
-    def apply(self, context, command):
-        verb, _, value = command.partition(b" ")
-        if verb.decode() not in self.verbs:
-            raise raftd.CannotApply(f"it needs a version with the command {verb.decode()}")
-        context.put(b"value", value * (2 if verb == b"double" else 1))
-        return b""
-
-    def query(self, reader, request):
-        return reader.get(b"value") or b""
-
-
-class Register2(Register):
-    verbs = ("set", "double")
 
 
 def test_a_state_machine_has_the_same_means(start):

@@ -1,0 +1,78 @@
+"""What a type checker finds in a program that uses raftd."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.repo.tree import ROOT
+
+PROGRAM = """
+from typing import Generic, TypeVar
+import raftd
+from raftd.testing import Cluster
+
+T = TypeVar("T")
+
+class Shop(raftd.Replicated, Generic[T], version=2):
+    def __init__(self) -> None:
+        self.stock = raftd.ReplicatedDict[int]()
+        self.jobs = raftd.ReplicatedQueue[T]()
+        self.tags = raftd.ReplicatedSet[str]()
+        self.sold = raftd.ReplicatedCounter()
+
+    @raftd.replicated(version=2)
+    def open(self, name: str, *, count: int = 1) -> int:
+        self.stock[name] = count
+        return self.sold.add(count) + self.stock.items[name]
+
+    @raftd.readonly
+    def query(self) -> list[str]:
+        return [name for name, count in self.stock.items() if count > 0]
+
+async def main() -> None:
+    shop = raftd.ObjectClient("s").connect(Shop[bytes]())
+    number: int = shop.open("a") + await shop.open.options(timeout=1).aio("a", count=2)
+    job: bytes = (await shop.jobs.take.aio(timeout=1)).item + shop.jobs.get()
+    names: list[str] = shop.query() + list(shop.stock) + list(shop.tags)
+    raftd.ReplicatedDict().set("any", object())
+    raftd.ReplicatedCounter[float]().add(0.5)
+    raftd.Node(1, data_dir="d", state_machine=shop, election_timeout=0.5, quota="1GiB")
+
+    shop.open(1)  # arg-type
+    shop.open("a", cuont=2)  # call-arg
+    shop.stock.set("a", "b")  # arg-type
+    shop.jobs.put("text")  # arg-type
+    await shop.tags.add.aio(1)  # arg-type
+    wrong: str = shop.open("a")  # assignment
+    wrong = await shop.open.aio("a")  # assignment
+    wrong = shop.stock["a"]  # assignment
+    wrong = shop.jobs.take().item  # assignment
+    wrong = Cluster(Shop[int])[1].sold.value  # assignment
+    shop.open.aio("a")  # unused-coroutine
+    number = shop.open.aio("a")  # assignment
+    shop.stok  # attr-defined
+    shop.open.ai("a")  # attr-defined
+    shop.open.options(timout=1)  # call-arg
+    raftd.Node(1, data_dir="d", election_timout=1)  # call-arg
+    raftd.BlockingNode(1, data_dir="d", hartbeat=1)  # call-arg
+    raftd.SharedNode(1, data_dir="d", fsync="never")  # arg-type
+    raftd.Nod  # attr-defined
+"""
+
+
+@pytest.mark.timeout(900)
+def test_mypy_finds_each_mistake_and_nothing_else(tmp_path):
+    (tmp_path / "program.py").write_text(PROGRAM)
+    files = [tmp_path / "program.py", ROOT / "man/examples/account.py"]
+    # In the root, for its settings and its cache.
+    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", *files]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    found = re.findall(r":(\d+): error: .*\[([a-z-]+)\]$", done.stdout, re.MULTILINE)
+    expected = [
+        (str(number), line.rpartition("# ")[2])
+        for number, line in enumerate(PROGRAM.splitlines(), 1)
+        if "  # " in line
+    ]
+    assert found == expected, done.stdout + done.stderr
