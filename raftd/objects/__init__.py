@@ -4,7 +4,7 @@ A call takes this path:
 
 methods.py      the decorators; a call becomes a `Call` (calls.py, codec.py), which goes to a link
 link.py         local.py runs it here; embed/ proposes it to a node; client.py sends it to a socket
-machine.py      applies a committed call: version1.py at cluster version 1, else
+machine.py      applies a committed call: version1.py at cluster version 1, fast_set.py, or
 runner.py       runs the method on a working copy, in a transaction (transaction.py, views.py)
 persist.py      stores the rows that changed (tables.py)
 publish.py      shows them to the program, and to watchers (state.py, history.py, watch.py)

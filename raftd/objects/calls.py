@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.codec import decode, encode, is_scalar, is_tagged
+from raftd.objects.codec import decode, encode, is_scalar, is_tagged, parse
 from raftd.objects.failures import describe, rebuild
 
 INITIALIZE: Final = "@initialize"
@@ -75,11 +75,6 @@ class Call:
         where = f"an argument of {self.spec.function.__qualname__}"
         return decode(encode(value, where, quiet=self.spec.readonly or self.spec.tuples))
 
-    @property
-    def cluster_version(self) -> int:
-        """The lowest cluster version at which it can be proposed."""
-        return 2 if "." in self.name else self.spec.cluster_version
-
     def command_v1(self, seen: Sequence[int]) -> bytes:
         """Return the command for cluster version 1."""
         return json.dumps([self.name, self.args, self.kwargs, seen]).encode()
@@ -112,29 +107,34 @@ def initialize_command(values: list[Any]) -> bytes:
 def parse_command(data: bytes) -> Command:
     """Return the call in a command; ValueError if it is none."""
     try:
-        name, args, kwargs, seen, *rest = json.loads(data)
-        (details,) = rest or [{}]
-        if details.get("tagged"):
-            args, kwargs = decode(json.dumps([args, kwargs]).encode())
-        versions = details.get("version", 1), details.get("caller_version", 0)
+        name, args, kwargs, seen, *rest = parse(data)
+        version, caller_version = 1, 0
+        if rest:
+            (details,) = rest
+            if details.get("tagged"):
+                args, kwargs = decode(json.dumps([args, kwargs]).encode())
+            version, caller_version = details.get("version", 1), details.get("caller_version", 0)
         well_formed = (
-            (type(name), type(args), type(kwargs), type(seen)) == (str, list, dict, list)
-            and len(seen) in (0, 3)
-            and all(type(number) is int for number in (*seen, *versions))
+            type(name) is str
+            and type(args) is type(seen) is list
+            and type(kwargs) is dict
+            and type(version) is type(caller_version) is int
+            and version >= 1
+            and (not seen or (len(seen) == 3 and type(seen[1]) is int))
             and (not kwargs or all(type(keyword) is str for keyword in kwargs))
         )
     except (ValueError, TypeError, LookupError, AttributeError):
         well_formed = False
     else:
         if well_formed:
-            return Command(name, args, kwargs, seen, *versions, bool(rest))
+            return Command(name, args, kwargs, seen, version, caller_version, bool(rest))
     raise ValueError('this is not a call of a method: write ["name", [args], {keywords}, []]')
 
 
 def success(value: bytes, checksum: int = 0) -> bytes:
     """Return the result of a call that has returned the encoded ``value``."""
-    details = [{"tagged": True}] if is_tagged(value) else []
-    return json.dumps([value.decode(), "", checksum, *details]).encode()
+    details = b', {"tagged": true}' if is_tagged(value) else b""
+    return b'[%b, "", %d%b]' % (encode(value.decode(), ""), checksum, details)
 
 
 def failure(error: Exception) -> bytes:
@@ -148,7 +148,9 @@ def failure(error: Exception) -> bytes:
 
 def outcome(result: bytes) -> Any:
     """Return what a call has returned, or raise its exception."""
-    text, error, _, *details = json.loads(result)
+    if result.startswith(b'["null", "", '):
+        return None
+    text, error, _, *details = parse(result)
     if error:
         raise rebuild(error, text, details[0] if details else {})
     return decode(text.encode()) if details else json.loads(text)

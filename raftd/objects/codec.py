@@ -22,7 +22,8 @@ _DICTS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (dict, OrderedD
 
 _log = logging.getLogger("raftd")
 _dumps = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-_loads = json.JSONDecoder().decode
+_parse_prefix = json.JSONDecoder().raw_decode
+_quote = json.encoder.encode_basestring_ascii
 
 
 class Unstorable(TypeError):
@@ -50,7 +51,14 @@ def encode(value: Any, where: str, *, string_keys: bool = False, quiet: bool = F
     Raises:
         Unstorable: It cannot be stored.
     """
-    if type(value) not in _SCALARS:
+    kind = type(value)
+    if kind is str:
+        return _quote(value).encode()
+    if kind is int:
+        return b"%d" % value
+    if value is None:
+        return b"null"
+    if kind not in _SCALARS:
         value = _Encoder(where, string_keys, quiet).convert(value)
     return _dumps(value).encode()
 
@@ -59,7 +67,17 @@ def decode(data: bytes) -> Any:
     """Return the value that `encode` was given."""
     if _TAG_BYTES in data:
         return json.loads(data, object_hook=_restore)
-    return _loads(data.decode())
+    return parse(data)
+
+
+def parse(data: bytes) -> Any:
+    """Return ``json.loads(data)``, in half the time unless there is white space around it."""
+    try:
+        text = data.decode()
+        value, end = _parse_prefix(text)
+    except ValueError:
+        return json.loads(data)
+    return value if end == len(text) else json.loads(data)
 
 
 def is_tagged(data: bytes) -> bool:

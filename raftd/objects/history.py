@@ -1,9 +1,7 @@
 """The recent changes of an object, kept in memory for watchers."""
 
 from collections import deque
-from typing import Final, NamedTuple
-
-from raftd.state_machine.interface import POSITIONS_SKIPPED
+from typing import Final
 
 HISTORY_BYTES_MAX: Final = 16 * 1024 * 1024
 """Memory for the changes of one object; the oldest are forgotten, but never the last call's."""
@@ -14,13 +12,8 @@ _CHANGE_BYTES: Final = 200
 _PAGE_CALLS: Final = 1000
 
 
-class RowChange(NamedTuple):
-    """One change, with its value still encoded."""
-
-    kind: str
-    path: str
-    key: str | None
-    value: bytes
+RowChange = tuple[str, str, str | None, bytes]
+"""Kind, path, key and encoded value. Plain tuples cost the garbage collector nothing to keep."""
 
 
 class History:
@@ -29,7 +22,7 @@ class History:
     def __init__(self) -> None:
         self.revision = 0
         self._floor = 0  # All changes after this revision are kept.
-        self._calls: deque[tuple[int, list[RowChange], int]] = deque()
+        self._calls: deque[tuple[int, tuple[RowChange, ...], int]] = deque()
         self._bytes = 0
 
     def reset(self, revision: int) -> None:
@@ -39,10 +32,10 @@ class History:
             self._calls.clear()
             self._bytes = 0
 
-    def add(self, revision: int, changes: list[RowChange]) -> None:
+    def add(self, revision: int, changes: tuple[RowChange, ...]) -> None:
         size = _CHANGE_BYTES
-        for change in changes:
-            size += _CHANGE_BYTES + len(change.key or "") + len(change.value)
+        for _, _, key, value in changes:
+            size += _CHANGE_BYTES + len(key or "") + len(value)
         self._bytes += size
         while self._bytes > HISTORY_BYTES_MAX and self._calls:
             self._floor, _, forgotten = self._calls.popleft()
@@ -50,7 +43,7 @@ class History:
         self._calls.append((revision, changes, size))
         self.revision = revision
 
-    def after(self, revision: int) -> list[tuple[int, list[RowChange]]] | None:
+    def after(self, revision: int) -> list[tuple[int, tuple[RowChange, ...]]] | None:
         """Return the first calls after ``revision``; None if some are no longer kept."""
         if revision < self._floor:
             return None
@@ -60,6 +53,6 @@ class History:
                 known = at
                 break
             found.append((at, changes))
-        if found and revision != known and found[-1][0] - revision > POSITIONS_SKIPPED // 2:
-            return None  # The revision was lost when a backup was restored.
+        if found and revision != known:
+            return None  # No call here has this revision: it was lost when a backup was restored.
         return found[: -_PAGE_CALLS - 1 : -1]

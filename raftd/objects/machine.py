@@ -12,6 +12,7 @@ from raftd.objects import persist, version1
 from raftd.objects.base import VIEWS, Stateful, layout
 from raftd.objects.calls import INITIALIZE, Command, failure, join, parse_command, success
 from raftd.objects.codec import decode, encode
+from raftd.objects.fast_set import apply_set
 from raftd.objects.local import capture, place_of
 from raftd.objects.publish import commit, replace
 from raftd.objects.runner import LOCAL_FAULTS, describe_need, fits, run_call, run_read
@@ -187,11 +188,13 @@ class ObjectMachine(StateMachine):
 
     def _apply(self, context: ApplyContext, command: bytes) -> tuple[Command, bytes, int]:
         state = self.state
-        transaction = Transaction(state, context.index)
         try:
             call = parse_command(command)
         except ValueError as error:
             raise CommandRefused(str(error), reason="malformed") from None
+        if self._record is None and (checksum := apply_set(context, state, call)) is not None:
+            return call, success(b"null", checksum), checksum
+        transaction = Transaction(state, context.index)
         if call.name == INITIALIZE:
             self._initialize(context, transaction, call)
             return call, success(b"null"), 0

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from threading import get_ident
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftd.objects.base import Scope, Stateful
@@ -88,14 +89,11 @@ class BoundMethod(Generic[P, R]):
     if not TYPE_CHECKING:  # Or type checkers would accept any attribute.
 
         def __getattr__(self, name: str) -> Any:
+            if name == "__signature__":
+                return inspect.signature(MethodType(self.__func__, self.__self__))
             if name not in ("__name__", "__qualname__", "is_replicated"):
                 raise AttributeError(f"a replicated method has no attribute {name!r}")
             return getattr(self.__func__, name)
-
-    @property
-    def __signature__(self) -> inspect.Signature:
-        signature = inspect.signature(self.__func__.function)
-        return signature.replace(parameters=list(signature.parameters.values())[1:])
 
     def __eq__(self, other: object) -> bool:
         return (
@@ -205,9 +203,12 @@ class WaitingMethod(Method[P, R]):
     not wait.
     """
 
-    def __init__(self, function: Callable[..., Any], attempt: Method[..., Any] | None) -> None:
+    def __init__(
+        self, function: Callable[..., Any], attempt: Method[..., Any] | None, returns: str
+    ) -> None:
         spec = _spec(_cannot_wait, readonly=True) if attempt is None else attempt._raftd_spec
         super().__init__(function, replace(spec, name=function.__name__))
+        self.__signature__ = inspect.signature(function).replace(return_annotation=returns)
 
     def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
         return self._raftd_spec.function(instance, *args, **kwargs)
@@ -276,10 +277,10 @@ def readonly(method: Callable[Concatenate[S, P], R]) -> Method[P, R]:
 
 
 def waiting(
-    attempt: Method[..., Any] | None,
+    attempt: Method[..., Any] | None, returns: str
 ) -> Callable[[Callable[Concatenate[S, P], Callable[[Call], Procedure[R]]]], Method[P, R]]:
-    """Make a `WaitingMethod`."""
-    return lambda function: WaitingMethod(function, attempt)
+    """Make a `WaitingMethod`; ``returns`` is the type that ``help()`` shows."""
+    return lambda function: WaitingMethod(function, attempt, returns)
 
 
 def call_version() -> int:

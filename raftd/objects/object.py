@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Any
 
+from raftd.objects._compat import StateMachineMethods
 from raftd.objects.base import Place, Scope, Stateful, built_in
 from raftd.objects.calls import join
-from raftd.objects.compat import StateMachineMethods
 from raftd.objects.local import capture, place_of
 from raftd.objects.methods import check_version
 

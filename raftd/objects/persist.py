@@ -1,4 +1,8 @@
-"""The tables of an object in the node's store, at cluster version 2: one record for each row."""
+"""The tables of an object in the node's store, at cluster version 2: one record for each row.
+
+``t PATH NUL KEY`` holds a row, ``h`` the header, and ``a NAME`` the initial value of an attribute
+that a later version of the class has added.
+"""
 
 import re
 from struct import Struct
@@ -22,14 +26,6 @@ _FORMAT: Final = 2
 _PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
 
 
-def _prefix(path: str) -> bytes:
-    return b"t%b\0" % path.encode()
-
-
-def _key(prefix: bytes, key: str) -> bytes:
-    return prefix + key.encode("utf-8", "surrogatepass")
-
-
 def load_header(reader: Reader) -> tuple[int, bool]:
     """Return the revision, and whether the keys of dicts become strings."""
     header = reader.get(_HEADER_KEY)
@@ -48,11 +44,11 @@ def store_header(context: ApplyContext, state: State, revision: int) -> None:
 def store_added(context: ApplyContext, transaction: Transaction) -> None:
     """Note the initial values of attributes that a later version of the class has added."""
     for name, row in transaction.draft("").writes.items():
-        context.put(_key(_ADDED_PREFIX, name), row or b"")
+        context.put(_ADDED_PREFIX + name.encode(), row or b"")
 
 
 def load_added(reader: Reader, name: str) -> bytes | None:
-    return reader.get(_key(_ADDED_PREFIX, name))
+    return reader.get(_ADDED_PREFIX + name.encode())
 
 
 def load_tables(reader: Reader) -> dict[str, Table]:
@@ -66,16 +62,25 @@ def load_tables(reader: Reader) -> dict[str, Table]:
     return tables
 
 
+def store_row(context: ApplyContext, path: str, key: str, row: bytes | None, crc: int = 0) -> int:
+    """Store or delete one row; return the checksum ``crc``, continued with it."""
+    stored_key = b"t%b\0%b" % (path.encode(), key.encode("utf-8", "surrogatepass"))
+    if row is None:
+        context.delete(stored_key)
+    else:
+        context.put(stored_key, row)
+    return crc32(row or b"", crc32(stored_key, crc))
+
+
 def store_attribute(context: ApplyContext, state: State, path: str) -> None:
     """Store an attribute as it is in memory, with everything in it."""
     parent, _, name = path.rpartition(".")
     row = state.tables[parent].rows[name]
-    context.put(_key(_prefix(parent), name), row)
+    store_row(context, parent, name, row)
     state.unstored.discard(path)
     if row in VIEWS:
-        prefix = _prefix(path)
         for key, item in state.tables[path].rows.items():
-            context.put(_key(prefix, key), item)
+            store_row(context, path, key, item)
     elif row.startswith(OBJECT):
         for inner in state.tables[path].rows:
             store_attribute(context, state, join(path, inner))
@@ -100,16 +105,10 @@ def store_drafts(context: ApplyContext, transaction: Transaction) -> int:
         if state.unstored and path in state.objects:
             names = state.tables[path].rows if draft.cleared else draft.writes
             state.unstored -= {join(path, name) for name in names}
-        prefix = _prefix(path)
         if draft.cleared:
-            context.delete_range(prefix, prefix[:-1] + b"\1")
+            context.delete_range(b"t%b\0" % path.encode(), b"t%b\1" % path.encode())
         for key, row in draft.writes.items():
-            stored_key = _key(prefix, key)
-            if row is None:
-                context.delete(stored_key)
-            else:
-                context.put(stored_key, row)
-            checksum = crc32(row or b"", crc32(stored_key, checksum))
+            checksum = store_row(context, path, key, row, checksum)
     return checksum
 
 

@@ -29,8 +29,9 @@ _Step = tuple[Any, ...]
 
 def changed_drafts(transaction: Transaction) -> list[tuple[str, Draft]]:
     """Return the drafts with changes, each after those of the objects around it."""
-    drafts = transaction.drafts.items()
-    return sorted((path, draft) for path, draft in drafts if draft.writes or draft.cleared)
+    return sorted(
+        [pair for pair in transaction.drafts.items() if pair[1].writes or pair[1].cleared]
+    )
 
 
 def commit(transaction: Transaction, *, announce: bool = True) -> None:
@@ -61,7 +62,7 @@ def commit(transaction: Transaction, *, announce: bool = True) -> None:
                 del state.tables[path]
         _at_once(steps)
         if announce:
-            state.history.add(transaction.index, changes)
+            state.history.add(transaction.index, tuple(changes))
     state.wake()
 
 
@@ -154,22 +155,22 @@ def _at_once(steps: list[_Step]) -> None:
 
 
 def _changes(transaction: Transaction, drafts: list[tuple[str, Draft]]) -> list[RowChange]:
-    changes = []
+    changes: list[RowChange] = []
     for path, draft in drafts:
         marker = transaction.row(path) if path else OBJECT
         if marker not in VIEWS:
             for name, row in draft.writes.items():
                 if row is None or row == DELETED:
-                    changes.append(RowChange("delete", join(path, name), None, b"null"))
+                    changes.append(("delete", join(path, name), None, b"null"))
                 elif not row.startswith(b"@"):
-                    changes.append(RowChange("set", join(path, name), None, row))
+                    changes.append(("set", join(path, name), None, row))
             continue
         if draft.cleared:
-            changes.append(RowChange("clear", path, None, b"null"))
+            changes.append(("clear", path, None, b"null"))
         skip = STAMP.size if marker == DICT else 0
         for key, row in draft.writes.items():
             if row is None:
-                changes.append(RowChange("delete", path, key, draft.base.rows[key][skip:]))
+                changes.append(("delete", path, key, draft.base.rows[key][skip:]))
             else:
-                changes.append(RowChange("set", path, key, row[skip:]))
+                changes.append(("set", path, key, row[skip:]))
     return changes

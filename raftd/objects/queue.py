@@ -81,14 +81,9 @@ class ReplicatedQueue(Replicated, Generic[T]):
     # By receipt: the seconds that the consumer has, and how often they were set.
     _timers: dict[str, list[Any]] = ItemTable(DICT, timed=True)  # type: ignore[assignment]
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
-        """Make the private tables here: a subclass need not call ``__init__``."""
-        queue = super().__new__(cls)
-        vars(queue).update(_taken={}, _timers={})
-        return queue
-
     def __init__(self, items: Iterable[T] = ()) -> None:
         self.items = list(items)
+        self._taken, self._timers = {}, {}
 
     @replicated
     def put(self, item: T) -> None:
@@ -104,7 +99,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
     def _get(self) -> T:
         return self.items.pop(0)
 
-    @waiting(_get)
+    @waiting(_get, returns="T")
     def get(self, timeout: float | None = 0) -> Callable[[Call], Procedure[T]]:
         """Remove the oldest item, and return it. If the caller dies then, the item is lost.
 
@@ -145,7 +140,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         self._timers[receipt] = [ack_timeout, 0]
         return [item, receipt, attempts + 1]
 
-    @waiting(None)
+    @waiting(None, returns="Delivery[T]")
     def take(
         self, timeout: float | None = None, *, ack_timeout: float = ACK_TIMEOUT
     ) -> Callable[[Call], Procedure[Delivery[T]]]:

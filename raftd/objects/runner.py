@@ -82,10 +82,11 @@ def run_call(transaction: Transaction, command: Command) -> bytes:
     outer, applying.version = applying.version, command.version
     try:
         result = method(instance, *command.args, **command.kwargs)
+        encoded = encode(result, f"the result of {command.name}", quiet=True)
+        transaction.absorb(instance, path)
     finally:
         applying.version = outer
-    encoded = encode(result, f"the result of {command.name}", quiet=True)
-    transaction.absorb(instance, path)
+        transaction.release()
     return encoded
 
 

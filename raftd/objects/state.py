@@ -49,8 +49,9 @@ class State:
 
     def wake(self) -> None:
         """End the pauses of all who wait for a change."""
-        for waiter in list(self._waiters):
-            waiter()
+        if self._waiters:
+            for waiter in list(self._waiters):
+                waiter()
 
     @contextmanager
     def _waiting(self, wake: Callable[[], object]) -> Iterator[None]:

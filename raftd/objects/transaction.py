@@ -108,6 +108,11 @@ class Transaction:
             scope.borrowed[name] = private[name]
             assign(instance, name, _copy_containers(private[name]))
 
+    def release(self) -> None:
+        """Let go of the working copy, which refers to this, so that both are freed at once."""
+        self._copies.clear()
+        self.views.clear()
+
     # --- from objects to rows -----------------------------------------------------------------
 
     def absorb(self, instance: Stateful, path: str) -> None:

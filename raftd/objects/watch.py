@@ -65,10 +65,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
 
     Args:
         target: A replicated object, or one of its attributes that is one.
-        since: Begin after this revision; by default with the next call.
-
-    Attributes:
-        revision: All changes up to this one have been delivered.
+        since: Begin after this revision of a `Change` or a watch; by default with the next call.
     """
 
     def __init__(self, target: Stateful, *, since: int | None = None) -> None:
@@ -80,10 +77,12 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         if since is None and state.link.remote:
             since, _ = state.link.read(Call(CHANGES, path, (None,), {}), fresh=True)
         self._read_up_to: int = state.history.revision if since is None else since
+        self._delivered = self._read_up_to
 
     @property
     def revision(self) -> int:
-        return self._pending[0].revision - 1 if self._pending else self._read_up_to
+        """All changes up to this revision have been delivered."""
+        return self._delivered if self._pending else self._read_up_to
 
     def close(self) -> None:
         """End the iteration; any thread may call this."""
@@ -113,7 +112,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         self._link = link
         checked = time.monotonic()
         while not self._pending and not self._closed:
-            since = self._read_up_to
+            since = self._delivered = self._read_up_to
             if fresh := time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
             try:
@@ -130,4 +129,9 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             self._pending.extend(Change(*fields) for fields in changes)
             if self._read_up_to == since:
                 yield Pause(since, _PAUSE_SECONDS)
-        return None if self._closed else self._pending.popleft()
+        if self._closed:
+            return None
+        change = self._pending.popleft()
+        if self._pending and self._pending[0].revision != change.revision:
+            self._delivered = change.revision
+        return change

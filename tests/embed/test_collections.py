@@ -1,6 +1,7 @@
 """Collections on a cluster: what a call costs, restarts and snapshots, readers and watchers."""
 
 import asyncio
+import json
 import random
 import sys
 import threading
@@ -177,3 +178,30 @@ def test_a_slow_watcher_is_told_and_closing_the_node_ends_a_watch(start, monkeyp
         return seen
 
     assert asyncio.run(follow()) == [21, 22, 23]
+
+
+def test_the_fast_path_of_set_stores_and_returns_what_the_general_one_does(start):
+    class General(raftd.ReplicatedDict):
+        name = "ReplicatedDict"
+
+    def run(kind):
+        cluster = start(kind)
+        node = cluster.node(1)
+        cluster[1].set("first", 0)
+        watch = raftd.Watch(cluster[1])
+        results = [
+            node.propose(json.dumps(["set", arguments, {}, []]).encode())
+            for arguments in (["a", 1], ["a", 1], ["b", {"$raftd": [2]}], ["a", None], [7, "é"])
+        ]
+        records = node.wait_for(lambda node: list(node._running().applier.reader.scan()))
+        return results, records, [next(watch) for _ in range(4)], cluster[1].copy()
+
+    assert run(raftd.ReplicatedDict) == run(General)
+
+
+def test_a_watcher_at_a_revision_that_a_restore_has_lost_is_told():
+    restored = history.History()
+    restored.reset(10)
+    restored.add(5000, (("set", "value", None, b"1"),))
+    assert restored.after(12) is None
+    assert [revision for revision, _ in restored.after(10)] == [5000]
