@@ -17,6 +17,7 @@ FILL_BATCH = 100
 
 _LEASE_TTL = 600
 _AT_ONCE = 128
+_WATCHERS_STARTING = 25
 
 
 class WrongAnswer(Exception):
@@ -127,7 +128,7 @@ async def lock(drivers, options):
 async def watch(drivers, options):
     """One client writes a key, and waits until all of ``--keys`` watchers have seen the change."""
     key, value, writer = _fresh(b"watched"), b"x" * options.size, next(drivers)
-    start = await writer.revision_of_put(key, value) + 1
+    start = await writer.revision_of_put(key, value)
     missing, seen = 0, asyncio.Event()
 
     async def watcher(driver):
@@ -148,7 +149,12 @@ async def watch(drivers, options):
             raise WrongAnswer("a watcher has seen a change twice")
 
     async with asyncio.TaskGroup() as group:
-        watchers = [group.create_task(watcher(next(drivers))) for _ in range(options.keys)]
+        watchers = []
+        # Some at a time, each until it has seen the first put: connecting is not what is measured.
+        while missing := min(_WATCHERS_STARTING, options.keys - len(watchers)):
+            seen.clear()
+            watchers += [group.create_task(watcher(next(drivers))) for _ in range(missing)]
+            await seen.wait()
         yield [step]
         for task in watchers:
             task.cancel()
