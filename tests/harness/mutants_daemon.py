@@ -153,7 +153,7 @@ plant(
     "port-progress-ahead",
     "a watcher is told the revision of the store, whose changes it has not been sent",
     "I13",
-    ("raftd.etcd.watches:WatchStream._send_events", "response.header, up_to", "response.header"),
+    ("raftd.etcd.watches:WatchStream._send_events", "header, up_to", "header, up_to + 1"),
     needs=_PORT,
 )
 plant(
