@@ -24,6 +24,8 @@ class StopTolerated(Fault):
 
     def begin(self):
         scene = self.scene
+        # A member that the last fault has just started would leave nothing to tolerate.
+        scene.asked(lambda client: client.wait("healthy"), 10.0)
         leader = scene.leader_now()
         others = [node_id for node_id in scene.answering() if node_id != leader]
         self.rng.shuffle(others)
