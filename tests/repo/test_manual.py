@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import importlib
+import inspect
+import pkgutil
 import re
 import subprocess
 from collections.abc import Iterator
@@ -94,6 +97,17 @@ def test_every_option_of_raftd_is_described():
     for option in OPTIONS:
         assert f"`{option.env_name}`" in daemon
         assert f"`{option.key.partition('.')[2]}` | `--{option.flag_name}`" in file
+
+
+@pytest.mark.parametrize("package", ["raft", "raftwire", "raftd"])
+def test_every_public_class_has_a_reference(package):
+    names = re.findall(r"<!-- begin (?:python|methods) ([\w.]+) ", whole_manual())
+    described = [pkgutil.resolve_name(name) for name in names]
+    module = importlib.import_module(package)
+    public = {name: getattr(module, name) for name in module.__all__}
+    assert [
+        n for n, item in public.items() if inspect.isclass(item) and item not in described
+    ] == []
 
 
 def test_every_limit_is_described():

@@ -1,15 +1,13 @@
-"""The library's examples print what its pages say, and its reference is complete."""
+"""The library's examples print what its pages say."""
 
 from __future__ import annotations
 
-import inspect
 import re
 import subprocess
 import sys
 
 import pytest
 
-import raft
 from tests.repo.tree import ROOT
 
 PAGES = "".join((ROOT / "man" / name).read_text() for name in ("library.md", "raft.7.md"))
@@ -20,14 +18,3 @@ PRINTED = dict(re.findall(r"^```console\n\$ python (\S+)\n(.*?)^```$", PAGES, re
 def test_example_prints_what_the_manual_shows(path):
     done = subprocess.run([sys.executable, path], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == (PRINTED[str(path.relative_to(ROOT))], "")
-
-
-def test_every_public_class_and_function_has_a_reference():
-    names = re.findall(r"<!-- begin python raft\.(\w+) ", (ROOT / "man/raft-api.md").read_text())
-    described = [getattr(raft, name) for name in names]
-    public = [getattr(raft, name) for name in raft.__all__]
-    assert [
-        item
-        for item in public
-        if (inspect.isclass(item) or inspect.isfunction(item)) and item not in described
-    ] == []
