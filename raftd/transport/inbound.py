@@ -41,7 +41,7 @@ from raftwire.peer import (
 from raftwire.values import split_address
 
 _SWEEP_INTERVAL: Final = 1.0
-_BACKLOG: Final = 128
+_BACKLOG: Final = 1024
 _ACCEPT_RETRY: Final = 1.0
 _EXCLUDED_FIRST: Final = 0.1
 _EXCLUDED_MOST: Final = 60.0
