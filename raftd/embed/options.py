@@ -18,7 +18,13 @@ _OF_THE_DAEMON: Final = ("http.", "client.", "log.level", "log.format", "log.fil
 
 
 class NodeOptions(TypedDict, total=False):
-    """The options of raftd(8) that an embedded node takes. None stands for the default."""
+    """The keyword options of an embedded node, as a `TypedDict`.
+
+    They are the options of raftd(8) with ``_`` for ``-``, except those for logging, the event loop,
+    the web pages and the client port. A duration is a number of seconds or a text such as
+    ``"100ms"``, and a size a number of bytes or a text such as ``"10GiB"``. None stands for the
+    default.
+    """
 
     bootstrap: Literal["auto", "new", "join", "never"] | None
     cluster_token: str | None
