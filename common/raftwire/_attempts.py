@@ -211,6 +211,7 @@ class Reading:
         resumable: Another connection can continue it.
         has_choice: Another connection may reach another member.
         patience: See above.
+        persistent: Once it has begun, only its own timeout limits the wait for a member.
         timeout: The longest wait for the next item, over all connections; None: without limit.
     """
 
@@ -221,6 +222,7 @@ class Reading:
         resumable: bool,
         has_choice: bool,
         patience: float,
+        persistent: bool,
         timeout: float | None,
     ) -> None:
         self.attempts = begin()
@@ -233,12 +235,19 @@ class Reading:
         self._resumable = resumable
         self._ends = {Code.CONNECT, Code.SHUTTING_DOWN, *(ELSEWHERE if has_choice else ())}
         self._patience = patience
+        self._persistent = persistent
+        self._pause = _RECONNECT_S
         self._answered = self._lost = False
+        self._node = 0
+        # That node's word that it was removed, and until when another member is looked for.
+        self._removed: tuple[AdminError, float] | None = None
         self.delivered()
 
-    def answered(self) -> None:
-        """Note that the present connection works."""
-        self._answered, self._lost = True, False
+    def answered(self, node: int = 0) -> None:
+        """Note that the present connection works, and which node it leads to."""
+        if node != self._node:
+            self._node, self._removed = node, None
+        self._answered, self._lost, self._pause = True, False, _RECONNECT_S
 
     def delivered(self) -> None:
         """Note that the reader has got an item, and waits for the next."""
@@ -249,12 +258,20 @@ class Reading:
         """Return how long to wait before the next connection, seconds; raise if there is none."""
         if now >= self.deadline:
             raise error
+        if error.code == Code.NOT_MEMBER and self._removed is None:
+            self._removed = error, now + self._patience
+        if self._removed is not None and now >= self._removed[1]:
+            raise self._removed[0]  # It will not come back.
         if self._answered:
             ended = error.code in self._ends
             if not self._resumable or not (ended or self._lost):
                 raise error
-            if not self._lost or now - self.tried_at > self._patience:
+            began_again = self._persistent and error.retryable and now >= self.attempts.deadline
+            if not self._lost or began_again or now - self.tried_at > self._patience:
                 self._lost, self.attempts = True, self._begin()
+            if self._persistent and error.retryable:
+                pause, self._pause = self._pause, min(2 * self._pause, _BACKOFF_MAX_S)
+                return min(pause, self.deadline - now)
             if ended and now + _RECONNECT_S < self.attempts.deadline:
                 return _RECONNECT_S
         return min(self.attempts.after(error, now), self.deadline - now)

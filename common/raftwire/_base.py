@@ -101,6 +101,7 @@ class BaseClient:
             resumable=stream.resumable,
             has_choice=self._route.has_choice,
             patience=self.timeout,
+            persistent=stream.endless and self.retries,
             timeout=self.timeout if timeout is None and not stream.endless else timeout,
         )
 

@@ -35,6 +35,10 @@ _TIMER_STEP_S: Final = 0.02
 
 _DIAL_MAX_S: Final = 30.0
 
+_INBOX_MAX: Final = 256
+_SMALL_ANSWER_BYTES: Final = 16 * 1024
+"""A stream on a shared link is interrupted with so many unread answers, or with a larger one."""
+
 Answer = asyncio.Future[Response | AdminError | None]
 """An answer, why to leave the node, or None: the deadline has passed or the link is closed."""
 
@@ -78,10 +82,12 @@ class Link(asyncio.Protocol):
         self.users = 0
         #: The answers of streams that have arrived and are not taken yet, by request id.
         self.inboxes: dict[int, deque[Response]] = {}
+        #: Streams on a shared link whose readers lag. Their later answers are dropped.
+        self.overflowed: set[int] = set()
         # It carries one stream, whose reader decides how fast the node may send.
         self._exclusive = exclusive
         self._pid = getpid()
-        self._paused = False
+        self._paused = self._draining = False
         self.retired = False
         self._transport: asyncio.Transport | None = None
         self._unreachable: AdminError | None = None
@@ -216,7 +222,10 @@ class Link(asyncio.Protocol):
         return request_id
 
     def unsubscribe(self, request_id: int) -> None:
-        if self.inboxes.pop(request_id, None) is not None and not self.channel.closed:
+        subscribed = self.inboxes.pop(request_id, None) is not None
+        if request_id in self.overflowed:
+            self.overflowed.remove(request_id)
+        elif subscribed and not self.channel.closed:
             self.channel.cancel(request_id)
             self.flush_soon()
 
@@ -247,10 +256,7 @@ class Link(asyncio.Protocol):
             if found is not None and not found[0].done():
                 found[0].set_result(response)
             elif (inbox := self.inboxes.get(response.id)) is not None:
-                inbox.append(response)
-                if self._exclusive and not self._paused and self._transport is not None:
-                    self._paused = True
-                    self._transport.pause_reading()
+                self._keep(inbox, response)
         if channel.closed:
             self.close()
         elif was_preparing:
@@ -258,6 +264,21 @@ class Link(asyncio.Protocol):
             self._progress_at = monotonic()
             if not channel.is_preparing:
                 self._changed()
+
+    def _keep(self, inbox: deque[Response], response: Response) -> None:
+        """Keep an answer of a stream until its reader takes it, within bounds."""
+        if self._exclusive:
+            inbox.append(response)
+            if not self._paused and self._transport is not None and not self._draining:
+                self._paused = True
+                self._transport.pause_reading()
+        elif response.id not in self.overflowed:
+            inbox.append(response)
+            large = len(inbox) > 1 and response.ByteSize() > _SMALL_ANSWER_BYTES
+            if large or len(inbox) >= _INBOX_MAX:
+                self.overflowed.add(response.id)
+                self.channel.cancel(response.id)
+                self.flush_soon()
 
     def _wake_at(self, time: float) -> None:
         if self._timer is not None:
@@ -293,7 +314,7 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if exc is not None and self._transport is not None:
             # After a write has failed the transport reads no more, but answers may have arrived.
-            self._exclusive = False
+            self._draining = True
             with suppress(OSError):
                 descriptor = self._transport.get_extra_info("socket").fileno()
                 while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):

@@ -42,6 +42,16 @@ T = TypeVar("T")
 _POLLS_PER_LINK_MAX: Final = ADMIN_TASKS_MAX // 4
 """Locks that watch their keys over one connection; the node must still take their renewals."""
 
+_OWN_LINKS_MAX: Final = 8
+"""Streams with a connection each. Further watches share connections: thousands of them would
+exhaust the descriptors of the process and the connections of the node."""
+
+_WATCHES_PER_LINK_MAX: Final = 256
+
+
+class _Lagging(Exception):
+    """The reader of a watch on a shared connection was too slow; the watch is asked for again."""
+
 
 class AsyncClient(BaseClient, Requests, Asyncio):
     """An asyncio client of one or several nodes of a cluster.
@@ -51,7 +61,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
 
     It has the methods of ``raftwire.Client``, as coroutines and asynchronous iterators, with the
     same meaning, and runs in any event loop. Requests that are made at the same time share a
-    connection; a stream (``log_read``, ``watch``, ``events``) has one of its own, so that a slow
+    connection; a stream (``log_read``, ``watch``, ``events``) uses another, and a slow
     reader holds up nothing else. In another event loop, or after ``fork()``, it connects again.
 
     Args:
@@ -64,8 +74,9 @@ class AsyncClient(BaseClient, Requests, Asyncio):
     """
 
     def _start(self) -> None:
-        # By endpoint and number. Only a client with very many locks has a number above 0.
+        # By endpoint and number: 0 for requests, above for very many locks, below for watches.
         self._links: dict[tuple[str, int], Link] = {}
+        self._own_links = 0
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
 
     @cached_property
@@ -262,6 +273,11 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         link = self._links[endpoint, number] = self._new_link(endpoint)
         return link
 
+    def _watch_link(self, endpoint: str) -> Link:
+        now = monotonic()
+        links = (self._link_to(endpoint, now, number) for number in count(-1, -1))
+        return next(link for link in links if link.users < _WATCHES_PER_LINK_MAX)
+
     def _new_link(self, endpoint: str, *, exclusive: bool = False) -> Link:
         unproven = self._route.is_unproven(endpoint)
         return Link(self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive)
@@ -308,21 +324,32 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         reading, scope = self._reading(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
-            link = self._new_link(endpoint, exclusive=True)
+            shared = stream.resumable and stream.call.body == "watch"
+            shared = shared and self._own_links >= _OWN_LINKS_MAX
+            link = (
+                self._watch_link(endpoint) if shared else self._new_link(endpoint, exclusive=True)
+            )
+            self._own_links += not shared
+            link.users += 1
             try:
                 async with aclosing(self._items_of(link, stream, reading, waits)) as items:
                     async for item in items:
                         yield item
+            except _Lagging:
+                delay = 0.0
             except AdminError as error:
                 waits.check()
                 if self._blames(error, scope):
-                    self._route.failed(endpoint)
+                    self._leave(link)
                     reading.attempts.blame(endpoint, error)
                 delay = reading.after(error, monotonic())
             else:
                 return
             finally:
-                link.close()
+                self._own_links -= not shared
+                link.release()
+                if not shared:
+                    link.close()
             await _sleep(delay, waits)
 
     async def _items_of(
@@ -334,24 +361,29 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         begin_by = min(reading.tried_at + self.timeout, reading.deadline)
         await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
         request_id = link.subscribe(call.request, reading.timeout, no_forward=self.no_forward)
-        more = True
-        while more and not stream.done:
-            deadline = reading.deadline
-            response = await _receive(
-                link, call, request_id, deadline, patience, monotonic(), waits
-            )
-            if response is None:
-                raise timed_out(call, reading.timeout or 0.0)
-            more, answer = response.more, self._result(call, response, link.channel)
-            reading.answered()
-            delivered = not stream.endless
-            for item in stream.take(answer):
-                delivered = True
-                yield item
-            if delivered:
-                reading.delivered()
-            elif monotonic() >= deadline:
-                raise timed_out(call, reading.timeout or 0.0)
+        try:
+            more = True
+            while more and not stream.done:
+                if request_id in link.overflowed and not link.inboxes[request_id]:
+                    raise _Lagging
+                deadline = reading.deadline
+                response = await _receive(
+                    link, call, request_id, deadline, patience, monotonic(), waits
+                )
+                if response is None:
+                    raise timed_out(call, reading.timeout or 0.0)
+                more, answer = response.more, self._result(call, response, link.channel)
+                reading.answered(response.node)
+                delivered = not stream.endless
+                for item in stream.take(answer):
+                    delivered = True
+                    yield item
+                if delivered:
+                    reading.delivered()
+                elif monotonic() >= deadline:
+                    raise timed_out(call, reading.timeout or 0.0)
+        finally:
+            link.unsubscribe(request_id)
 
     async def propose_many(
         self,

@@ -378,7 +378,7 @@ class Client(BaseClient, Requests, Blocking):
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
                 more, answer = response.more, self._result(call, response, channel)
-                reading.answered()
+                reading.answered(response.node)
                 delivered = not stream.endless
                 for item in stream.take(answer):
                     delivered = True

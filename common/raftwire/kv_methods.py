@@ -322,7 +322,8 @@ def _watch(
         start_revision: The first revision wanted; 0: from the moment when the iteration begins.
         prev: Each change also holds the pair as it was before, unless one command has deleted or
             replaced more than 4 MiB, or the disks were full.
-        timeout: How long to wait for each change, seconds; None: without limit.
+        timeout: How long to wait for each change, also while no member can be reached,
+            seconds; None: without limit.
 
     Raises:
         AdminError: COMPACTED: the revision asked for is no longer kept.

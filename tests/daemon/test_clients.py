@@ -287,3 +287,24 @@ def test_the_timeout_of_a_watch_counts_from_its_last_change(way):
             client.kv.put("busy", "")
             wait([waiting], 0.05)
         assert waiting.exception().code is Code.TIMEOUT
+
+
+def test_many_watches_share_connections_and_slow_readers_miss_nothing(way, monkeypatch):
+    monkeypatch.setattr("raftwire._link._INBOX_MAX", 2)
+
+    async def main():
+        async with way.client(AsyncClient, 1, timeout=30) as client:
+            start = (await client.kv.put("shared", "0")).revision
+            before = (await client.status()).limits.connections
+            watches = [client.kv.watch("shared", start_revision=start) for _ in range(100)]
+            await asyncio.gather(*map(anext, watches))
+            assert (await client.status()).limits.connections < before + 20
+            for value in range(1, 10):
+                await client.kv.put("shared", str(value))
+            await client.kv.put("shared", "x" * 20_000)
+            for watch in watches:
+                values = [(await anext(watch)).kv.value[:1] for _ in range(10)]
+                assert b"".join(values) == b"123456789x"
+                await watch.aclose()
+
+    asyncio.run(main())

@@ -529,19 +529,26 @@ def test_a_waiter_whose_lease_has_ended_queues_again(cluster):
         standby.release()
 
 
-def test_a_standby_outlasts_a_restart_of_its_node():
+def test_a_standby_and_a_watch_outlast_a_restart_of_their_node():
     with running_cluster(1) as one, ThreadPoolExecutor() as threads:
         client, impatient = one.client(timeout=DEADLINE), one.client(timeout=0.2)
         standby = impatient.elect("job", ttl=60)
         with client.elect("job", ttl=60):
             waiting = threads.submit(standby.acquire)
             queued(client, "job", 2)
+            changes = impatient.kv.watch("w", start_revision=client.kv.put("w", "1").revision)
+            impatient.timeout = DEADLINE
+            next(changes)
+            impatient.timeout = 0.2
+            change = threads.submit(next, changes)
             one[1].terminate()
             for _ in range(5):  # Five times as long as one of its requests may take.
                 with pytest.raises(AdminError):
                     impatient.kv.put("k", "v", idempotency_key="k")
             one.start()
             assert not waiting.done()
+            client.kv.put("w", "2", idempotency_key="w")
+            assert change.result(DEADLINE).kv.value == b"2"
         assert waiting.result(DEADLINE)
         standby.release()
 

@@ -175,11 +175,16 @@ def test_a_removed_member_is_left(connect):
         ask = connect(cluster.url(leaving), **cluster.files)
         changes = ask.client.kv.watch("k", start_revision=put(ask).revision)
         ask.next(changes)
+        pinned = connect(cluster.url(leaving), discover=False, timeout=2, **cluster.files)
+        stranded = pinned.client.kv.watch("k", start_revision=changes.revision)
+        pinned.next(stranded)
         with cluster.client(cluster.leader(), timeout=DEADLINE) as operator:
             operator.member_remove(leaving)
         put(ask, "k", "later")
         assert ask.next(changes).kv.value == b"later"
         assert len(ask(lambda client: client.member_list()).members) == 2
+        with pytest.raises(AdminError, match="NOT_MEMBER"):
+            pinned.next(stranded)
 
 
 def test_an_endpoint_of_another_cluster_is_refused(plain, connect):
