@@ -8,6 +8,7 @@ from raftd.objects.base import Stateful
 from raftd.objects.calls import Call, outcome
 from raftd.objects.local import LocalLink, place_of
 from raftd.objects.machine import machine_of
+from raftd.objects.signatures import signature_of
 from raftd.objects.state import State
 from raftd.state_machine.interface import ApplyContext, Reader, StateMachine
 
@@ -63,7 +64,7 @@ def _overrides(instance: Stateful, name: str) -> bool:
     if method is vars(StateMachineMethods).get(name):
         return False
     wanted = inspect.signature(getattr(StateMachine, name)).parameters
-    parameters = list(inspect.signature(method).parameters)
+    parameters = list(signature_of(method).parameters)
     if len(parameters) != len(wanted):
         return False
     return parameters[1].lstrip("_") in _HOOK_PARAMETERS or "super" in method.__code__.co_names

@@ -1,6 +1,7 @@
 """The signatures of replicated methods, as members announce them to each other."""
 
 import inspect
+import sys
 from collections.abc import Callable
 from functools import lru_cache
 from inspect import Parameter, Signature
@@ -14,9 +15,18 @@ class _Default:
         return ""
 
 
+def signature_of(function: Callable[..., Any]) -> Signature:
+    """Return a function's own signature. Its annotations may name classes that do not exist yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=False, annotation_format=Format.STRING)
+    return inspect.signature(function, follow_wrapped=False)
+
+
 def signature_text(function: Callable[..., Any]) -> str:
     """Return the parameters of a method after ``self``, such as ``key, default=, *, ttl=``."""
-    parameters = list(inspect.signature(function, follow_wrapped=False).parameters.values())
+    parameters = list(signature_of(function).parameters.values())
     if parameters and parameters[0].kind is not Parameter.VAR_POSITIONAL:
         del parameters[0]
     bare = [

@@ -370,3 +370,13 @@ def test_mistakes_in_a_class_are_reported_early(tmp_path):
 
         @raftd.replicated
         async def wait(self): ...
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_an_annotation_may_name_a_class_that_is_defined_later():
+    class Early(raftd.Replicated):
+        @raftd.replicated
+        def echo(self, value: Later) -> Later:  # noqa: F821
+            return value
+
+    assert Early().echo(1) == 1
