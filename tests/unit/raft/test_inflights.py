@@ -23,7 +23,7 @@ def a_window(*indexes: int, cap: int = 10, max_bytes: int = 0, size: int = 0) ->
     [
         (a_window(1, 2, cap=2), 3, "full window"),
         (a_window(1, size=10, max_bytes=10), 2, "full window"),
-        (a_window(5), 4, "behind"),
+        (a_window(5), 4, "after a later one"),
     ],
 )
 def test_a_message_that_must_not_be_sent_is_an_invariant_violation(
