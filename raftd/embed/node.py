@@ -407,10 +407,13 @@ class Node:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (math.inf if timeout is None else timeout)
+        patience = self._config.election_timeout
         while True:
             self._running()
+            # Short at first: while links come up, the leader's answer may be lost.
+            patience = min(2 * patience, TIMEOUT)
             try:
-                return await self.read_barrier(timeout=min(deadline - loop.time(), TIMEOUT))
+                return await self.read_barrier(timeout=min(deadline - loop.time(), patience))
             except AdminError as error:
                 if not error.retryable:
                     raise
