@@ -12,7 +12,7 @@ import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from raftd.config.daemon_config import DaemonConfig
@@ -212,7 +212,7 @@ class AccessLog:
         if left_out is None:
             return None
         more = {"left_out": left_out} if left_out else {}
-        return partial(self._log.info, "client request", client=user.name, **more)
+        return lambda **facts: self._log.info("client request", client=user.name, **more, **facts)
 
 
 def _who(user: User, via: int) -> dict[str, object]:

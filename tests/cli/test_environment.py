@@ -131,6 +131,7 @@ LINES = {
     "compact": "--keep 3",
     "debug bundle": "--out {folder}/bundle",
     "kv cas": "new --absent",
+    "lock": "--wait 100ms",
     "log digest": "..9",
     "loglevel set": "--for 5m",
     "member abort": "--yes",
