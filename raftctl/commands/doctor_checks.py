@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from raftctl.commands.doctor_versions import cluster_version_advice, cluster_version_text
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
+from raftctl.text import time_left
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import StatusReply
@@ -311,14 +312,6 @@ def _tls(seen: Seen) -> Iterator[Finding]:
             f"the {what} {when}",
             f"{advice}, copy the files to this host, then raftctl reload",
         )
-
-
-def time_left(seconds: int) -> str:
-    """Return a time in whole days, or in a smaller unit if it is less than two."""
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds // size} {unit}"
-    return f"{seconds} seconds"
 
 
 def _safety(seen: Seen) -> Iterator[Finding]:
