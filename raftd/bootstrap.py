@@ -98,8 +98,10 @@ async def _open_data(
     )
     log.info(
         "cluster created",
-        cluster=identity.cluster_id.hex(), voters=voters, data=str(directory),
-    )  # fmt: skip
+        cluster=identity.cluster_id.hex(),
+        voters=voters,
+        data=str(directory),
+    )
     return store
 
 
@@ -147,8 +149,10 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
     if plan is not None:
         log.info(
             "recovered data",
-            old_cluster=plan.old_cluster_id, lost=plan.lost, may_lose=plan.may_lose,
-        )  # fmt: skip
+            old_cluster=plan.old_cluster_id,
+            lost=plan.lost,
+            may_lose=plan.may_lose,
+        )
     return store
 
 
@@ -195,8 +199,9 @@ async def _join(
     store = _make(config, directory, initialize)
     log.info(
         "waiting to be added",
-        cluster=identity.cluster_id.hex(), data=str(directory),
-    )  # fmt: skip
+        cluster=identity.cluster_id.hex(),
+        data=str(directory),
+    )
     return store
 
 

@@ -46,7 +46,18 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-_LONG = ("torture", "simulation", "daemon", "cli", "mutation", "search")
+_LONG = (
+    "torture",
+    "simulation",
+    "daemon",
+    "embed",
+    "releases",
+    "etcd",
+    "cli",
+    "legacy",
+    "mutation",
+    "search",
+)
 """Folders with the longest tests, which run first."""
 
 

@@ -116,7 +116,7 @@ class Admission:
         return self._refusal
 
 
-class Requests:
+class AdmittedRequests:
     """What `Proposals` and `Reads` share: the node that they belong to, and how many may wait."""
 
     def __init__(self, what: str, context: NodeContext, cluster: ClusterView) -> None:

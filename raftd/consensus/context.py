@@ -134,6 +134,8 @@ class NodeContext:
         self.network.misbehaved(peer_id)
         if self.counters.messages_refused % 1000 == 1:
             self.log.warning(
-                "refused a message", peer=peer_id, reason=detail or reason,
+                "refused a message",
+                peer=peer_id,
+                reason=detail or reason,
                 times=self.counters.messages_refused,
-            )  # fmt: skip
+            )

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import Told
+from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.storage.cluster_settings import ClusterSettings
 from raftwire.errors import Code
@@ -112,7 +112,7 @@ class LeaderDuties:
                 applied(found)
 
         data, proposals = command.SerializeToString(), self._node.proposals
-        if proposals.propose_control(Told(done), 0, data, _ANSWER_SECONDS) is None:
+        if proposals.propose_control(CallbackClient(done), 0, data, _ANSWER_SECONDS) is None:
             self._under_way.add(kind)
 
     def _interval(self) -> float:

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import Awaited, Told
+from raftd.consensus.pending import CallbackClient, FutureClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.kv.records import keys_of
 from raftwire.errors import AdminError, Code, Outcome
@@ -118,7 +118,7 @@ class LeaseKeeper:
         if command.lease_deadlines.renewed:
             # The next leader would end these at their recorded deadline.
             command.lease_deadlines.term = self._term
-            client, data = Awaited(), command.SerializeToString()
+            client, data = FutureClient(), command.SerializeToString()
             refused = self._node.proposals.propose_control(client, 0, data, seconds, local=True)
             applied: Applied = await client.result(refused)
             if applied.outcome is not ApplyOutcome.APPLIED:
@@ -217,7 +217,7 @@ class LeaseKeeper:
             self._loop.call_soon(work)
 
     def _submit(
-        self, propose: Callable[[Told], AdminError | None], done: Callable[[object], None]
+        self, propose: Callable[[CallbackClient], AdminError | None], done: Callable[[object], None]
     ) -> bool:
         """Propose, and return whether it was taken; ``done`` gets the outcome in this term."""
         term = self._term
@@ -226,7 +226,7 @@ class LeaseKeeper:
             if term == self._term:
                 done(result)
 
-        refused = propose(Told(answered))
+        refused = propose(CallbackClient(answered))
         if refused is not None:
             done(refused)
         return refused is None

@@ -64,7 +64,7 @@ class Client(Protocol):
         """The state can be read now; ``data`` is the query, or None."""
 
 
-class Told(Client):
+class CallbackClient(Client):
     """Passes the result on, if wanted: the applied entry, the index to read at, or the error."""
 
     def __init__(self, done: Callable[[Any], object] = lambda result: None) -> None:
@@ -83,7 +83,7 @@ class Told(Client):
         self._done(index)
 
 
-class Awaited(Told):
+class FutureClient(CallbackClient):
     """Waits for the result of one request of this process."""
 
     def __init__(self) -> None:

@@ -11,16 +11,16 @@ from struct import Struct
 from typing import Final
 
 from raft import DropReason, ProposalDropped
-from raftd.consensus.admission import CROWD, Requests
+from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
-    Awaited,
+    CallbackClient,
     Client,
+    FutureClient,
     PendingProposals,
     Proposal,
-    Told,
     no_such_machine,
     over_limit,
 )
@@ -61,7 +61,7 @@ Check = Callable[[str, bytes], AdminError | None]
 """Returns the refusal of a command for a state machine; None: all members can apply it."""
 
 
-class Proposals(Requests):
+class Proposals(AdmittedRequests):
     """The proposals of this node's clients, and those that followers forward to it."""
 
     def __init__(self, context: NodeContext, cluster: ClusterView) -> None:
@@ -211,14 +211,14 @@ class Proposals(Requests):
         self, command: ControlCommand, seconds: float, *, local: bool = False
     ) -> Applied:
         """Replicate a command of the daemon itself; return its entry once it is applied here."""
-        client = Awaited()
+        client = FutureClient()
         refused = self.propose_control(client, 0, command.SerializeToString(), seconds, local=local)
         applied: Applied = await client.result(refused)
         return applied
 
     def submit(self, command: ControlCommand, seconds: float, *, local: bool = False) -> None:
         """Propose a command of the daemon itself; the outcome is not reported."""
-        self.propose_control(Told(), 0, command.SerializeToString(), seconds, local=local)
+        self.propose_control(CallbackClient(), 0, command.SerializeToString(), seconds, local=local)
 
     def receive_forward(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
@@ -374,9 +374,12 @@ class Proposals(Requests):
                     self._context.refused(peer_id, Reason.BAD_FORWARD)
                 elif len(data) > limit:
                     self._refuse_forward(
-                        peer_id, meant, [context], Code.TOO_LARGE,
+                        peer_id,
+                        meant,
+                        [context],
+                        Code.TOO_LARGE,
                         f"the proposal has {len(data)} bytes; the limit of the leader is {limit}",
-                    )  # fmt: skip
+                    )
                 elif not leading or meant != term:
                     late.append(context)
                 elif context[0] == NAMED and (refusal := self._vet(_machine_of(context), data)):
@@ -397,14 +400,21 @@ class Proposals(Requests):
                 good = [item for item in good if item[0] not in full]
                 if full:
                     self._refuse_forward(
-                        peer_id, meant, sorted(full), Code[refusal.code],
-                        f"on leader {self._id}: {refusal.message}", refusal.hint,
-                    )  # fmt: skip
+                        peer_id,
+                        meant,
+                        sorted(full),
+                        Code[refusal.code],
+                        f"on leader {self._id}: {refusal.message}",
+                        refusal.hint,
+                    )
             if late:
                 self._refuse_forward(
-                    peer_id, meant, late, Code.NOT_LEADER,
+                    peer_id,
+                    meant,
+                    late,
+                    Code.NOT_LEADER,
                     f"node {self._id} does not lead in the term the proposal was meant for",
-                )  # fmt: skip
+                )
             if good:
                 self._append_forwarded(peer_id, good)
 

@@ -14,10 +14,10 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from raft import Error, ReadState
-from raftd.consensus.admission import CROWD, Requests
+from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
-from raftd.consensus.pending import HOLD_ELECTIONS, Client, Read, Told
+from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client, Read
 from raftwire.errors import AdminError, Code
 
 _CONTEXT: Final = Struct(">QQQ")
@@ -33,7 +33,7 @@ class _Round(NamedTuple):
     again_at: float = 0.0  # Loop time at which it is sent again if no answer has come.
 
 
-class Reads(Requests):
+class Reads(AdmittedRequests):
     """The reads of this node's clients."""
 
     def __init__(self, context: NodeContext, cluster: ClusterView) -> None:
@@ -69,7 +69,10 @@ class Reads(Requests):
         if self.refreshing or self.age() < self._config.heartbeat or not self.can_ask():
             return
         self.refreshing = True
-        if self.read(Told(self._refreshed), 0, None, self._config.election_timeout) is not None:
+        if (
+            self.read(CallbackClient(self._refreshed), 0, None, self._config.election_timeout)
+            is not None
+        ):
             self.refreshing = False
 
     def _refreshed(self, _: object) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import HOLD_ELECTIONS, Told
+from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
@@ -238,7 +238,7 @@ class Versions:
             return
         # Ahead of the clients' proposals, so that a new cluster applies none at version 1.
         refused = self._node.proposals.propose_control(
-            Told(self._answered),
+            CallbackClient(self._answered),
             0,
             command.SerializeToString(),
             _ANSWER_SECONDS,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from raftd.consensus.pending import Awaited
+from raftd.consensus.pending import FutureClient
 from raftd.member import Member
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
@@ -111,7 +111,7 @@ class Access:
 
     async def propose(self, command: bytes, key: str, seconds: float, machine: str) -> bytes | None:
         """Return the result of a command; None if it is a repetition whose result was not kept."""
-        client, seconds = Awaited(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
+        client, seconds = FutureClient(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
         refused = self.running().consensus.propose(client, 0, command, key, seconds, machine)
         applied: Applied = await client.result(refused)
         if applied.outcome != ApplyOutcome.APPLIED:
@@ -119,7 +119,7 @@ class Access:
         return applied.result
 
     async def read_barrier(self, seconds: float) -> None:
-        client, seconds = Awaited(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
+        client, seconds = FutureClient(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
         await client.result(self.running().consensus.read(client, 0, None, seconds))
 
     async def wait_for(self, condition: Callable[[], T], timeout: float | None = None) -> T:

@@ -214,8 +214,10 @@ class Peers:
             if given != known:
                 self._log.warning(
                     "peers differ",
-                    peer=node_id, flag=given or "absent", group=known or "absent",
-                )  # fmt: skip
+                    peer=node_id,
+                    flag=given or "absent",
+                    group=known or "absent",
+                )
 
     # --- what this node tells and expects -----------------------------------------------------
 
@@ -480,9 +482,14 @@ class Peers:
         """Forget what was said under ids that are neither connected nor members."""
         kept = {*self.connections, *self.node.raft.prs.ids()}
         for said in (
-            self.heard, self._data_made, self._incarnations, self._replaced, self.book.said,
-            self.book.seen, self.vetted,
-        ):  # fmt: skip
+            self.heard,
+            self._data_made,
+            self._incarnations,
+            self._replaced,
+            self.book.said,
+            self.book.seen,
+            self.vetted,
+        ):
             for peer_id in said.keys() - kept:
                 del said[peer_id]
 

@@ -260,6 +260,7 @@ def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
         Code.CAMPAIGN_LOST,
         f"node {node.id} campaigned to take the change back and was not elected: "
         f"{majority(len(old))} votes of {ids_in_words(old)} are needed; unreachable: {words}",
-        hint=f"campaign at a node whose log is longer: {others}" if others
+        hint=f"campaign at a node whose log is longer: {others}"
+        if others
         else "bring back a majority of the old voters",
-    )  # fmt: skip
+    )

@@ -1,4 +1,4 @@
-"""Encodes answers to clients, signed with what this node knows: its id, the leader and the term."""
+"""Encodes answers to clients, with a header: its id, the leader and the term."""
 
 from typing import Final
 
@@ -39,11 +39,11 @@ class Answers:
         self._cluster_id = member.identity.cluster_id.hex()
         self._failure: AdminError | None = None
         self._failure_encoded = b""
-        self._signed_as = (-1, -1, -1)
+        self._header_of = (-1, -1, -1)
         self._encoded = b""
 
-    def signed(self, response: Response) -> Response:
-        """Add what this node knows to an answer, unless another node has signed it."""
+    def with_header(self, response: Response) -> Response:
+        """Add what this node knows to an answer, unless it has the header of another node."""
         if not response.node:
             raft = self._raft
             response.node, response.leader, response.term = raft.id, raft.leader_id, raft.term
@@ -51,12 +51,12 @@ class Answers:
             response.as_of_ms = now_ms()
         return response
 
-    def _signature(self) -> bytes:
-        """Return, encoded, what `signed` adds: the same bytes for all answers of a millisecond."""
-        signed_as = (self._raft.leader_id, self._raft.term, now_ms())
-        if signed_as != self._signed_as:
-            self._signed_as = signed_as
-            self._encoded = self.signed(Response()).SerializeToString()
+    def _header(self) -> bytes:
+        """Return the encoded header: the same bytes for all answers of a millisecond."""
+        header_of = (self._raft.leader_id, self._raft.term, now_ms())
+        if header_of != self._header_of:
+            self._header_of = header_of
+            self._encoded = self.with_header(Response()).SerializeToString()
         return self._encoded
 
     def error(self, request_id: int, error: AdminError) -> bytes:
@@ -66,7 +66,7 @@ class Answers:
             self._failure_encoded = Response(error=error_to_message(error)).SerializeToString()
         # Encoded messages one after the other are one message with the fields of all.
         head = Response(id=request_id).SerializeToString()
-        return head + self._signature() + self._failure_encoded
+        return head + self._header() + self._failure_encoded
 
     def proposal(self, request_id: int, applied: Applied) -> bytes:
         """Return the answer to a proposal that was applied."""
@@ -78,7 +78,7 @@ class Answers:
         reply.index, reply.term = applied.index, applied.term
         reply.outcome = _APPLIED  # type: ignore[assignment]
         reply.result, reply.deduplicated = applied.result or b"", applied.deduplicated
-        return response.SerializeToString() + self._signature()
+        return response.SerializeToString() + self._header()
 
     def read(self, request_id: int, data: bytes | None, stale_ms: int = 0) -> bytes:
         """Return the answer to a query from the present state; without ``data`` its index."""
@@ -87,7 +87,7 @@ class Answers:
         response.id = request_id
         if data is None:
             response.read_index.index = index
-            return response.SerializeToString() + self._signature()
+            return response.SerializeToString() + self._header()
         reply = response.query
         machine = data.machine if isinstance(data, NamedQuery) else ""
         try:
@@ -106,7 +106,7 @@ class Answers:
         reply.index = index
         if stale_ms:
             reply.stale_ms = stale_ms
-        return response.SerializeToString() + self._signature()
+        return response.SerializeToString() + self._header()
 
 
 def refused_query(error: CommandRefused) -> AdminError:

@@ -42,8 +42,8 @@ class Caller(ABC):
         """Return when there is room for more; raises ConnectionError when the client is gone."""
 
     def send(self, response: Response) -> None:
-        """Sign an answer and send it."""
-        encoded = self.answers.signed(response).SerializeToString()
+        """Send an answer with the header of this node."""
+        encoded = self.answers.with_header(response).SerializeToString()
         self.send_encoded(response.id, encoded, more=response.more)
 
     def end_requests(self) -> None:

@@ -10,7 +10,7 @@ from raft import Compacted
 from raft.eraftpb import Entry
 from raftd.member import Member
 from raftd.service.handler import Caller, Handler
-from raftd.service.service import Service, Subject
+from raftd.service.service import HandlerGroup, Service
 from raftd.service.watch import Pace, WatchService, caught_up, compacted_error, removed_error
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.hosted import HostedMachine
@@ -28,7 +28,7 @@ _PAGE_ENTRIES: Final = 125
 """Bounds of what is read in one step: other work of the event loop waits for it."""
 
 
-class LogService(Subject):
+class LogService(HandlerGroup):
     def __init__(self, service: Service) -> None:
         super().__init__(service)
         WatchService(service)

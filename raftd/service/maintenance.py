@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from raftd.membership.peer_requests import answers_of
 from raftd.service.handler import Caller, Handler, seconds_of
-from raftd.service.service import Subject
+from raftd.service.service import HandlerGroup
 from raftd.snapshot.files import open_file
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
@@ -31,7 +31,7 @@ _CONFIRM_ELECTIONS: Final = 10
 """Election timeouts that a backup waits for its read. Its own deadline is for making the file."""
 
 
-class DataService(Subject):
+class DataService(HandlerGroup):
     def serves(self) -> list[Handler]:
         return [
             self._outcome,

@@ -9,7 +9,7 @@ from raft import Error
 from raftd.consensus.cluster_view import OUTSIDE
 from raftd.membership.change import error_of
 from raftd.service.handler import Caller, Handler, seconds_of
-from raftd.service.service import Subject
+from raftd.service.service import HandlerGroup
 from raftwire.admin import Request, error_from_message
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto import admin_pb2 as pb
@@ -24,7 +24,7 @@ _LEADER_GONE: Final = (
 """Answers after which the next leader is asked the same."""
 
 
-class MembershipService(Subject):
+class MembershipService(HandlerGroup):
     def serves(self) -> list[Handler]:
         return [self._member_change, self._campaign, self._transfer_leader]
 

@@ -15,9 +15,9 @@ from google.protobuf.message import DecodeError, Message
 from raft import Error, InvariantViolation
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
-    Awaited,
+    CallbackClient,
     Client,
-    Told,
+    FutureClient,
     no_such_machine,
     over_limit,
 )
@@ -219,7 +219,7 @@ class Service:
             caller.proposal_applied(request.id, first)
             return None
         waits = propose.wait != pb.ProposeRequest.WAIT_NONE
-        client: Client = caller if waits else Told()
+        client: Client = caller if waits else CallbackClient()
         if propose.noop and propose.expect_index:
             return AdminError(Code.INVALID_REQUEST, "a proposal for measuring has no expect_index")
         if propose.noop:
@@ -302,7 +302,7 @@ class Service:
 
     async def linearize(self, request: Request) -> int:
         """Wait until this node's state holds all that was acknowledged by now; return its index."""
-        client = Awaited()
+        client = FutureClient()
         refused = self.member.consensus.read(client, 0, None, seconds_of(request))
         index: int = await client.result(refused)
         return index
@@ -366,7 +366,7 @@ class Service:
         if leader_id != node.id:
             return await self.ask(caller, leader_id, passed, left)
         # This node has become the leader meanwhile.
-        asked = Asked(self.answers, caller.user, Account(limited=False))
+        asked = InProcessCaller(self.answers, caller.user, Account(limited=False))
         self.serve(asked, passed)
         return await asked.answer()
 
@@ -386,7 +386,7 @@ def _answer_with(request_id: int, body: str, reply: Message) -> Response:
     return response
 
 
-class Subject(ABC):
+class HandlerGroup(ABC):
     """What serves the requests about one subject; see `handlers_of`."""
 
     def __init__(self, service: Service) -> None:
@@ -399,7 +399,7 @@ class Subject(ABC):
         """Return the methods that serve requests."""
 
 
-class Asked(Caller):
+class InProcessCaller(Caller):
     """Asks this node on behalf of a user, and awaits the answers."""
 
     def __init__(self, answers: Answers, user: User, account: Account) -> None:
@@ -426,7 +426,7 @@ class Asked(Caller):
         return response
 
 
-class _Passed(Caller):
+class RelayedCaller(Caller):
     """A client whose request another member has passed on, and is answered."""
 
     def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
@@ -458,7 +458,7 @@ class MemberRequests:
         request.id = relay.id
         service, peer_id = self._service, self._peer_id
         user = user_of(relay)
-        client = _Passed(service, user, self._account, peer_id)
+        client = RelayedCaller(service, user, self._account, peer_id)
         client.tasks = self._tasks
         if peer_id in service.member.consensus.raft.prs.ids():
             service.serve(client, request)

@@ -6,7 +6,7 @@ from raftd.member import Member
 from raftd.membership.peer_requests import answers_of
 from raftd.service import replies
 from raftd.service.handler import Caller, Handler, seconds_of
-from raftd.service.service import Subject
+from raftd.service.service import HandlerGroup
 from raftd.version import __version__
 from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request
 from raftwire.errors import AdminError, Code
@@ -46,7 +46,7 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
     return replies.progress_reply(member)
 
 
-class StatusService(Subject):
+class StatusService(HandlerGroup):
     def serves(self) -> list[Handler]:
         return [
             self._hello,

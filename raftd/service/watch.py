@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from raftd.member import Member
 from raftd.service.answers import refused_query
 from raftd.service.handler import Caller, Handler
-from raftd.service.service import Service, Subject
+from raftd.service.service import HandlerGroup, Service
 from raftd.state_machine.interface import CommandRefused, HistoryAhead, HistoryCompacted
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.kv.ranges import watched
@@ -28,7 +28,7 @@ _PROGRESS_SECONDS: Final = 10.0
 """After this time watches whose keys have not changed tell their clients how far they have read."""
 
 
-class WatchService(Subject):
+class WatchService(HandlerGroup):
     def __init__(self, service: Service) -> None:
         super().__init__(service)
         self._notifier = WatchNotifier(service.member)

@@ -309,10 +309,20 @@ class Applier:
             hasher.update(b"".join((link, origin, data, answer)))
             digest = hasher.digest()
             if own is None or incarnation == own or kind is _CONF:
-                results.append(Applied(
-                    at_index, at_term, kind, node, incarnation, sequence, outcome, result,
-                    deduplicated, index,
-                ))  # fmt: skip
+                results.append(
+                    Applied(
+                        at_index,
+                        at_term,
+                        kind,
+                        node,
+                        incarnation,
+                        sequence,
+                        outcome,
+                        result,
+                        deduplicated,
+                        index,
+                    )
+                )
         if expected - 1 == self.index:
             return results
         self._finish()
@@ -320,17 +330,14 @@ class Applier:
         self.unsaved_bytes = unsaved_bytes
         return results
 
-    def skip_positions(self, index: int = 0) -> None:
-        """Continue far beyond the present index, for data of which some may be lost; then save.
+    def skip_positions(self, index: int) -> None:
+        """Continue at ``index``, far beyond data of which some may be lost; then save.
 
         No index or revision is given again that a client may have kept for a lost change.
-
-        Args:
-            index: Where to continue; 0: `POSITIONS_SKIPPED` further.
         """
         for hosted in self.hosted.values():
             hosted.context.restored_index = self.index
-        self.index = self._context.index = index or self.index + POSITIONS_SKIPPED
+        self.index = self._context.index = index
         self._run_hooks("restored")
         self.lease_deadlines.clear()
         self._finish()

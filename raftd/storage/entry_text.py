@@ -47,8 +47,10 @@ def _conf_words(entry: Entry, shown: LogEntry) -> str:
     origin, _ = split_origin(change.context)
     if origin is not None:
         shown.node, shown.incarnation, shown.sequence = (
-            origin.node, origin.incarnation, origin.sequence,
-        )  # fmt: skip
+            origin.node,
+            origin.incarnation,
+            origin.sequence,
+        )
     if not isinstance(change, ConfChange):
         parts = [
             f"{ConfChangeType.Name(single.change_type)} {single.node_id}"

@@ -484,8 +484,11 @@ class Inbound:
         if self.refused[reason] % 100 == 1:
             self._log.warning(
                 "peer connection refused",
-                peer=peer, reason=reason, detail=words, times=self.refused[reason],
-            )  # fmt: skip
+                peer=peer,
+                reason=reason,
+                detail=words,
+                times=self.refused[reason],
+            )
 
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftd.consensus.context import Counters
-from raftd.consensus.pending import Told
+from raftd.consensus.pending import CallbackClient
 from raftd.consensus.proposals import Proposals
 from raftwire.envelope import PROPOSAL, pack_origin
 from raftwire.errors import Code, Outcome
@@ -48,7 +48,7 @@ class Leader:
         self.proposals = Proposals(context, SimpleNamespace(outside=False, quorum_linked=True))
 
     def propose(self, data, expect_index=0):
-        client = Told(self.results.append)
+        client = CallbackClient(self.results.append)
         assert self.proposals.propose(client, 0, data, "", 5.0, "", expect_index) is None
 
     def refusals(self):
@@ -80,7 +80,7 @@ def test_proposals_of_one_turn_keep_their_order():
 def test_a_proposal_lost_with_its_term_is_not_repeated_unchecked(next_leader):
     leader = Leader()
     leader.propose(b"mine", expect_index=10)
-    client = Told(leader.results.append)
+    client = CallbackClient(leader.results.append)
     leader.proposals.propose_control(client, 0, b"checked", 5.0, local=True)
     leader.proposals.turn()
     leader.log[9:] = [b"of another leader"]
