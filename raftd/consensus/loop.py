@@ -352,6 +352,8 @@ class RaftLoop(NodeContext):
         effects = self._driver.pump()
         if effects.applied_index or effects.read_states or effects.soft_state or effects.snapshot:
             self._carry_out(effects)
+        elif self.reads.active:
+            self.reads.answer()  # A snapshot counts as applied only once it is durable.
         if effects.more:
             self.schedule()
         raft_log = self.raft.raft_log
