@@ -35,5 +35,5 @@ def test_without_faults_neither_terms_nor_logs_grow(mode: str, seed: int) -> Non
             world.operate(node.id, "compact", KEPT)
             # The kept entries, and at most one unapplied proposal of each client.
             assert len(node.disk.view.entries) <= KEPT + CLIENTS
-        assert world.checker.committed >= committed + 10
+        assert world.checker.committed >= committed + CLIENTS
         committed = world.checker.committed
