@@ -21,6 +21,7 @@ from raftwire.errors import Outcome
 from raftwire.kv import KeyValue, KvResult
 from raftwire.proto.admin_pb2 import StatusReply
 from raftwire.streams import AsyncItems, Items
+from tests.harness.processes import DEADLINE
 from tests.harness.remote import TlsCluster
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -43,7 +44,7 @@ def way(cluster, request):
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_a_thousand_puts_at_once_succeed(way, run: Run) -> None:
     async def main() -> None:
-        async with way.client(AsyncClient) as client:
+        async with way.client(AsyncClient, timeout=DEADLINE) as client:
             await asyncio.gather(*(client.kv.put(f"burst/{n}", "x") for n in range(1000)))
             assert await client.kv.count("burst/") == 1000
             async for entry in client.log_read(last=1):
