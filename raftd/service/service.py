@@ -198,7 +198,7 @@ class Service:
                 # Nothing waits to become the last answer.
                 caller.send(response)
                 previous = None
-                del reply, response  # As in `log._watch`.
+                del reply, response  # It may be large, and the client slow.
                 await caller.drain()
         if previous is not None:
             previous.more = False

@@ -13,9 +13,11 @@ from raftd.member import Member
 from raftd.service.answers import refused_query
 from raftd.service.handler import Caller, Handler
 from raftd.service.service import HandlerGroup, Service
-from raftd.state_machine.interface import CommandRefused, HistoryAhead, HistoryCompacted
+from raftd.state_machine.hosted import HostedMachine
+from raftd.state_machine.interface import ChangePage, CommandRefused, HistoryAhead, HistoryCompacted
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.kv.ranges import watched
+from raftd.state_machine.registry import BUILT_IN
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb
@@ -23,6 +25,9 @@ from raftwire.proto import admin_pb2 as pb
 _UNTOLD_MAX: Final = 500
 _UNTOLD_SECONDS: Final = 1.0
 """How far, and for how long, a reader reads on without being told."""
+
+_SHARED_PAGE_BYTES: Final = 16 * 1024
+_SHARED_PAGES_MAX: Final = 64
 
 _PROGRESS_SECONDS: Final = 10.0
 """After this time watches whose keys have not changed tell their clients how far they have read."""
@@ -32,6 +37,23 @@ class WatchService(HandlerGroup):
     def __init__(self, service: Service) -> None:
         super().__init__(service)
         self._notifier = WatchNotifier(service.member)
+        # Small pages that were read at the applied index, by machine, watch and position.
+        self._pages: dict[tuple[str, bytes, int], ChangePage] = {}
+        self._pages_index = 0
+
+    def _page(self, hosted: HostedMachine, watch: bytes, position: int) -> ChangePage:
+        """Return a watch's next changes; many clients that watch the same keys share one read."""
+        index, key = self._member.applier.index, (hosted.name, watch, position)
+        if index != self._pages_index:
+            self._pages, self._pages_index = {}, index
+        page = self._pages.get(key)
+        if page is None:
+            page = hosted.machine.changes(hosted.reader, watch, position)
+            small = len(watch) + len(page.data) <= _SHARED_PAGE_BYTES
+            # A plug-in may answer from more than the applied state.
+            if small and len(self._pages) < _SHARED_PAGES_MAX and hosted.name in BUILT_IN:
+                self._pages[key] = page
+        return page
 
     def serves(self) -> list[Handler]:
         return [self._watch]
@@ -40,11 +62,11 @@ class WatchService(HandlerGroup):
         applier = self._member.applier
         hosted = applier.named(request.state_machine)
         machine, position = hosted.machine, -1
-        pace = Pace(self._member)
+        pace, watch = Pace(self._member), request.watch.data
         confirmed = False
         while True:
             try:
-                page = machine.changes(hosted.reader, request.watch.data, position)
+                page = self._page(hosted, watch, position)
             except HistoryAhead as error:
                 if confirmed:
                     raise compacted_error(error) from None
@@ -66,7 +88,7 @@ class WatchService(HandlerGroup):
                 raise removed
             elif isinstance(machine, KvMachine):
                 position = await self._notifier.wait(
-                    machine, request.watch.data, position, told=pace.knows(position)
+                    machine, watch, position, told=pace.knows(position)
                 )
                 pace.waited()
             else:
