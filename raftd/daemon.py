@@ -284,8 +284,8 @@ class Daemon:
         process = ProcessService(config, self._reloader, self._events, metrics, self.log)
         admin.service.handlers |= process.handlers
         pages = Pages(member, watchdog, Overview(member, self._events), metrics)
-        raft = member.consensus.raft
-        logging.set_context(lambda: {"term": raft.term, "index": raft.raft_log.applied})
+        view = member.consensus.cluster
+        logging.set_context(lambda: {"term": view.term, "index": view.position().applied})
         ports: list[_Port] = []
         if config.metrics_listen is not None:
             server = HttpServer(pages.answer, Limits(), self.log)
@@ -330,8 +330,10 @@ class Daemon:
         out = io.StringIO()
         if self._member is not None:
             node = self._member.consensus
-            out.write(f"{node.cluster.summary()}, leader: {node.raft.leader_id}\n")
-            out.write(f"commit: {node.raft.raft_log.committed}, pending: {len(node.proposals)}\n")
+            out.write(f"{node.cluster.summary()}, leader: {node.cluster.last_leader}\n")
+            out.write(
+                f"commit: {node.cluster.position().committed}, pending: {len(node.proposals)}\n"
+            )
             for name, value in sorted(self._member.counters().items()):
                 out.write(f"{name}: {value}\n")
         tasks = sorted(asyncio.all_tasks(), key=lambda task: task.get_name())

@@ -111,6 +111,16 @@ class ClusterView:
         leader_id = self._raft.leader_id
         return leader_id if leader_id == self.id or self.reachable(leader_id) else 0
 
+    @property
+    def term(self) -> int:
+        """This node's current term."""
+        return self._raft.term
+
+    @property
+    def last_leader(self) -> int:
+        """The leader of that term, connected or not; 0: none is known."""
+        return self._raft.leader_id
+
     def configuration(self) -> ConfState:
         """Return the latest configuration that this node has applied or been told of."""
         return self.told or self._raft.prs.to_conf_state()

@@ -376,7 +376,7 @@ class Node:
     @property
     def leader(self) -> int:
         """The id of the leader that this node knows; 0: none."""
-        return self._running().consensus.raft.leader_id
+        return self._running().consensus.cluster.last_leader
 
     @property
     def members(self) -> dict[int, str]:

@@ -100,8 +100,8 @@ class Backend:
 
     def stamp(self, header: pb.ResponseHeader, revision: int = 0) -> None:
         """Fill in the header of a response; ``revision`` 0: the newest."""
-        raft = self.member.consensus.raft
-        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, raft.id, raft.term
+        view = self.member.consensus.cluster
+        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, view.id, view.term
         header.revision = revision or self.machine.revision
 
     def supervise(self, call: "Call") -> None:

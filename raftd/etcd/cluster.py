@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from raft.eraftpb import member_ids
 from raftd.etcd.call import Backend, Call
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
@@ -21,18 +22,19 @@ def _authorize(call: Call, kind: str) -> None:
 def members(call: Call, request: pb.Empty) -> None:
     _authorize(call, "member_list")
     own, response = call.backend.member, pb.MemberListResponse()
-    raft, now = own.consensus.raft, own.loop.time()
-    for node_id in sorted(raft.prs.ids()):
+    view, now = own.consensus.cluster, own.loop.time()
+    configuration = view.configuration()
+    for node_id in sorted(member_ids(configuration)):
         link = own.outbound.link(node_id)
         url = link.state.client_url if link is not None else ""
-        if node_id == raft.id:
+        if node_id == view.id:
             url = own.config.client_url
         response.members.add(
             ID=node_id,
             name=f"node-{node_id}",
             peerURLs=[f"raftd://{own.book.find(node_id, now)}"],
             clientURLs=[url] if url else [],
-            isLearner=node_id in raft.prs.learner_ids(),
+            isLearner=node_id in configuration.learners,
         )
     call.backend.stamp(response.header)
     call.answer(response)
@@ -41,7 +43,8 @@ def members(call: Call, request: pb.Empty) -> None:
 def status(call: Call, request: pb.Empty) -> None:
     _authorize(call, "status")
     backend, own = call.backend, call.backend.member
-    raft, size = own.consensus.raft, own.store.kv.disk_usage()
+    view, size = own.consensus.cluster, own.store.kv.disk_usage()
+    position = view.position()
     errors = [
         f"memberID:{each.memberID} alarm:{pb.AlarmType.Name(each.alarm)}"
         for each in _alarms(backend)
@@ -50,12 +53,12 @@ def status(call: Call, request: pb.Empty) -> None:
         version=ETCD_VERSION,
         dbSize=size,
         dbSizeInUse=size,
-        leader=own.consensus.cluster.leader,
-        raftIndex=raft.raft_log.committed,
-        raftTerm=raft.term,
-        raftAppliedIndex=raft.raft_log.applied,
+        leader=view.leader,
+        raftIndex=position.committed,
+        raftTerm=position.term,
+        raftAppliedIndex=position.applied,
         errors=errors if backend.has_leader else ["etcdserver: no leader", *errors],
-        isLearner=raft.id in raft.prs.learner_ids(),
+        isLearner=view.id in view.configuration().learners,
     )
     backend.stamp(response.header)
     call.answer(response)
