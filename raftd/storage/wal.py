@@ -104,7 +104,7 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
     sequence: int | None = None
     for position, file in enumerate(files):
         data = file.read_bytes()
-        offset = 0
+        offset, after_gap = 0, False
         try:
             while offset < len(data):
                 first, count, end = _read_batch(data, offset, verify=False)
@@ -115,12 +115,14 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
                     offset == 0
                     and first > (manifest.sequence if sequence is None else sequence) + 1
                 ):
-                    raise _Unreadable(0)  # The end of the previous file is missing.
+                    after_gap = True  # The end of the previous file is missing.
+                    raise _Unreadable(0)
                 sequence, offset = first + count - 1, end
         except _Unreadable as error:
             complete = manifest.sequence if sequence is None else sequence
             damage, flipped = _judge(data, error.offset, sequence, synced)
-            closed_by = files[position + (offset > 0) :][:1] if sequence is not None else []
+            # The file that follows the incomplete one. Its own first record may well be torn.
+            closed_by = files[position + (not after_gap) :][:1] if sequence is not None else []
             if complete < synced:
                 damage = "it had been flushed to the disk"
             elif any(int(later.stem) < manifest.newest_flush for later in closed_by):

@@ -226,3 +226,20 @@ def test_an_io_error_at_the_opening_is_not_damage(store, monkeypatch, name, word
         with pytest.raises(StoreReadError, match="may well be intact"):
             RocksStore.open(store.data_dir)
     assert keys_in(store.data_dir) == list(range(SYNCED))
+
+
+@pytest.mark.parametrize("fault", ["torn start of the new file", "lost end of the closed file"])
+def test_a_flush_vouches_only_for_the_files_that_were_closed_before_it(store, tmp_path, fault):
+    ends = []
+    for number in (SYNCED, SYNCED + 1, SYNCED + 2):
+        ends.append(newest_wal(store.data_dir).stat().st_size)
+        put(store, number, 200)
+    data = newest_wal(store.data_dir).read_bytes()
+    lost = fault.startswith("lost")
+    (tmp_path / "000010.log").write_bytes(data[: ends[1] if lost else ends[2]])
+    (tmp_path / "000020.log").write_bytes(data[ends[2] :] if lost else bytes(PAGE))
+    sequence = int.from_bytes(data[7:15], "little") - 1
+    manifest = wal.Manifest(first_file=10, sequence=sequence, newest_flush=21)
+    tail = wal.inspect(tmp_path, manifest, synced=0).tail
+    assert (tail.file.name, tail.offset) == ("000020.log", 0)
+    assert tail.damage == (wal.FLUSHED_LATER if lost else "")
