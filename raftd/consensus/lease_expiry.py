@@ -6,6 +6,7 @@ not begin again. Why no lease ends early is in raftd/DESIGN.md.
 """
 
 import heapq
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -32,7 +33,7 @@ RECORD_AFTER_SECONDS: Final = 30.0
 CLOCK_SECONDS: Final = 1.0
 """Time between two readings of the lease clock in the log, while there are deadlines."""
 
-ENDS_IN_FLIGHT_MAX: Final = 128
+ENDS_IN_FLIGHT_MAX: Final = 160
 KEYS_IN_FLIGHT_MAX: Final = 1000
 """Ends of leases that are proposed and not applied, and their keys; one is always allowed."""
 
@@ -40,6 +41,9 @@ DEADLINES_PER_ENTRY_MAX: Final = 1000
 
 _STEPS_MAX: Final = 2000
 """Leases that are taken from a queue in one turn of the event loop."""
+
+_TIMER_MARGIN: Final = 0.002
+"""An event loop may round the time of a call down to a millisecond."""
 
 _ANSWER_SECONDS: Final = 30.0
 
@@ -151,7 +155,7 @@ class LeaseKeeper:
                 self._unrecorded.discard(lease)
                 if lease in known:
                     self._ends[lease] = now + known[lease] * self._second
-                    heapq.heappush(self._queue, (self._ends[lease], lease))
+                    heapq.heappush(self._queue, (self._slot(self._ends[lease]), lease))
                     self._record_later(lease)
             self._shrink()
         changed.clear()
@@ -168,7 +172,7 @@ class LeaseKeeper:
             lease: origin + deadlines[lease] / 1000 if lease in deadlines else now + ttl * second
             for lease, ttl in (self._holder.leases.items() if term else ())
         }
-        self._queue = [(end, lease) for lease, end in self._ends.items()]
+        self._queue = [(self._slot(end), lease) for lease, end in self._ends.items()]
         heapq.heapify(self._queue)
         # At once: otherwise each of many short terms would give them their full time again.
         self._unrecorded = self._ends.keys() - deadlines.keys()
@@ -189,8 +193,18 @@ class LeaseKeeper:
             self._record_queue = [(self._record_at(lease), lease) for lease in self._unrecorded]
             heapq.heapify(self._record_queue)
 
+    def _slot(self, time: float) -> float:
+        """Round a time up to the next look.
+
+        Leases that end together are then taken in the order of their ids, which is that of their
+        records. In any other order each lookup steps over the records that were just deleted.
+        """
+        step = LOOK_SECONDS * self._second
+        return math.ceil(time / step) * step
+
     def _look_later(self) -> None:
-        at = self._loop.time() + LOOK_SECONDS * self._second
+        margin = _TIMER_MARGIN * self._second
+        at = self._slot(self._loop.time() + margin) + margin
         self._timer = self._loop.call_at(at, self._look)
 
     def _look(self) -> None:
@@ -244,7 +258,7 @@ class LeaseKeeper:
             if end is None:
                 heapq.heappop(queue)
             elif end > now:
-                heapq.heapreplace(queue, (end, lease))
+                heapq.heapreplace(queue, (max(end, self._slot(end)), lease))
             else:
                 keys = self._count_keys(lease)
                 if self._ends_in_flight and self._keys_in_flight + keys > KEYS_IN_FLIGHT_MAX:

@@ -314,3 +314,11 @@ def test_a_refusal_from_an_earlier_term_is_ignored():
     assert node.log
     client.request_failed(0, AdminError(Code.OVERLOADED, ""))
     assert node.renew(1) == {1: 0}
+
+
+def test_leases_that_are_due_together_end_in_the_order_of_their_records(node):
+    for lease in (3, 1, 2):
+        node.run(LOOK_SECONDS / 10)
+        node.command(kv.lease_grant(lease, 1))
+    node.run(2)
+    assert [lease for _, lease in node.ended] == [1, 2, 3]
