@@ -70,7 +70,10 @@ async def _hold(client, held):
         await asyncio.Event().wait()
 
 
-async def _any_left(client):
+async def _any_left(client, last):
+    # A range steps over all deleted keys, which would be a load of its own four times a second.
+    if await client.kv.get(f"leased/{last:x}") is not None:
+        return True
     return [pair async for pair in client.kv.range("leased/", limit=1, keys_only=True)]
 
 
@@ -88,7 +91,7 @@ async def _expiry(nodes, count, say):
         renewed = time.monotonic()
         writer = asyncio.create_task(_write(other, latencies))
         say(f"waiting for {count:,} leases to end")
-        while await _any_left(client):
+        while await _any_left(client, max(_batches(leases, LEASES_PER_REQUEST_MAX)[-1])):
             if time.monotonic() > renewed + _TTL + _GIVE_UP_SECONDS:
                 raise BenchError(f"leases are left {_GIVE_UP_SECONDS} s after their time")
             await asyncio.sleep(0.25)
