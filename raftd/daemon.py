@@ -28,6 +28,7 @@ from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.service.process import ProcessService
 from raftd.service.remote import RemoteConnection
+from raftd.service.service import is_fatal
 from raftd.service.unix_socket import AdminServer, SocketInUse
 from raftd.state_machine.applier import ApplyError
 from raftd.state_machine.interface import MachineError
@@ -37,7 +38,6 @@ from raftd.storage.kvstore import (
     CorruptionError,
     DataDirError,
     LockedError,
-    StoreClosed,
     StoreError,
     StoreReadError,
     StoreWriteError,
@@ -73,9 +73,6 @@ _STATUS: Final[tuple[tuple[tuple[type[Exception], ...], int], ...]] = (
     ((InvariantViolation, MachineError, ApplyError), EXIT_INVARIANT),
 )
 """Exit status by kind of error, in this order."""
-
-_FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
-"""After one of these the node must stop, wherever it was raised."""
 
 _OPENING_SECONDS: Final = 600.0
 """How long reading the data may take before the service manager gives up on it."""
@@ -362,7 +359,7 @@ class Daemon:
         """
         loop.default_exception_handler(context)
         error = context.get("exception")
-        if isinstance(error, _FATAL) and not isinstance(error, StoreClosed):
+        if is_fatal(error):
             if self._member is not None:
                 self._member.consensus.fail(error)
             else:

@@ -8,7 +8,7 @@ import asyncio
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from google.protobuf.message import DecodeError, Message
 
@@ -41,6 +41,11 @@ from raftwire.proto.peer_pb2 import RelayReply
 
 _FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
 _SUBMITTED: Final = Outcome.SUBMITTED.number
+
+
+def is_fatal(error: object) -> TypeGuard[Exception]:
+    """Return whether the node must stop after this error, wherever it was raised."""
+    return isinstance(error, _FATAL) and not isinstance(error, StoreClosed)
 
 
 class Service:
@@ -173,7 +178,7 @@ class Service:
         context = {"message": "a request of a client failed", "exception": error}
         self.member.loop.call_exception_handler(context)
         # Not left to that handler: an embedded node shares it with its program.
-        if isinstance(error, _FATAL) and not isinstance(error, StoreClosed):
+        if is_fatal(error):
             self.member.consensus.fail(error)
 
     async def _answer(self, caller: Caller, request: Request, body: str) -> None:
