@@ -1,1 +1,1 @@
-"""Work on the data of a node that does not run."""
+"""Offline commands: they work on the data of a stopped node, and on backups."""

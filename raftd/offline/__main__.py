@@ -1,8 +1,8 @@
-"""Work on the data of a stopped node and on backups: show, check, restore, recover, salvage.
+"""Entry point of the offline commands: show, check, restore, recover and salvage.
 
-raftctl itself loads no database. For ``raftctl offline``, ``snapshot inspect``, ``snapshot
-restore`` and ``recover`` it runs ``python -m raftd.offline VERB``; see `raftd.offline.protocol`.
-The exit status is that of the error.
+raftctl does not load RocksDB. For ``raftctl offline``, ``snapshot inspect``, ``snapshot restore``
+and ``recover`` it runs ``python -m raftd.offline VERB``; see `raftd.offline.protocol`. The exit
+status depends on the error.
 """
 
 import json
@@ -45,7 +45,7 @@ _ERRORS: Final[tuple[tuple[tuple[type[Exception], ...], str, int], ...]] = (
     ((CorruptionError, SnapshotDamaged, InvariantViolation), "CORRUPT", EXIT_CORRUPT),
     ((NotInitialized, WrongStateMachine, LaterFormat), "PRECONDITION", EXIT_PRECONDITION),
     ((RecoveryRefused, WrongNode), "PRECONDITION", EXIT_PRECONDITION),
-    # Its guards say that it has lost something: as bad as a damaged block.
+    # Any other identity error means that data was lost, which is as bad as a damaged block.
     ((IdentityError,), "CORRUPT", EXIT_CORRUPT),
     ((DataDirError, SnapshotRefused), "PRECONDITION", EXIT_PRECONDITION),
     ((OSError, StoreError, SnapshotError), "INTERNAL", EXIT_FAILED),
@@ -55,12 +55,12 @@ _ERRORS: Final[tuple[tuple[tuple[type[Exception], ...], str, int], ...]] = (
 
 
 def main(argv: list[str]) -> int:
-    """Carry out one verb; return the exit status."""
+    """Run one command and return the exit status."""
     os.umask(0o077)
     try:
         arguments = json.load(sys.stdin)
         if "file" in arguments:
-            # Opened first: root's backup need not be readable for the user of the data.
+            # Open it before dropping privileges: the data's owner may be unable to read it.
             arguments["file"] = os.open(arguments["file"], os.O_RDONLY | os.O_CLOEXEC)
         _become_owner(arguments.get("data_dir"))
         emit("result", VERBS[argv[0]](arguments))
@@ -74,7 +74,7 @@ def main(argv: list[str]) -> int:
 
 
 def _become_owner(data_dir: str | None) -> None:
-    """Let root work as the user that the data belongs to, or the node could not use it later."""
+    """If run as root, switch to the data's owner, so that the node can use the new files."""
     if data_dir is None or os.geteuid() != 0:
         return
     path = Path(data_dir).absolute()

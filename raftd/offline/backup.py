@@ -24,7 +24,7 @@ def header(arguments: Arguments) -> Result:
 
 
 def verify_file(stream: BinaryIO) -> StreamReader:
-    """Read a whole snapshot file; SnapshotDamaged if it was changed."""
+    """Read a whole snapshot file; raise SnapshotDamaged if it is damaged."""
     progress = Progress("bytes verified", os.fstat(stream.fileno()).st_size)
     reader = StreamReader(stream)
     for _ in reader.chunks():
@@ -33,7 +33,7 @@ def verify_file(stream: BinaryIO) -> StreamReader:
 
 
 def describe_file(reader: StreamReader) -> Result:
-    """Describe a snapshot file that was read to its end."""
+    """Describe a snapshot file that has been read completely."""
     header = reader.header
     return {
         "cluster_id": header.cluster_id.hex(),

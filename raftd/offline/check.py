@@ -1,4 +1,4 @@
-"""``raftctl offline check``: reads all data of a stopped node, and sets or clears the verdict."""
+"""``raftctl offline check``: reads all of a node's data, and sets or clears its damage marker."""
 
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -19,7 +19,7 @@ _EPOCHS = (keys.epoch_prefix(0), keys.epoch_prefix(1))
 
 
 def check(arguments: Arguments) -> Result:
-    """Read everything; CorruptionError lists every damaged place."""
+    """Check the database and the snapshots; raise CorruptionError listing all damage."""
     with opened(arguments) as store:
         checked = check_database(arguments, store)
         checked["snapshots"] = _check_snapshots(arguments)
@@ -27,9 +27,9 @@ def check(arguments: Arguments) -> Result:
 
 
 def check_database(arguments: Arguments, store: LogStore) -> dict[str, Any]:
-    """Read the whole database and return its figures.
+    """Read the whole database and return its statistics.
 
-    Unless a node may be running, the result decides whether the node can start again.
+    Unless ``read_only`` is set, also record or clear the damage marker that blocks a start.
     """
     path, first = Path(arguments["data_dir"]), store.first_index()
     progress = Progress("log entries", store.last_index() + 1 - first)
@@ -43,10 +43,10 @@ def check_database(arguments: Arguments, store: LogStore) -> dict[str, Any]:
         if stopped:
             record_damage(path, "; ".join(problems))
         raise CorruptionError(f"{path}: {'; '.join(problems)}")
-    verdict = recorded_damage(path)
-    if verdict and stopped:
+    earlier_damage = recorded_damage(path)
+    if earlier_damage and stopped:
         clear_damage(path)
-    return {**checked, "damage_cleared": verdict if stopped else ""}
+    return {**checked, "damage_cleared": earlier_damage if stopped else ""}
 
 
 def _check_metadata(kv: KeyValueStore) -> Iterator[str]:
@@ -58,7 +58,7 @@ def _check_metadata(kv: KeyValueStore) -> Iterator[str]:
 
 
 def _check_records(kv: KeyValueStore, checked: dict[str, Any]) -> Iterator[str]:
-    """Read every record of state and keys: RocksDB checks each block that it reads."""
+    """Read every replicated record, so that RocksDB verifies the checksum of each block."""
     for family, name in ((ColumnFamily.STATE, "state"), (ColumnFamily.SESSIONS, "keys")):
         progress = Progress(f"records of {name}")
         count = size = 0
@@ -84,7 +84,7 @@ def _check_snapshots(arguments: Arguments) -> int:
             with open(path, "rb") as stream:
                 verify_file(stream)
         except SnapshotRefused:
-            continue  # A later release wrote it; the node does not use it.
+            continue  # Written by a later release; the node does not use it.
         except SnapshotDamaged as error:
             problems.append(f"snapshot {path.name}: {error}")
         else:

@@ -14,12 +14,12 @@ from raftd.storage.rocksdb import RocksStore
 
 
 class WrongNode(Exception):
-    """The data directory belongs to another node than ``--id`` names."""
+    """The data directory does not belong to the node that ``--id`` names."""
 
 
 @contextmanager
 def locked(arguments: Arguments) -> Iterator[Path]:
-    """Hold the lock of the data directory, unless ``read_only`` asks to read beside raftd."""
+    """Lock the data directory, unless ``read_only`` is set to read a running node's data."""
     path = Path(arguments["data_dir"])
     if not path.is_dir():
         raise DataDirError(f"there is no directory {path}: is it the right one? is its disk there?")
@@ -29,7 +29,7 @@ def locked(arguments: Arguments) -> Iterator[Path]:
         return
     check_data_dir(path)
     if not (path / "identity.json").exists() and not (path / DB_DIR).exists():
-        # Before the lock, which would leave a file there.
+        # Checked before locking, which would leave a lock file in an unrelated directory.
         raise NotInitialized(f"{path} holds no data of a node")
     lock = DirectoryLock(path)
     try:

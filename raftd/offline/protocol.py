@@ -1,7 +1,7 @@
-"""The JSON lines between raftctl and ``python -m raftd.offline``.
+"""The JSON-lines protocol between raftctl and ``python -m raftd.offline``.
 
-The arguments are one JSON object on standard input. Each line of standard output is an object with
-one field: ``item`` (one of many), ``progress``, and at last ``result`` or ``error``.
+The arguments are one JSON object on standard input. Each output line is an object with one field:
+any number of ``item`` and ``progress`` lines, then one ``result`` or ``error``.
 """
 
 import json
@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from raftd.legacy.convert import Progress as Converted
+from raftd.legacy.convert import Progress as ConversionProgress
 
 Arguments = Mapping[str, Any]
 Result = Mapping[str, Any]
@@ -25,7 +25,7 @@ def emit(kind: str, value: object) -> None:
 
 
 class Progress:
-    """Reports the progress of one phase, a few times per second; a total of 0 is unknown."""
+    """Reports the progress of one phase a few times per second. A total of 0 means unknown."""
 
     def __init__(self, phase: str, total: int = 0) -> None:
         self._phase = phase
@@ -39,11 +39,11 @@ class Progress:
             emit("progress", {"done": done, "total": self._total, "note": self._phase})
 
 
-def conversion_progress() -> Callable[[Converted], None]:
+def conversion_progress() -> Callable[[ConversionProgress], None]:
     """Return a function that reports the steps of a migration from an earlier format."""
     phases: dict[str, Progress] = {}
 
-    def report(step: Converted) -> None:
+    def report(step: ConversionProgress) -> None:
         phases.setdefault(step.part, Progress(f"migrating {step.part}", step.total))(step.done)
 
     return report

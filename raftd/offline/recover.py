@@ -1,18 +1,19 @@
-"""A cluster that has lost its majority permanently: a new one is made out of a survivor's data.
+"""Recovery: builds a new cluster from a survivor's data after a majority is permanently lost.
 
-In four steps, each of which can be looked at before the next. *collect*: what each survivor holds,
-read from its data directory. *plan*: which survivor continues, and what may be lost.
-*apply*: turns that survivor's data into a cluster of one, under a new id. *verify*: reads it all
-again. The others are then added as new members.
+There are four steps, so that an operator can review each before the next:
 
-**What may be lost.** An entry is acknowledged when a majority holds it. As long as no majority
-could be formed by the lost nodes alone, some survivor holds every acknowledged entry, and the one
-with the highest (last term, last index) holds them all (Raft 5.4.1). With a majority lost, entries
-may have been acknowledged by lost nodes alone: it is unknown which.
+1. *collect* reads a report from each survivor's data directory.
+2. *plan* chooses one survivor and states what may be lost.
+3. *apply* turns that survivor's data into a one-node cluster with a new id.
+4. *verify* reads the result back. The other hosts are then added as new members.
 
-**Why the lost nodes cannot come back.** The cluster id is new, so no hello between old and new is
-accepted; the old ids are remembered as removed, so none of them can be added again either.
-The node begins a new timeline at its first start, so no index, revision or term is used again.
+An entry is acknowledged once a majority has stored it. If the lost nodes could not form a majority
+on their own, the survivor with the highest (last term, last index) has every acknowledged entry
+(Raft 5.4.1). Otherwise the lost nodes may have acknowledged entries that no survivor knows about.
+
+The lost nodes cannot rejoin: handshakes fail because the cluster id differs, and their node ids are
+recorded as removed. The survivor begins a new timeline at its first start, so no index, revision or
+term is reused.
 """
 
 from collections.abc import Iterable, Sequence
@@ -31,26 +32,26 @@ from raftd.storage.records import encode_addresses
 from raftd.storage.timeline import TimelineState, bar_earlier_releases, save_timeline
 
 _FORMAT: Final = 1
-"""Of reports and plans."""
+"""Format version of reports and plans."""
 
 _LOG = ColumnFamily.LOG
 _META = ColumnFamily.META
 
 
 class RecoveryRefused(Exception):
-    """The recovery cannot be done, or would do harm; nothing was changed."""
+    """The recovery is impossible or unsafe; nothing was changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Document:
-    """What one step of a recovery writes for the next, as one line of JSON with its checksum."""
+    """The output of one recovery step and input of the next: a line of JSON with a checksum."""
 
     def encode(self) -> bytes:
         return encode_json(asdict(self))
 
     @classmethod
     def decode(cls, data: bytes, what: str) -> Self:
-        """Return what was encoded; CorruptionError or RecoveryRefused if it is not that."""
+        """Parse a document; raise CorruptionError or RecoveryRefused if it is invalid."""
         values, known = decode_json(data, what), {field.name: field for field in fields(cls)}
         kind = known["kind"].default
         if values.get("kind") != kind:
@@ -62,66 +63,66 @@ class _Document:
 
 @dataclass(frozen=True, slots=True)
 class Report(_Document):
-    """What one survivor holds."""
+    """A summary of one survivor's data."""
 
     cluster_id: str  # Hexadecimal.
     node_id: int
     state_machine: str
-    address: str  # Where it listened for peers, as the cluster knew it; may be empty.
-    # Its hard state; commit at least its applied index.
+    address: str  # Its replicated peer address; may be empty.
+    # Its hard state. The commit index is at least the applied index.
     term: int
     vote: int
     commit: int
-    # How far its state is, and the rolling hash as of there.
+    # The applied index, and the rolling digest at that index.
     applied: int
     digest: str
-    # Of its log; a log without entries ends at its start.
+    # Bounds of its log. If the log is empty, last_index is first_index - 1.
     first_index: int
     last_index: int
     last_term: int
     runs: list[list[int]]  # (first index, term) of each term in the log, ascending.
-    # Indexes of changes of membership that are in the log and not applied.
+    # Indexes of the membership changes in its log that are not applied yet.
     conf_unapplied: list[int]
     config_index: int
     # The configuration as of the applied index.
     voters: list[int]
     voters_outgoing: list[int]
     learners: list[int]
-    addresses: dict[str, str]  # Of all members, as of there; ids as text.
-    collected_ms: int  # When, milliseconds since 1970.
+    addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
+    collected_ms: int  # Unix time in milliseconds.
     kind: str = "raftd recovery report"
     format: int = _FORMAT
 
 
 @dataclass(frozen=True, slots=True)
 class Plan(_Document):
-    """What is to be done with one survivor's data."""
+    """The decision to recover from one survivor's data."""
 
     # Hexadecimal.
     old_cluster_id: str
     new_cluster_id: str
-    node_id: int  # The survivor that continues.
+    node_id: int  # The chosen survivor.
     address: str
-    # What its data must be like when the plan is carried out.
+    # The survivor's data must still match these values when the plan is applied.
     last_index: int
     last_term: int
     applied: int
     digest: str
     commit: int
-    # Entries of its log that become empty ones: changes of a membership that is no more.
+    # Unapplied changes of the old membership; they are replaced with empty entries.
     conf_unapplied: list[int]
     removed: list[int]
-    lost: list[int]  # Voters that are gone.
-    others: list[int]  # Survivors to be added again.
+    lost: list[int]  # Voters without a report.
+    others: list[int]  # The other survivors, to be added again.
     may_lose: bool  # Whether acknowledged entries may be lost.
-    words: list[str]  # All of this in sentences.
+    words: list[str]  # The plan explained in sentences, for the operator.
     planned_ms: int
     kind: str = "raftd recovery plan"
     format: int = _FORMAT
 
 
 def collect(store: LogStore, now_ms: int) -> Report:
-    """Return what a survivor holds."""
+    """Summarize a survivor's data."""
     identity, hard_state, conf_state = store.identity, store.hard_state, store.conf_state
     addresses = store.load_addresses()
     last = store.last_index()
@@ -161,19 +162,20 @@ def make_plan(
     chosen: int = 0,
     force: bool = False,
 ) -> Plan:
-    """Decide which survivor continues, and say what that may lose.
+    """Choose the survivor to continue with, and explain what may be lost.
 
-    Normally it is the one that holds most, unless one was ``chosen``. ``force``: also when a
-    majority survives.
+    Args:
+        chosen: The operator's choice; 0 selects the survivor with the most recent log.
+        force: Recover even if a majority survives, or if ``chosen`` lacks entries.
     """
-    _check_together(reports)
-    # The newest configuration that any of them has applied is the one that acknowledged last.
+    _check_reports(reports)
+    # The newest applied configuration determines whose acknowledgements counted last.
     newest = max(reports, key=lambda report: (report.config_index, report.applied))
     members = {*newest.voters, *newest.voters_outgoing, *newest.learners}
     alive = {report.node_id for report in reports}
-    groups = [set(group) for group in (newest.voters, newest.voters_outgoing) if group]
-    lost = sorted(set().union(*groups) - alive)
-    if all(len(group & alive) >= majority(len(group)) for group in groups) and not force:
+    voter_sets = [set(voters) for voters in (newest.voters, newest.voters_outgoing) if voters]
+    lost = sorted(set().union(*voter_sets) - alive)
+    if all(len(voters & alive) >= majority(len(voters)) for voters in voter_sets) and not force:
         raise RecoveryRefused(
             f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start them,"
             " and the cluster continues by itself without losing anything; replace the others with"
@@ -200,8 +202,8 @@ def make_plan(
                 f" {found[0].last_term}); going on with node {chosen} would lose that"
             )
         best = found[0]
-    # Could the lost ones have acknowledged something without any survivor?
-    may_lose = all(len(group - alive) >= majority(len(group)) for group in groups)
+    # Could the lost nodes have committed an entry without any survivor?
+    may_lose = all(len(voters - alive) >= majority(len(voters)) for voters in voter_sets)
     others = sorted(alive - {best.node_id})
     removed = sorted({*members, *map(int, newest.addresses), *alive} - {best.node_id})
     return Plan(
@@ -219,12 +221,12 @@ def make_plan(
         lost=lost,
         others=others,
         may_lose=may_lose,
-        words=list(_words(best, reports, lost, others, new_cluster_id.hex(), may_lose=may_lose)),
+        words=list(_explain(best, reports, lost, others, new_cluster_id.hex(), may_lose=may_lose)),
         planned_ms=now_ms,
     )
 
 
-def _check_together(reports: Sequence[Report]) -> None:
+def _check_reports(reports: Sequence[Report]) -> None:
     if not reports:
         raise RecoveryRefused("there is no report to plan from")
     clusters = {report.cluster_id for report in reports}
@@ -243,7 +245,7 @@ def _check_together(reports: Sequence[Report]) -> None:
             )
 
 
-def _words(
+def _explain(
     best: Report,
     reports: Sequence[Report],
     lost: Sequence[int],
@@ -289,10 +291,10 @@ def _words(
 
 
 def common_prefix(one: Report, other: Report) -> int:
-    """Return the last index at which two logs of one cluster are the same; 0 if none is known."""
+    """Return the last index up to which two logs of one cluster match; 0 if unknown."""
     low = max(one.first_index, other.first_index) - 1
     high = min(one.last_index, other.last_index)
-    # Equal terms at an index mean equal logs up to it (Raft 5.3), so the difference is at the end.
+    # Equal terms at an index imply equal logs up to it (Raft 5.3), so search from the end.
     while high > low and _term_at(one, high) != _term_at(other, high):
         high -= 1
     return high
@@ -311,24 +313,23 @@ def _ids(ids: Iterable[int]) -> str:
     return ", ".join(map(str, sorted(ids))) or "-"
 
 
-# --- carrying out -----------------------------------------------------------------------------
+# --- applying a plan --------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class Applied:
-    """What carrying out a plan has done."""
+    """The result of applying a plan."""
 
-    backup: str  # Where a copy of the data as it was lies; empty if none was made.
-    emptied: list[int]  # Entries that became empty ones.
+    backup: str  # Path of the copy of the original data; empty if none was made.
+    emptied: list[int]  # Indexes of the entries that were replaced with empty ones.
     resumed: bool  # Whether an earlier attempt had been interrupted.
 
 
 def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
-    """Turn a survivor's store into that of a cluster of one. Blocks.
+    """Turn a survivor's store into that of a one-node cluster. Blocks.
 
-    May be interrupted at any point and run again: until it is through the store cannot be started
-    from, and the steps are the same each time. At first a copy of the database is put at the path
-    ``backup``, unless that is empty.
+    Safe to interrupt and repeat: every step is idempotent, and no node starts on the store until
+    the last step is done. The data is first copied to ``backup``, unless that is empty.
     """
     marker = kv.side_read(SIDE_RECOVERING)
     if marker is not None:
@@ -351,9 +352,9 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
         kv.side_write(SIDE_RECOVERING, plan.encode())
     # An earlier release may have been interrupted after it had applied and dropped the log.
     if store.first_index() <= plan.last_index + 1:
-        _write_new(kv, store, new, plan, resumed=marker is not None)
+        _write_new_cluster(kv, store, new, plan, resumed=marker is not None)
     save_timeline(kv, TimelineState(plan.new_cluster_id))
-    # In table files, as at the making of a store: an identity must outlive the WAL.
+    # Flush to table files, as when a store is created: the identity must survive loss of the WAL.
     kv.flush()
     position = kv.position()
     bounds = Bounds(
@@ -370,7 +371,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
 
 
 def check_store(store: LogStore, plan: Plan) -> None:
-    """Raise RecoveryRefused unless the store is as it was when the plan's report was collected."""
+    """Raise RecoveryRefused if the store has changed since the plan's report was collected."""
     identity, applied = store.identity, store.applied
     last = store.last_index()
     found = (identity.node_id, identity.cluster_id.hex())
@@ -394,20 +395,20 @@ def _new_identity(kv: KeyValueStore, plan: Plan) -> Identity:
     return replace(old, cluster_id=bytes.fromhex(plan.new_cluster_id))
 
 
-def _write_new(
+def _write_new_cluster(
     kv: KeyValueStore, store: LogStore, new: Identity, plan: Plan, *, resumed: bool
 ) -> None:
     batch = store.new_batch()
     emptied = [Entry(index=index, term=store.term(index)) for index in plan.conf_unapplied]
-    # As after an election. It also ends a log of the first release, which `raftd.legacy` applies.
+    # An empty entry, as after an election. It also ends the replay in `raftd.legacy`.
     last = Entry(index=plan.last_index + 1, term=plan.last_term + 1)
     for entry in (*emptied, last):
         sealed = keys.seal(entry.SerializeToString(), entry.index)
         batch.put(_LOG, keys.pack_u64(entry.index), sealed)
     hard_state = HardState(
-        # Votes of the old cluster mean nothing in the new one, and may not be taken for its own.
+        # Start a new term, so that a vote in the old cluster cannot count in the new one.
         term=max(store.hard_state.term + (0 if resumed else 1), last.term),
-        # The node applies all of its log at its first start, with its own state machines.
+        # The node applies the whole log at its first start, when its state machines are loaded.
         commit=last.index,
     )
     conf_state = ConfState(
@@ -423,7 +424,7 @@ def _write_new(
 
 
 def recovered(kv: KeyValueStore) -> Plan | None:
-    """Return the plan by which this store was recovered last; None if it never was."""
+    """Return the plan of this store's last recovery; None if it was never recovered."""
     sealed = kv.get(_META, keys.RECOVERED)
     if sealed is None:
         return None

@@ -44,19 +44,19 @@ def plan(arguments: Arguments) -> Result:
 
 
 def _read(kind: type[D], text: str, name: str, noun: str, step: str) -> D:
-    """Decode a file that an earlier step wrote. A bad file says nothing about the node's data."""
-    again = f"the node's data is not affected; run `raftctl recover {step} --out FILE` again"
+    """Decode the file of an earlier step. Errors make clear that the node's data is unaffected."""
+    advice = f"the node's data is not affected; run `raftctl recover {step} --out FILE` again"
     if not text.strip():
-        raise RecoveryRefused(f"{name} is empty, so it is no {noun}; {again}")
+        raise RecoveryRefused(f"{name} is empty, so it is no {noun}; {advice}")
     try:
         values = json.loads(text)
-        # With --json the step prints the document inside its answer.
+        # With --json, the step prints the document inside its reply.
         text = values.get("data", values).get(noun, text)
         return kind.decode(text.encode(), name)
     except UNREADABLE as error:
-        raise CorruptionError(f"{name} is not a complete {noun} ({error})", again) from error
+        raise CorruptionError(f"{name} is not a complete {noun} ({error})", advice) from error
     except CorruptionError as error:
-        raise CorruptionError(error.what, again) from error
+        raise CorruptionError(error.what, advice) from error
 
 
 def apply(arguments: Arguments) -> Result:
@@ -83,25 +83,25 @@ def apply(arguments: Arguments) -> Result:
     finally:
         kv.close()
     for file in path.glob("snapshots/*"):
-        # They are of the old cluster: no member of the new one would accept them.
+        # The new cluster would refuse snapshots of the old one.
         file.unlink()
     return {"id": plan.node_id, "cluster_id": plan.new_cluster_id, **asdict(done)}
 
 
 def verify(arguments: Arguments) -> Result:
-    """Check that the data is intact, and is what the plan said."""
+    """Check that the data is intact and matches the plan."""
     checked = check(arguments)
     with opened(arguments) as store:
         plan = recover.recovered(store.kv)
         state = store.conf_state
         if plan is None:
             raise RecoveryRefused(f"{arguments['data_dir']} has not been recovered")
-        whole = (
+        matches_plan = (
             store.identity.cluster_id.hex() == plan.new_cluster_id
             and sorted(state.voters) == [plan.node_id]
             and store.last_index() >= plan.last_index
         )
-        if not whole:
+        if not matches_plan:
             raise CorruptionError(
                 f"{arguments['data_dir']} is not what the plan made of it: cluster"
                 f" {store.identity.cluster_id.hex()}, voters {sorted(state.voters)}, log up to"

@@ -1,8 +1,7 @@
-"""``raftctl snapshot restore``: creates the data of a member of a new cluster from a backup.
+"""``raftctl snapshot restore``: creates the data directory of a new cluster's member from a backup.
 
-The records are copied as they are. No state machine runs here, so a backup with classes of an
-embedding program needs none of them. The node moves its numbers on at its first start: see
-`raftd.snapshot.timeline`.
+Records are copied unchanged and no state machine runs, so the classes of an embedding program are
+not needed. The node advances its index and term at its first start; see `raftd.snapshot.timeline`.
 """
 
 import hashlib
@@ -14,7 +13,7 @@ from typing import BinaryIO
 
 from raft.eraftpb import ConfState
 from raftd.legacy.backup import make_current
-from raftd.legacy.convert import Progress as Converted
+from raftd.legacy.convert import Progress as ConversionProgress
 from raftd.offline.backup import describe_file, verify_file
 from raftd.offline.protocol import Arguments, Progress, Result, conversion_progress
 from raftd.snapshot.format import SnapshotHeader, StreamReader
@@ -60,9 +59,9 @@ def restore(
     peers: Mapping[int, str],
     pending: TimelineState,
     progress: Callable[[int], None] = lambda size: None,
-    converting: Callable[[Converted], None] = lambda step: None,
+    converting: Callable[[ConversionProgress], None] = lambda step: None,
 ) -> LogStore:
-    """Fill an empty store from a snapshot, as that of one of the voters ``peers``. Blocks.
+    """Fill an empty store from a snapshot, for one of the voters in ``peers``. Blocks.
 
     Raises:
         SnapshotDamaged, SnapshotRefused: The file cannot be used; the store stays uninitialized.
@@ -84,9 +83,9 @@ def create_pending(
     peers: Mapping[int, str],
     pending: TimelineState,
 ) -> LogStore:
-    """Make the records under ``epoch`` the data of a voter that waits for its timeline."""
+    """Initialize a voter's store from the records under ``epoch``, with a pending timeline."""
     save_timeline(kv, pending)
-    # Data in the first term could be taken for that of a first start, and be made again.
+    # Data at index 1, term 1 could be mistaken for an unused bootstrap and be recreated.
     term = max(header.term, FIRST_APPLIED.term + 1) if header.index == 1 else header.term
     store = LogStore.create(
         kv,
@@ -106,8 +105,8 @@ def _cluster_id(
 ) -> bytes:
     """Return the id of the restored cluster.
 
-    Several voters are restored on their own hosts and must come to the same id, so it is derived
-    from the file and the peers. Their timeline tells two restores with the same inputs apart.
+    Voters are restored independently but need the same id, so it is derived from the file and the
+    peers. Two restores from the same inputs are distinguished by their timelines.
     """
     if arguments["keep_cluster_id"]:
         return header.cluster_id

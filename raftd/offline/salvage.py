@@ -1,8 +1,8 @@
-"""``raftctl offline salvage``: makes a new cluster of one node from the remains of damaged data.
+"""``raftctl offline salvage``: builds a one-node cluster from the readable part of damaged data.
 
-The damaged directory is only read. Every record that is kept has its current value, unless the
-answer says otherwise. Like recovered data, the result applies its log and begins a new timeline at
-its first start.
+The damaged directory is only read. Every salvaged record has its latest value, unless the result
+says otherwise. Like recovered data, the copy applies its log and begins a new timeline at its first
+start.
 """
 
 import os
@@ -42,14 +42,14 @@ _EPOCH: Final = 1
 _BATCH_BYTES: Final = MIB
 _RECORD_OVERHEAD: Final = 100
 _IDEMPOTENCY: Final = (keys.SESSION_BY_KEY, keys.SESSION_BY_AGE)
-_NAMED_MAX: Final = 100
-"""Lost keys that are listed for one hole."""
+_LISTED_KEYS_MAX: Final = 100
+"""Maximum number of lost keys listed for one hole."""
 
 
 def run(arguments: Arguments) -> Result:
-    """Copy all that can be read to the data directory ``to``, and say what is lost."""
+    """Copy everything readable to the data directory ``to``, and report what is lost."""
     target = Path(arguments["to"])
-    # A failing disk is often mounted read-only; then no node runs on it, and no lock can be taken.
+    # A failing disk is often mounted read-only. It cannot be locked, but no node can run on it.
     read_only = not os.access(arguments["data_dir"], os.W_OK)
     with locked({**arguments, "read_only": read_only}) as source:
         if target.resolve().is_relative_to(source.resolve()):
@@ -68,7 +68,7 @@ def run(arguments: Arguments) -> Result:
 
 
 class _Salvage:
-    """The records of one damaged store, on their way to a new one."""
+    """Copies the records of a damaged store to a new one."""
 
     def __init__(self, source: Path, damaged: DamagedStore) -> None:
         self._damaged = damaged
@@ -125,7 +125,7 @@ class _Salvage:
     def _copy_state(self, kv: KeyValueStore) -> None:
         epoch = self._meta(keys.EPOCH, int.from_bytes)
         if epoch is None:
-            # The other one is empty, unless a snapshot was being received.
+            # Use the epoch that has records. The other is empty unless a snapshot was being staged.
             first = self._damaged.scan(ColumnFamily.SESSIONS, *keys.epoch_range(1))
             second = self._damaged.scan(ColumnFamily.STATE, *keys.epoch_range(1))
             epoch = int(any(first) or any(second))
@@ -152,15 +152,15 @@ class _Salvage:
         if settings is None:
             self._lost.append("the cluster's settings; the node's options set them again")
             settings = ClusterSettings(cluster_version=self.identity.format)
-        table_is_whole = applied is not None and not self._damaged.lost
+        table_is_intact = applied is not None and not self._damaged.lost
         if applied is None:
             self._lost.append(
                 "the position of the state in the log, and so the last writes that were only in the"
                 " log: up to 512 of them"
             )
             applied = AppliedState(index=2, term=2)
-        if not table_is_whole or any(map(_has_idempotency_keys, self._damaged.holes)):
-            # With records missing from it, the table could not remove its oldest keys.
+        if not table_is_intact or any(map(_has_idempotency_keys, self._damaged.holes)):
+            # The table could not expire its oldest keys if some of its records were missing.
             self._lost.append("all idempotency keys: a repeated write is applied again")
             _delete_idempotency_keys(kv)
             applied = AppliedState(applied.index, applied.term, applied.digest, 0, 0, applied.index)
@@ -199,7 +199,7 @@ def _put_entry(kv: KeyValueStore, entry: Entry) -> None:
 
 
 def _forget_history(index: int, term: int) -> Entry:
-    """Return an entry that drops the history for watchers: it may have holes, or name lost keys."""
+    """Return an entry that drops the watch history, which may have gaps or mention lost keys."""
     data = ControlCommand(make_room=MakeRoom()).SerializeToString()
     return Entry(index=index, term=term, context=pack_origin(CONTROL, 0, 0, 0), data=data)
 
@@ -222,7 +222,10 @@ def _successor(kind: bytes) -> bytes:
 
 
 def _overlap(hole: Hole, start: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-    """Return the bounds of a hole within ``[start, end)``, without ``start``; empty: unbounded."""
+    """Intersect a hole with ``[start, end)``; return its bounds without the prefix ``start``.
+
+    An empty bound means unbounded. None means that they do not overlap.
+    """
     after, before = hole.after[1:], None if hole.before is None else hole.before[1:]
     if after >= end or (before is not None and before <= start):
         return None
@@ -233,7 +236,7 @@ def _overlap(hole: Hole, start: bytes, end: bytes) -> tuple[bytes, bytes] | None
 
 
 def _describe(hole: Hole, machine: str) -> Iterator[str]:
-    """Say what a hole has taken: keys of ``kv`` by their names, other records as stored."""
+    """Describe the records lost in a hole: ``kv`` keys by name, others by their stored keys."""
     in_state = hole.family is ColumnFamily.STATE
     prefix = b"" if in_state else keys.MACHINE_RECORDS + b"kv\x00"
     start, end = prefix + KEY, prefix + KEY_END
@@ -241,9 +244,9 @@ def _describe(hole: Hole, machine: str) -> Iterator[str]:
     if bounds is not None:
         yield f"keys of kv {_between(*bounds)}, unless the new node has them"
         names = [key[1:].removeprefix(start) for key in hole.named if start <= key[1:] < end]
-        yield from (f"the key {_quoted(name)}" for name in names[:_NAMED_MAX])
-        if len(names) > _NAMED_MAX:
-            yield f"{len(names) - _NAMED_MAX} more keys in that range"
+        yield from (f"the key {_quoted(name)}" for name in names[:_LISTED_KEYS_MAX])
+        if len(names) > _LISTED_KEYS_MAX:
+            yield f"{len(names) - _LISTED_KEYS_MAX} more keys in that range"
     if bounds is None or not all(bounds):
         owner = f"the state machine {machine!r}" if in_state else "named state machines and raftd"
         yield f"records of {owner} {_between(hole.after[1:], (hole.before or b'')[1:])}"
