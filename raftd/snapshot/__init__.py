@@ -1,1 +1,1 @@
-"""Snapshots: their format, making, sending, receiving, installing."""
+"""Snapshots: their format, and how they are created, sent, received and installed."""

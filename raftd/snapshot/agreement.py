@@ -1,11 +1,12 @@
 """How restored members agree on a new timeline: single-decree Paxos, without I/O.
 
-Each host is restored on its own, from inputs that may be given again tomorrow, so nothing derived
-from them can name the new history. Raft cannot choose the timeline either: it sets where Raft's log
-begins. Each pending node stores its `TimelineState`, reads those of the others, and takes a `step`.
+Each host is restored independently, and the same inputs may be restored again later, so the new
+timeline cannot be derived from them. Raft cannot choose it either, because the timeline determines
+where Raft's log begins. Instead each pending node stores its `TimelineState`, reads those of the
+others, and calls `step`.
 
-Data of an earlier restore of the same file may still be there, and may have accepted or begun a
-timeline. A node takes part only in a timeline that is not older than its own data (`belongs`).
+A node may still run on an earlier restore of the same file, and may have accepted or begun a
+timeline. So a node only takes part in a timeline that is not older than its own data (`belongs`).
 """
 
 from collections.abc import Callable, Mapping
@@ -17,17 +18,18 @@ from raftd.storage.timeline import NO_BALLOT, Timeline, TimelineState
 from raftwire.limits import NUMBER_MAX
 
 INDEXES_PER_MS: Final = 1000
-"""A timeline begins at the index that equals the time in microseconds, and at the term that equals
-it in milliseconds. No cluster writes or elects that fast, so every later timeline begins higher,
-whichever backup it comes from. The clock is the only source of that order that outlives all disks.
-The numbers stay below 2^53 until the year 2255."""
+"""A timeline's first index is the Unix time in microseconds, and its first term the Unix time in
+milliseconds. No cluster writes or elects that fast, so a later timeline always begins higher,
+whichever backup it comes from. The clock is the only source of order that survives the loss of all
+disks. The numbers stay below 2^53 until the year 2255.
+"""
 
 START_MAX: Final = NUMBER_MAX - 10**14
-"""No timeline begins above this: it must have numbers left to use."""
+"""Highest first index of a timeline; it leaves enough indexes for the cluster to use."""
 
 _SKIPPED_INDEXES: Final = 10**12
 _SKIPPED_TERMS: Final = 10**9
-"""How far a timeline skips at least if the clock is behind the data."""
+"""Minimum jump of a new timeline if the clock is behind the data."""
 
 
 class ClockOutOfRange(Exception):
@@ -36,12 +38,12 @@ class ClockOutOfRange(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The state of one restored node, as another one has read it."""
+    """The state of a restored node, as reported to another one."""
 
     state: TimelineState
-    made_ms: int  # When its data was made; stands for its disk.
+    made_ms: int  # When its data directory was created; identifies that data.
     serving: bool = False  # Whether it has a leader and reaches a majority.
-    known_ms: int = 0  # The ``made_ms`` that it remembers of the node that asks; 0: none.
+    known_ms: int = 0  # The ``made_ms`` that it remembers for the requesting node; 0 if none.
 
 
 def new_timeline(
@@ -50,9 +52,9 @@ def new_timeline(
     """Return a timeline for data that ends at ``index`` and ``term``, founded by ``reports``."""
     now_ms = max(now_ms, *(report.made_ms for report in reports.values()))
     above = max(report.state.above for report in reports.values())
-    new_index = _beyond(index, above, now_ms * INDEXES_PER_MS, _SKIPPED_INDEXES)
-    # One number bounds both: no term is above a thousandth of the indexes of its timeline.
-    new_term = _beyond(term, above // INDEXES_PER_MS, now_ms, _SKIPPED_TERMS)
+    new_index = _first_number(index, above, now_ms * INDEXES_PER_MS, _SKIPPED_INDEXES)
+    # ``above`` bounds terms too: a term is at most a thousandth of its timeline's indexes.
+    new_term = _first_number(term, above // INDEXES_PER_MS, now_ms, _SKIPPED_TERMS)
     if max(new_index, new_term) > START_MAX:
         raise ClockOutOfRange(
             f"the restored cluster would continue at index {new_index}, too close to 2^53; correct"
@@ -62,21 +64,21 @@ def new_timeline(
     return Timeline(timeline_id, new_index, new_term, now_ms, founders)
 
 
-def _beyond(reached: int, above: int, clock: int, skipped: int) -> int:
+def _first_number(reached: int, above: int, clock: int, skipped: int) -> int:
     if clock > reached:
         return max(clock, above + 1)
-    # A clock is wrong, or was at an earlier restore. It still tells two restores apart.
+    # The clock is wrong, or was wrong at an earlier restore. Use it only to make restores differ.
     return max(reached + skipped + clock % skipped, above + 1)
 
 
 def belongs(node_id: int, made_ms: int, timeline: Timeline) -> bool:
-    """Return whether a node's data is of the restore that proposed ``timeline``."""
+    """Return whether a node's data comes from the restore that proposed ``timeline``."""
     founded_with = dict(timeline.founders).get(node_id)
     return made_ms <= timeline.begun_ms if founded_with is None else made_ms == founded_with
 
 
 def replaces_other_data(node_id: int, made_ms: int, report: Report) -> bool:
-    """Return whether the node was in the reporter's timeline with data that it no longer has."""
+    """Return whether the node took part in the reporter's timeline with different data."""
     timeline = report.state.timeline
     if timeline is None or not report.state.begun:
         return False
@@ -94,14 +96,14 @@ def step(
     """Return a pending node's next state, which must be durable before others read it.
 
     Args:
-        reports: Of this node, and of the others of the same origin that answer.
+        reports: From this node, and from the reachable nodes with the same origin.
         voters: The number of voters of the restored cluster.
-        propose: Returns a new timeline with these founders.
-        insist: Take the lead from another node. Two that cannot reach each other would do so in
-            turns for ever, unless this is drawn at random.
+        propose: Returns a new timeline with the given founders.
+        insist: Start a higher ballot even if another node leads one. The caller randomizes this, or
+            two nodes that cannot reach each other would preempt each other forever.
     """
     own = reports[node_id]
-    if (begun := _to_join(node_id, reports)) is not None:
+    if (begun := _timeline_to_join(node_id, reports)) is not None:
         return replace(own.state, timeline=begun, begun=True)
     pending = {peer: report for peer, report in reports.items() if not report.state.begun}
     state = _accept(node_id, pending)
@@ -134,14 +136,14 @@ def step(
     return state
 
 
-def _to_join(node_id: int, reports: Mapping[int, Report]) -> Timeline | None:
-    """Return a timeline that another node has begun, unless that node is left over."""
+def _timeline_to_join(node_id: int, reports: Mapping[int, Report]) -> Timeline | None:
+    """Return a timeline that another node has begun, unless it is from an earlier restore."""
     made_ms = reports[node_id].made_ms
     for report in reports.values():
         timeline = report.state.timeline
         if timeline is None or not report.state.begun:
             continue
-        # A node that was restored late joins a timeline that a majority serves.
+        # A node that was restored late joins a timeline that a majority is serving.
         current = report.serving or belongs(node_id, made_ms, timeline)
         if current and not replaces_other_data(node_id, made_ms, report):
             return timeline

@@ -1,7 +1,4 @@
-"""The directory of a node's snapshot files: complete ones, and one that is being received.
-
-The other modules of this package define the format, and make, send, receive and install files.
-"""
+"""A node's snapshot directory: complete files, and partial downloads."""
 
 import contextlib
 import hashlib
@@ -30,16 +27,17 @@ from raftwire.limits import MIB
 SUFFIX: Final = ".raftsnap"
 PART: Final = ".part"
 _ID: Final = re.compile(r"[0-9]{1,20}-[0-9]{1,20}-[0-9a-f]{16}")
-_HASH_REST: Final = 48
-"""Hexadecimal digits of the hash that a file's name has behind the id: so no start has to read all
-files for it."""
+_HASH_SUFFIX_DIGITS: Final = 48
+"""Number of hash digits that follow the id in a file's name. With the whole hash in the name, a
+node need not read its snapshots at start.
+"""
 
 _INLINE_BYTES_MAX: Final = 4 * MIB
-"""The blocks of a larger file are freed in a thread: a gigabyte can take most of a second."""
+"""Larger files are freed in a thread: deleting a gigabyte can block for most of a second."""
 
 
 def _close_file(stream: BinaryIO) -> None:
-    """Close a file that was read, without waiting for the disk if it has been removed."""
+    """Close a file. If that frees a large deleted file, do it in a thread."""
     found = os.fstat(stream.fileno())
     if not found.st_nlink and found.st_size > _INLINE_BYTES_MAX:
         with contextlib.suppress(RuntimeError):  # No thread can be started.
@@ -59,16 +57,16 @@ def open_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def remove_file(path: Path) -> None:
-    """Remove a file if it exists, without waiting for the disk."""
+    """Delete a file if it exists, without blocking while its blocks are freed."""
     with contextlib.ExitStack() as held:
-        # Its blocks are freed when the last descriptor is closed.
+        # Hold it open: the blocks are freed only when the last descriptor is closed.
         with contextlib.suppress(OSError):
             held.enter_context(open_file(path))
         path.unlink(missing_ok=True)
 
 
 class OffsetMismatch(SnapshotError):
-    """A chunk does not begin where the file ends; ``expected`` is where the next one must."""
+    """A chunk does not start at the end of the partial file, which is at ``expected``."""
 
     def __init__(self, expected: int, got: int) -> None:
         super().__init__(
@@ -80,7 +78,7 @@ class OffsetMismatch(SnapshotError):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotFile:
-    """A complete snapshot file; the same id (index, term, start of the hash): the same bytes."""
+    """A complete snapshot file. Its id (index, term, hash prefix) identifies its contents."""
 
     id: str
     path: Path
@@ -89,7 +87,7 @@ class SnapshotFile:
     header: SnapshotHeader
 
     def message(self) -> Snapshot:
-        """Return Raft's Snapshot for this file: its data say which file holds the state."""
+        """Return the Raft Snapshot message for this file; its data is a `SnapshotManifest`."""
         manifest = {"id": self.id, "size": self.size, "sha256": self.sha256.hex()}
         data = json.dumps(manifest, sort_keys=True).encode()
         return Snapshot(data=data, metadata=self.header.metadata())
@@ -97,7 +95,7 @@ class SnapshotFile:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotManifest:
-    """What Raft's Snapshot message carries instead of the state."""
+    """Identifies a snapshot file. Raft's Snapshot message carries this instead of the state."""
 
     id: str
     size: int
@@ -105,7 +103,7 @@ class SnapshotManifest:
 
     @classmethod
     def decode(cls, data: bytes) -> "SnapshotManifest":
-        """Return what ``SnapshotFile.message`` encoded; SnapshotDamaged if it is not that."""
+        """Parse the data of ``SnapshotFile.message``; raise SnapshotDamaged if it is invalid."""
         try:
             values = json.loads(data)
             found = cls(str(values["id"]), int(values["size"]), bytes.fromhex(values["sha256"]))
@@ -118,7 +116,7 @@ class SnapshotManifest:
 
 
 def check_id(snapshot_id: str) -> None:
-    """Refuse (SnapshotRefused) an id that is not one of ours: it becomes part of a file name."""
+    """Raise SnapshotRefused if an id is malformed. Ids become part of file names."""
     if not _ID.fullmatch(snapshot_id):
         raise SnapshotRefused(f"{snapshot_id[:80]!r} is not the id of a snapshot")
 
@@ -127,7 +125,7 @@ class PartialFile:
     """A snapshot file that is being written, under a temporary name."""
 
     def __init__(self, path: Path, offset: int = 0) -> None:
-        """Write from ``offset`` on; what the file holds from there on is removed."""
+        """Open the file for writing at ``offset``, and truncate it there."""
         path.parent.mkdir(mode=0o700, exist_ok=True)
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         os.ftruncate(fd, offset)
@@ -136,12 +134,12 @@ class PartialFile:
         self.stream.seek(offset)
 
     def settle(self) -> None:
-        """Make durable what is written so far, so that the end is not one long wait. Blocks."""
+        """Sync the data written so far, to keep the final fsync short. Blocks."""
         self.stream.flush()
         os.fdatasync(self.stream.fileno())
 
     def complete_as(self, sha256: bytes, header: SnapshotHeader) -> SnapshotFile:
-        """Make the file durable, and give it its name: the name has the whole file. Blocks."""
+        """Sync the file, then give it its final name, which marks it as complete. Blocks."""
         self.stream.flush()
         os.fsync(self.stream.fileno())
         size = os.fstat(self.stream.fileno()).st_size
@@ -152,28 +150,27 @@ class PartialFile:
         self.path.replace(path)
         hit("snapshot.renamed")
         sync_dir(path.parent)
-        return SnapshotFile(name[:-_HASH_REST], path, size, sha256, header)
+        return SnapshotFile(name[:-_HASH_SUFFIX_DIGITS], path, size, sha256, header)
 
     def abort(self) -> None:
         """Close and remove the file."""
-        # On a full disk closing fails too, as it writes what is in the buffer; it closes all the
-        # same.
+        # On a full disk, close() fails to flush the buffer but still closes the descriptor.
         with contextlib.suppress(OSError):
             self.stream.close()
         remove_file(self.path)
 
 
 class SnapshotReceiver(PartialFile):
-    """Takes in a snapshot file chunk by chunk; a broken transfer continues at ``offset``.
+    """Receives a snapshot file chunk by chunk. An interrupted transfer resumes at ``offset``.
 
-    What an earlier process has received of the same file counts: its id names its contents.
+    That also works after a restart, because the id identifies the file's contents.
     """
 
     def __init__(self, directory: Path, manifest: SnapshotManifest) -> None:
-        """Begin, or continue a file that is there. Blocks while it is read."""
+        """Start a download, or resume a partial one. Blocks while hashing the existing part."""
         self.manifest = manifest
         path = directory / (manifest.id + PART)
-        #: Bytes that are here.
+        # Bytes received so far.
         self.offset = self._rehash(path)
         super().__init__(path, self.offset)
 
@@ -187,11 +184,11 @@ class SnapshotReceiver(PartialFile):
 
     @property
     def complete(self) -> bool:
-        """Whether all bytes are here; ``finish`` is next."""
+        """Whether all bytes have arrived, so that ``finish`` can be called."""
         return self.offset == self.manifest.size
 
     def write(self, offset: int, data: bytes) -> None:
-        """Take a chunk; OffsetMismatch if it does not follow, SnapshotDamaged if it is too long."""
+        """Append a chunk; raise OffsetMismatch if misplaced, SnapshotDamaged if too long."""
         if offset != self.offset:
             raise OffsetMismatch(self.offset, offset)
         if offset + len(data) > self.manifest.size:
@@ -200,13 +197,13 @@ class SnapshotReceiver(PartialFile):
                 f" but {offset + len(data)} were sent; the transfer is given up"
             )
         self.stream.write(data)
-        # Chunks are large: a buffer would only lose one more of them when the process is killed.
+        # Chunks are large, so buffering gains nothing, and a kill would lose the buffer.
         self.stream.flush()
         self._hash.update(data)
         self.offset += len(data)
 
     def finish(self) -> SnapshotFile:
-        """Check the hash and name the file; SnapshotDamaged, and no file, if it is wrong."""
+        """Verify and rename the file. If it is damaged, delete it and raise SnapshotDamaged."""
         try:
             if not self.complete:
                 raise SnapshotDamaged(
@@ -230,11 +227,10 @@ class SnapshotStore:
     """The directory of a node's snapshot files.
 
     Args:
-        directory: ``<data_dir>/snapshots``; made with mode 0700 if it is missing. What an earlier
-            process had not finished making is removed; what it had received in part is kept for
-            the sender to continue.
-        keep: Complete snapshots to keep, the newest; at least 1.
-        cluster_id: Files of other clusters are ignored; empty: of none.
+        directory: ``<data_dir>/snapshots``; created with mode 0700 if missing. Unfinished local
+            snapshots are deleted. Partial downloads are kept, so that they can be resumed.
+        keep: Number of complete snapshots to keep; at least 1.
+        cluster_id: Ignore files of other clusters; empty accepts all.
     """
 
     def __init__(self, directory: str | Path, keep: int = 2, cluster_id: bytes = b"") -> None:
@@ -243,8 +239,8 @@ class SnapshotStore:
         self.directory.mkdir(mode=0o700, exist_ok=True)
         self._receiver: SnapshotReceiver | None = None
         self._files: dict[str, SnapshotFile] = {}
-        self.pinned: Collection[str] = ()  # Ids that pruning passes over.
-        # Files found that are no snapshots; they stay where they are, for an operator.
+        self.pinned: Collection[str] = ()  # Ids that `prune` must keep.
+        # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
         self._parts: set[str] = set()
@@ -260,31 +256,31 @@ class SnapshotStore:
                     self.damaged.append(path)
                     continue
                 except (SnapshotRefused, OSError):
-                    continue  # Of a later release, or not readable now: another one can be made.
+                    continue  # From a later release, or unreadable now; it can be replaced.
                 if cluster_id in (b"", file.header.cluster_id):
                     self._files[file.id] = file
 
     def add(self, file: SnapshotFile) -> None:
-        """Take a finished file into the list, and remove the oldest beyond what is kept."""
+        """Register a complete file, and prune old ones."""
         self._files[file.id] = file
         self._parts.discard(file.id)
         self.prune()
 
     def prune(self) -> None:
-        """Remove all complete snapshots but the newest, and those that are pinned."""
+        """Delete all but the newest ``keep`` snapshots and the pinned ones."""
         for file in self.list()[max(self.keep, 1) :]:
             if file.id not in self.pinned:
                 hit("snapshot.prune")
                 self.remove(file)
 
     def remove(self, file: SnapshotFile) -> None:
-        """Remove a complete snapshot; one being sent stays readable for its sender."""
+        """Delete a complete snapshot. A sender that has it open can still read it."""
         remove_file(file.path)
         self._files.pop(file.id, None)
 
     def list(self) -> list[SnapshotFile]:
         """Return the complete snapshots, newest first."""
-        # Somebody may have removed a file to free space: then another one is made when needed.
+        # An operator may have deleted a file to free space. A new one is created when needed.
         self._files = {name: file for name, file in self._files.items() if file.path.exists()}
         return sorted(
             self._files.values(),
@@ -293,7 +289,7 @@ class SnapshotStore:
         )
 
     def latest(self, at_least: int = 0) -> SnapshotFile | None:
-        """Return the newest snapshot in the current layout, if its index is at least this."""
+        """Return the newest snapshot in the current layout, unless it ends before ``at_least``."""
         newest = next((file for file in self.list() if file.header.log_time_ms is None), None)
         return newest if newest is not None and newest.header.index >= at_least else None
 
@@ -302,14 +298,13 @@ class SnapshotStore:
         return next((file for file in self.list() if file.id == snapshot_id), None)
 
     def receive(self, manifest: SnapshotManifest) -> SnapshotReceiver:
-        """Return the receiver of this file: a new one, or that of a transfer that broke off.
+        """Return the receiver for a file, resuming an interrupted transfer if there is one.
 
-        A peer that offers another snapshot ends the unfinished ones: the newest offer counts.
-        Blocks while it reads what an earlier process has received.
+        Partial downloads of other snapshots are deleted. Blocks while hashing the existing part.
 
         Raises:
-            SnapshotRefused: Its id is not one.
-            OSError: The file cannot be made or read.
+            SnapshotRefused: The id is malformed.
+            OSError: The file cannot be created or read.
         """
         check_id(manifest.id)
         known = self._receiver
@@ -334,7 +329,7 @@ class SnapshotStore:
     def forget_parts(self, applied: int) -> None:
         """Delete partial downloads of obsolete snapshots.
 
-        A node that has caught up by other means is past them; its leader offers them no more.
+        Once a node has applied a snapshot's index, no leader offers that snapshot again.
         """
         for snapshot_id in list(self._parts):
             if int(snapshot_id.partition("-")[0]) <= applied:
@@ -342,10 +337,10 @@ class SnapshotStore:
 
 
 def load(path: Path) -> SnapshotFile:
-    """Return a complete file of an earlier process; its contents are checked when it is used."""
+    """Read the header of an existing file. Its records are verified when it is used."""
     # The first release named a file by its id alone.
     has_hash = not _ID.fullmatch(path.stem)
-    snapshot_id = path.stem[:-_HASH_REST] if has_hash else path.stem
+    snapshot_id = path.stem[:-_HASH_SUFFIX_DIGITS] if has_hash else path.stem
     if not _ID.fullmatch(snapshot_id):
         raise SnapshotDamaged(f"{path.name[:80]!r} is not the name of a snapshot")
     with open(path, "rb") as stream:

@@ -1,8 +1,10 @@
-"""The format of a snapshot: one checked stream, written and read a chunk at a time.
+"""The snapshot file format: one checksummed stream, written and read a chunk at a time.
 
-``RAFTSNAP``, version, a JSON header (cluster, index, term, configuration, addresses, state machine,
-applied position, settings); then chunks, each behind its length and CRC-32, of (family, key, value)
-records; an empty chunk; the number of records and the SHA-256 of all bytes before it.
+A file contains, in this order:
+
+* ``RAFTSNAP``, the version, and a JSON header (`SnapshotHeader`);
+* chunks of (family, key, value) records, each preceded by its length and CRC-32;
+* an empty chunk, the number of records, and the SHA-256 of all preceding bytes.
 """
 
 import base64
@@ -26,14 +28,14 @@ from raftd.storage.records import AppliedState
 
 MAGIC: Final = b"RAFTSNAP"
 VERSION: Final = 2
-"""The highest that this code reads. A snapshot has the cluster version of its state."""
+"""The highest version this code reads. A file's version is the cluster version of its state."""
 CHUNK_BYTES: Final = 64 * 1024
-"""Size at which a chunk ends: some 0.3 ms of work, so steps can run between a node's other work."""
+"""Target size of a chunk: about 0.3 ms of work, so it does not hold up the event loop."""
 
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
 HEADER_BYTES_MAX: Final = 4 * 1024 * 1024
 FAMILIES: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS)
-"""What a snapshot holds."""
+"""The column families that a snapshot contains."""
 
 _PREAMBLE: Final = Struct(">8sHI")
 _CHUNK: Final = Struct(">II")
@@ -42,30 +44,30 @@ _COUNT: Final = Struct(">Q")
 
 
 class SnapshotError(Exception):
-    """Base of what can be wrong with a snapshot."""
+    """Base class of snapshot errors."""
 
 
 class SnapshotDamaged(SnapshotError):
-    """The file is not what was written: cut short, or bytes have changed. Do not use it."""
+    """The file is truncated or corrupted, and must not be used."""
 
 
 class SnapshotRefused(SnapshotError):
-    """The snapshot is sound but not for this node: another cluster, machine or version."""
+    """The snapshot is intact, but is for another cluster, state machine or version."""
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHeader:
-    """What a snapshot says of itself."""
+    """The metadata at the start of a snapshot file."""
 
     cluster_id: bytes
     state_machine: str
     # The configuration and its members' addresses at ``applied.index``.
     conf_state: ConfState
     addresses: Mapping[int, str]
-    applied: AppliedState  # Position, digest, log time and counters of the state in the file.
+    applied: AppliedState  # Position, digest and counters of the state in the file.
     settings: ClusterSettings  # The settings that all members share.
-    created_ms: int = 0  # When it was made, milliseconds since 1970; for people, 0 if not known.
-    # Only in a file of release 8f384db: its clock. The records of such a file have the old layout,
+    created_ms: int = 0  # Unix time in milliseconds, for display; 0 if unknown.
+    # The cluster's clock; set only in files of release 8f384db. Their records have the old layout,
     # so only `raftd.legacy` may load them.
     log_time_ms: int | None = None
 
@@ -80,7 +82,7 @@ class SnapshotHeader:
         return self.applied.term
 
     def metadata(self) -> SnapshotMetadata:
-        """Return what Raft's message says of the snapshot."""
+        """Return the metadata for Raft's Snapshot message."""
         return SnapshotMetadata(conf_state=self.conf_state, index=self.index, term=self.term)
 
     def encode(self) -> bytes:
@@ -98,7 +100,7 @@ class SnapshotHeader:
 
     @classmethod
     def decode(cls, data: bytes) -> "SnapshotHeader":
-        """Return what ``encode`` was called on; SnapshotDamaged if it is not that."""
+        """Parse a header; raise SnapshotDamaged if it is invalid."""
         try:
             values: dict[str, Any] = json.loads(data)
             applied = values["applied"]
@@ -118,11 +120,11 @@ class SnapshotHeader:
 
 
 class StreamWriter:
-    """Writes a snapshot to a stream, a chunk a step.
+    """Writes a snapshot to a stream, one chunk per step.
 
     Args:
-        header: Of the state that ``view`` shows.
-        view: STATE and SESSIONS, made when ``header`` was.
+        header: Describes the state in ``view``.
+        view: STATE and SESSIONS, captured at the same moment as ``header``.
     """
 
     def __init__(self, stream: BinaryIO, header: SnapshotHeader, view: View, epoch: int) -> None:
@@ -130,10 +132,10 @@ class StreamWriter:
         self._hash = hashlib.sha256()
         self._records = _view_records(view, epoch)
         self._count = 0
-        #: Over the whole file, once ``step`` has returned False.
+        # Hash of the whole file; set once ``step`` has returned False.
         self.sha256 = b""
         encoded = header.encode()
-        self._put(_PREAMBLE.pack(MAGIC, header.settings.cluster_version, len(encoded)) + encoded)
+        self._write(_PREAMBLE.pack(MAGIC, header.settings.cluster_version, len(encoded)) + encoded)
 
     def step(self) -> bool:
         """Write the next chunk; return whether there is more to do."""
@@ -146,21 +148,21 @@ class StreamWriter:
             self._count += 1
             size += len(key) + len(value) + _RECORD.size
             if size >= CHUNK_BYTES:
-                self._put_chunk(b"".join(parts))
+                self._write_chunk(b"".join(parts))
                 return True
         if parts:
-            self._put_chunk(b"".join(parts))
-        self._put(_CHUNK.pack(0, 0))
-        self._put(_COUNT.pack(self._count))
-        self._put(self._hash.digest())
+            self._write_chunk(b"".join(parts))
+        self._write(_CHUNK.pack(0, 0))
+        self._write(_COUNT.pack(self._count))
+        self._write(self._hash.digest())
         self.sha256 = self._hash.digest()
         return False
 
-    def _put_chunk(self, payload: bytes) -> None:
-        self._put(_CHUNK.pack(len(payload), zlib.crc32(payload)) + payload)
+    def _write_chunk(self, payload: bytes) -> None:
+        self._write(_CHUNK.pack(len(payload), zlib.crc32(payload)) + payload)
         hit("snapshot.write")
 
-    def _put(self, data: bytes) -> None:
+    def _write(self, data: bytes) -> None:
         self._hash.update(data)
         self._stream.write(data)
 
@@ -172,20 +174,20 @@ def _view_records(view: View, epoch: int) -> Iterator[tuple[ColumnFamily, bytes,
 
 
 class StreamReader:
-    """Reads a snapshot from a stream and checks it on the way.
+    """Reads a snapshot from a stream, verifying it as it goes.
 
     Raises:
-        SnapshotDamaged: Not a snapshot, cut short or changed; from the constructor or an iteration.
-        SnapshotRefused: Of a newer version.
+        SnapshotDamaged: The stream is not an intact snapshot; also raised while iterating.
+        SnapshotRefused: It has a newer version.
     """
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
         self._hash = hashlib.sha256()
-        # Bytes and records that were read, and the bytes of keys and values.
+        # Totals so far: file bytes, records, and bytes of keys and values.
         self.size = self.records = self.state_bytes = 0
-        self.sha256 = b""  # Over the whole file; empty until all was read.
-        magic, version, length = _PREAMBLE.unpack(self._take(_PREAMBLE.size))
+        self.sha256 = b""  # Hash of the whole file; empty until all of it is read.
+        magic, version, length = _PREAMBLE.unpack(self._read(_PREAMBLE.size))
         if magic != MAGIC:
             raise SnapshotDamaged("this is not a snapshot: it does not begin with RAFTSNAP")
         if version > VERSION:
@@ -195,35 +197,35 @@ class StreamReader:
             )
         if length > HEADER_BYTES_MAX:
             raise SnapshotDamaged(f"the snapshot's header claims {length} bytes")
-        self.header = SnapshotHeader.decode(self._take(length))
+        self.header = SnapshotHeader.decode(self._read(length))
 
     def chunks(self) -> Iterator[list[tuple[ColumnFamily, bytes, bytes]]]:
-        """Yield the records, a chunk's at a time; the end means: complete, and the hash right."""
+        """Yield each chunk's records. The file is verified only once the iterator is exhausted."""
         while True:
-            length, crc = _CHUNK.unpack(self._take(_CHUNK.size))
+            length, crc = _CHUNK.unpack(self._read(_CHUNK.size))
             if length == 0:
                 break
             if length > CHUNK_BYTES_MAX:
                 raise SnapshotDamaged(f"a chunk of the snapshot claims {length} bytes")
-            payload = self._take(length)
+            payload = self._read(length)
             if zlib.crc32(payload) != crc:
                 raise SnapshotDamaged("a chunk of the snapshot does not match its checksum")
             records = list(_chunk_records(payload))
             self.records += len(records)
             self.state_bytes += length - len(records) * _RECORD.size
             yield records
-        count = _COUNT.unpack(self._take(_COUNT.size))[0]
+        count = _COUNT.unpack(self._read(_COUNT.size))[0]
         expected = self._hash.digest()
-        found = self._take(len(expected))
+        found = self._read(len(expected))
         if found != expected:
             raise SnapshotDamaged("the snapshot does not match its SHA-256")
         if count != self.records:
             raise SnapshotDamaged(f"the snapshot holds {self.records} records instead of {count}")
         if self._stream.read(1):
-            raise SnapshotDamaged("bytes follow behind the snapshot's end")
+            raise SnapshotDamaged("bytes follow after the snapshot's end")
         self.sha256 = self._hash.digest()
 
-    def _take(self, length: int) -> bytes:
+    def _read(self, length: int) -> bytes:
         data = self._stream.read(length)
         self.size += len(data)
         if len(data) < length:
@@ -241,14 +243,14 @@ def _chunk_records(payload: bytes) -> Iterator[tuple[ColumnFamily, bytes, bytes]
         offset += _RECORD.size
         end = offset + key_bytes + value_bytes
         if end > len(payload) or family not in FAMILIES:
-            raise SnapshotDamaged("a record of the snapshot is not one")
+            raise SnapshotDamaged("a record of the snapshot is malformed")
         middle = offset + key_bytes
         yield ColumnFamily(family), payload[offset:middle], payload[middle:end]
         offset = end
 
 
 def verify(path: str | Path | int) -> StreamReader:
-    """Read a whole snapshot file, a path or descriptor; SnapshotDamaged if it was changed."""
+    """Read a whole snapshot file, by path or descriptor; raise SnapshotDamaged if damaged."""
     with open(path, "rb") as stream:
         reader = StreamReader(stream)
         for _ in reader.chunks():

@@ -1,8 +1,8 @@
-"""Installing a snapshot: at every moment the node has its old state or the new one.
+"""Installs a snapshot atomically: the node always has either its old state or the new one.
 
-STATE and SESSIONS exist in two epochs (``raftd.storage.keys``). A snapshot is first *staged* under
-the epoch not in force, where nothing reads. One batch then makes that epoch the one in force. The
-WAL is ordered: a start that finds that batch after a crash finds all that was staged.
+STATE and SESSIONS exist in two epochs (``raftd.storage.keys``). A snapshot is first *staged* in the
+inactive epoch, which nothing reads. One batch then makes that epoch the active one. The WAL is
+ordered, so if that batch survives a crash, so does everything staged before it.
 """
 
 from collections.abc import Iterable
@@ -18,17 +18,17 @@ from raftd.storage.log_store import LogStore
 
 
 class Stager:
-    """Reads a snapshot into the epoch that is not in force, a chunk a step; then installs it.
+    """Loads a snapshot into the inactive epoch, one chunk per step, and then installs it.
 
-    The node may apply entries meanwhile: they go to the other epoch. Only one may be at work on a
-    store, until it is installed or given up.
+    The node may keep applying entries to the active epoch meanwhile. A store can have only one
+    Stager at a time.
 
     Args:
-        identity: Whose store it is: a snapshot of another cluster or machine is refused.
-        epoch: The one in force.
+        identity: The store's identity. A snapshot of another cluster or state machine is refused.
+        epoch: The active epoch.
 
     Raises:
-        SnapshotDamaged, SnapshotRefused: As StreamReader; also when it is not for this node.
+        SnapshotDamaged, SnapshotRefused: As for StreamReader, or the snapshot is not for this node.
     """
 
     def __init__(self, kv: KeyValueStore, stream: BinaryIO, identity: Identity, epoch: int) -> None:
@@ -49,14 +49,14 @@ class Stager:
         return records is not None
 
     def install(self, batch: Batch, log_store: LogStore, metadata: SnapshotMetadata) -> None:
-        """Put into ``batch`` what makes the snapshot the node's state; then ``Applier.reload``.
+        """Add the switch to the staged state to ``batch``; ``Applier.reload`` must follow.
 
-        Call it after the last step. Entries of the same Ready go into the same batch, behind this.
-        Nothing may be applied between this and ``reload``.
+        Call this after the last step. Entries of the same Ready go into the same batch afterwards.
+        Nothing may be applied between this call and ``reload``.
 
         Raises:
-            SnapshotRefused: It is not the snapshot that ``metadata`` speaks of.
-            raft.SnapshotOutOfDate: The node has applied more already.
+            SnapshotRefused: The staged snapshot does not match ``metadata``.
+            raft.SnapshotOutOfDate: The node has already applied later entries.
         """
         header = self.header
         if (header.index, header.term) != (metadata.index, metadata.term):
@@ -84,9 +84,9 @@ def put_records(
 
 
 def clear_stage(kv: KeyValueStore, epoch: int) -> bool:
-    """Remove what an unfinished staging left in the epoch that is not in force; ``epoch`` is.
+    """Delete leftovers of an unfinished staging; return whether there were any.
 
-    Returns whether there was anything.
+    ``epoch`` is the active epoch, which is not touched.
     """
     stage = keys.epoch_range(1 - epoch)
     found = any(list(kv.scan(family, *stage, limit=1)) for family in FAMILIES)

@@ -1,8 +1,8 @@
-"""Which entries the log keeps for members that are given a snapshot: what they will ask for next.
+"""Holds back log compaction for members that catch up from a snapshot.
 
-Which members these are is read from what the core knows, not from a list of transfers, which would
-be lost with its process: a sender that was killed in the middle of a transfer would cut its log at
-the next start, before the member was heard of.
+They will need the entries after their snapshot. These members are derived from the core's progress,
+not from the list of transfers: that list is lost in a crash, and the restarted sender would compact
+its log before it heard from the member again.
 """
 
 from collections.abc import Callable, Iterator
@@ -14,73 +14,78 @@ from raftd.snapshot.send import Sender
 from raftd.storage.log_store import LogStore
 
 UNHEARD_SECONDS: Final = 60.0
-"""How long the log is held for a member that is not heard of: a restart takes less."""
+"""How long the log is held for a silent member; long enough for a restart."""
 
 
 class Hold:
-    """Says which entry is the first that a member will ask for after its snapshot.
+    """Computes the first entry that members will need after their snapshots.
 
     Args:
-        next_index: Returns the index of the snapshot that a member which needs one now would be
-            given: the newest there is, or the one that is being made.
+        next_index: Returns the index of the snapshot that would be sent now: the newest one, or the
+            one being created.
     """
 
     def __init__(
         self,
         raft: Raft[LogStore],
-        sent: Sender,
+        sender: Sender,
         next_index: Callable[[], int],
         now: Callable[[], float],
     ) -> None:
         self._raft = raft
-        self._sent = sent
+        self._sender = sender
         self._next_index = next_index
         self._now = now
-        self._heard: dict[int, float] = {}
+        self._last_heard: dict[int, float] = {}
 
     def needed_from(self, first_index: int, near: int) -> int:
-        """Return the first entry that must stay, 0: none; from ``near`` on no member needs any."""
+        """Return the first index that must be kept, or 0 if there is no such limit.
+
+        A member counts as caught up once it has reached ``near``.
+        """
         raft = self._raft
         if not raft.leader_id:
-            # It may be this node that leads next, and a member that it was sending a snapshot to,
-            # before it was killed say, that will ask for the entries after it.
+            # This node may be elected next, and may have been sending a snapshot before it
+            # restarted.
             return first_index
         if not raft.is_leader():
-            self._heard.clear()
-            self._sent.forget_all()
+            self._last_heard.clear()
+            self._sender.forget_all()
             return 0
-        for to in self._heard.keys() - raft.prs.ids():
-            del self._heard[to]
-            self._sent.forget(to)
-        return min(self._needs(first_index, near), default=-1) + 1
+        for to in self._last_heard.keys() - raft.prs.ids():
+            del self._last_heard[to]
+            self._sender.forget(to)
+        return min(self._snapshot_indexes(first_index, near), default=-1) + 1
 
-    def _needs(self, first_index: int, near: int) -> Iterator[int]:
-        """Yield the index of the last entry that each member will have from its snapshot."""
+    def _snapshot_indexes(self, first_index: int, near: int) -> Iterator[int]:
+        """Yield, for each member that needs a snapshot, the last index it will then have."""
         now = self._now()
         for to, progress in self._raft.prs.iter():
             if to == self._raft.id:
                 continue
-            # A leader that has just been elected has not heard from any yet: that counts as now.
-            if progress.recent_active or to not in self._heard:
-                self._heard[to] = now
-            elif now - self._heard[to] > UNHEARD_SECONDS:
-                self._sent.forget(to)
+            # A new leader has not heard from anyone yet, so start the timeout now.
+            if progress.recent_active or to not in self._last_heard:
+                self._last_heard[to] = now
+            elif now - self._last_heard[to] > UNHEARD_SECONDS:
+                self._sender.forget(to)
                 continue
-            index = self._has_soon(to, progress, first_index, near)
+            index = self._index_after_snapshot(to, progress, first_index, near)
             if index is not None:
                 yield index
 
-    def _has_soon(self, to: int, progress: Progress, first_index: int, near: int) -> int | None:
-        delivered = self._sent.delivered.get(to)
+    def _index_after_snapshot(
+        self, to: int, progress: Progress, first_index: int, near: int
+    ) -> int | None:
+        delivered = self._sender.delivered.get(to)
         if delivered is not None and progress.matched >= near:
-            del self._sent.delivered[to]
+            del self._sender.delivered[to]
             delivered = None
-        file = self._sent.in_flight(to)
+        file = self._sender.in_flight(to)
         if file is not None and file.header.index > progress.matched:
             return file.header.index
         if delivered is not None:
             return max(progress.matched, delivered)
         if progress.matched + 1 >= first_index:
-            return None  # It is fed from the log, and what is kept for all must do for it.
+            return None  # It catches up from the log, within the normal retention.
         index = self._next_index()
         return index if index >= first_index - 1 else None

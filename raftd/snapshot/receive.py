@@ -1,8 +1,8 @@
-"""Receiving snapshots: chunks into a file, the file into the state not in force, then one switch.
+"""Receives snapshots: downloads the file, stages it, then switches to it in one batch.
 
-Nothing that arrives changes the node before the whole file is here and its hash is right; then it
-is staged beside the state in force, and the message that it belongs to goes to the core. Whatever
-breaks off on the way leaves the old state whole.
+Nothing changes until the whole file has arrived and its hash is verified. It is then staged beside
+the active state, and its Raft message is handed to the core. A failure at any point leaves the old
+state intact.
 """
 
 import asyncio
@@ -30,13 +30,13 @@ from raftwire.peer import PeerFrame
 from raftwire.proto.peer_pb2 import SnapshotDone, SnapshotOffer, SnapshotResume
 
 ALIVE_SECONDS: Final = 5.0
-"""How often the sender hears that its file is being installed."""
+"""Interval of keepalives to the sender while its file is being installed."""
 
 _INSTALL_SECONDS: Final = 120.0
 
 
 class Receiving:
-    """Takes in snapshots, one at a time; calls ``installed`` after one has become the state."""
+    """Receives snapshots, one at a time, and calls ``installed`` after each installation."""
 
     def __init__(
         self,
@@ -60,73 +60,76 @@ class Receiving:
         return self._session is not None
 
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
-        """Receive and install what comes over a new connection."""
+        """Start the task that serves a new snapshot connection."""
         task = asyncio.create_task(self._run(session))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def _run(self, session: "SnapshotSession") -> None:
-        """Receive the file that is offered and install it; tell the sender what became of that."""
+        """Receive and install the offered file, and report the outcome to the sender."""
         try:
-            manifest = _offered(session, (await session.next("offer")).offer)
-            code, why = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
-            if not why:
+            manifest = _parse_offer(session, (await session.next("offer")).offer)
+            code, reason = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
+            if not reason:
                 file = self._files.find(manifest.id)
                 if file is None:
-                    file = await self._received(session, manifest)
+                    file = await self._download(session, manifest)
                 else:
-                    session.all_is_here(file.size)
-                code, why = Code.INVALID_REQUEST, await self._install(session, file)
+                    session.begin_install(file.size)
+                code, reason = Code.INVALID_REQUEST, await self._install(session, file)
         except SnapshotError as error:
             damaged = isinstance(error, SnapshotDamaged)
-            code, why = Code.CORRUPT if damaged else Code.INVALID_REQUEST, str(error)
+            code, reason = Code.CORRUPT if damaged else Code.INVALID_REQUEST, str(error)
         except OSError as error:
-            code, why = Code.INTERNAL, f"cannot keep the snapshot: {error}"
+            code, reason = Code.INTERNAL, f"cannot keep the snapshot: {error}"
         except Exception as error:
-            code, why = Code.INTERNAL, f"cannot take the snapshot: {error!r}"
+            code, reason = Code.INTERNAL, f"cannot take the snapshot: {error!r}"
             if session.installing:
                 self._node.fail(error)
         finally:
-            session.alive.cancel()
+            session.keepalive.cancel()
             if self._session is session:
                 self._session = None
-        if not why:
-            session.say()
-            await self._give_back_space()
+        if not reason:
+            session.send_result()
+            await self._compact_old_state()
             return
-        session.say(code, why)
+        session.send_result(code, reason)
         if session.installing:
-            self._node.log.warning("snapshot not installed", reason=why)
+            self._node.log.warning("snapshot not installed", reason=reason)
         else:
-            session.ignore_more()
+            session.discard_frames()
 
-    async def _give_back_space(self) -> None:
+    async def _compact_old_state(self) -> None:
         """Compact the state that was replaced."""
-        kv, former = self._store.kv, keys.epoch_range(1 - self._applier.epoch)
+        kv, previous = self._store.kv, keys.epoch_range(1 - self._applier.epoch)
         try:
             for family in FAMILIES:
-                await self._threads.run(partial(kv.compact, family, *former))
+                await self._threads.run(partial(kv.compact, family, *previous))
         except StoreError as error:
             self._node.fail(error)
 
     def _admit(self, session: "SnapshotSession", manifest: SnapshotManifest) -> str:
-        """Give a session the right to receive; return why not, if not.
+        """Make ``session`` the active transfer; return the reason if it is refused.
 
-        A newer leader's offer, or a newer connection of the same one, takes the place of what was
-        being received: the older may be of a sender that is gone.
+        An offer from a newer leader, or a new connection from the same one, replaces a running
+        download, whose sender may be gone.
         """
-        former = self._session
-        if former is not None:
-            if former.installing:
+        previous = self._session
+        if previous is not None:
+            if previous.installing:
                 return "another snapshot is being installed"
-            if former.peer_id != session.peer_id and former.message.term >= session.message.term:
+            if (
+                previous.peer_id != session.peer_id
+                and previous.message.term >= session.message.term
+            ):
                 return "another snapshot is being received"
-            former.lost()
-            former.wire.hang_up()
+            previous.lost()
+            previous.wire.hang_up()
         if manifest.size > SNAPSHOT_BYTES_MAX:
             return f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}"
-        # Once as a file, once in the database; what there is now goes only afterwards.
+        # The file and the staged records both need space before the old state is deleted.
         needed = 2 * manifest.size + self._node.config.min_free_disk
         free = self._store.kv.free_bytes()
         if needed > free:
@@ -134,14 +137,14 @@ class Receiving:
         self._session = session
         return ""
 
-    async def _received(
+    async def _download(
         self, session: "SnapshotSession", manifest: SnapshotManifest
     ) -> SnapshotFile:
-        """Return the offered file when all of it has come, and was checked."""
-        # In a thread: what an earlier process received of it has to be read.
+        """Download the offered file and verify it."""
+        # In a thread, because resuming has to hash the partial file.
         receiver = await self._threads.run(lambda: self._files.receive(manifest))
-        session.say_where(receiver.offset)
-        unsettled = 0
+        session.send_offset(receiver.offset)
+        unsynced = 0
         try:
             while not receiver.complete:
                 chunk = (await session.next("chunk")).chunk
@@ -149,27 +152,27 @@ class Receiving:
                     raise SnapshotDamaged("a chunk does not match its checksum")
                 receiver.write(chunk.offset, chunk.data)
                 hit("snapshot.chunk")
-                unsettled += len(chunk.data)
-                if unsettled >= SETTLE_BYTES:
-                    unsettled = 0
+                unsynced += len(chunk.data)
+                if unsynced >= SETTLE_BYTES:
+                    unsynced = 0
                     await self._threads.run(receiver.settle)
-            session.all_is_here(receiver.offset)
+            session.begin_install(receiver.offset)
             file = await self._threads.run(receiver.finish)
         except OSError:
-            self._files.drop(manifest.id)  # It cannot be written, so nothing of it is kept.
+            self._files.drop(manifest.id)  # The disk may be full, so free the space.
             raise
         self._files.add(file)
         return file
 
     async def _install(self, session: "SnapshotSession", file: SnapshotFile) -> str:
-        """Stage a file, then hand its message to the core; return why that failed, if it did."""
+        """Stage a file and hand its message to the core; return the reason if that fails."""
         message = session.message
         metadata = message.snapshot.metadata
         hit("snapshot.received")
         if (file.header.index, file.header.term) != (metadata.index, metadata.term):
             return "the file is of another index or term than the message says"
         if self._node.raft.raft_log.committed >= metadata.index:
-            # Caught up by other means meanwhile: the message alone tells the leader so.
+            # The node has caught up meanwhile. The core's reply tells the leader so.
             self._node.receive_snapshot(session.peer_id, message)
             return ""
         kv = self._store.kv
@@ -184,7 +187,7 @@ class Receiving:
                 while self._replica.staged is staged:
                     await asyncio.sleep(0)
                     if not self._node.has_work:
-                        break  # The core did not want it.
+                        break  # The core ignored the snapshot.
         finally:
             refused = self._replica.staged is staged
             if refused:
@@ -193,7 +196,7 @@ class Receiving:
         return "it is not wanted any more" if refused else ""
 
     def close(self) -> None:
-        """End what runs."""
+        """Cancel all transfers."""
         for task in list(self._tasks):
             task.cancel()
 
@@ -204,23 +207,23 @@ class SnapshotSession(Session):
     def __init__(self, receiving: Receiving, peer_id: int, wire: Connection) -> None:
         self.wire = wire
         self.peer_id = peer_id
-        self.message = Message()  # The core's, which the file belongs to.
-        self.installing = False  # Whether all of the file is here.
-        self._ignores = False
+        self.message = Message()  # The Raft message that refers to the file.
+        self.installing = False  # True once the whole file has arrived.
+        self._discarding = False
         self._offset = 0
         self._frames: asyncio.Queue[PeerFrame] = asyncio.Queue()
-        self.alive = asyncio.create_task(self._say_alive())
+        self.keepalive = asyncio.create_task(self._send_keepalives())
         self._task = receiving.start(self)
 
     def frame(self, frame: PeerFrame) -> bool:
-        """Take a frame; no other is read until it was dealt with. False if none is due."""
-        if not self._ignores:
+        """Queue a frame, and pause reading until it is handled. False: no frame was expected."""
+        if not self._discarding:
             self._frames.put_nowait(frame)
             self.wire.pause()
         return not self.installing
 
     async def next(self, kind: Literal["offer", "chunk"]) -> PeerFrame:
-        """Return the next frame of a kind; a correct sender sends no other now."""
+        """Return the next frame of ``kind``. Any other frame counts as a protocol violation."""
         while True:
             if self._frames.empty():
                 self.wire.resume()
@@ -229,43 +232,43 @@ class SnapshotSession(Session):
                 return frame
             self.wire.strike()
 
-    def ignore_more(self) -> None:
-        """Ignore what still comes, and notice when the sender closes the connection."""
-        self._ignores = True
+    def discard_frames(self) -> None:
+        """Discard further frames, but keep reading to notice when the connection closes."""
+        self._discarding = True
         self.wire.resume()
 
-    def all_is_here(self, size: int) -> None:
-        """Begin to install the file."""
+    def begin_install(self, size: int) -> None:
+        """Mark the download as complete, and tell the sender."""
         self.installing = True
-        self.ignore_more()
-        self.say_where(size)
+        self.discard_frames()
+        self.send_offset(size)
 
     def lost(self) -> None:
-        """The connection is gone; what has arrived is kept for the next attempt."""
+        """Handle a closed connection. The partial file is kept for the next attempt."""
         if not self.installing:
             self._task.cancel()
 
-    # --- answering ----------------------------------------------------------------------------
+    # --- replies ------------------------------------------------------------------------------
 
-    def say_where(self, offset: int) -> None:
-        """Tell the sender how much of its file is here."""
+    def send_offset(self, offset: int) -> None:
+        """Tell the sender how many bytes have arrived."""
         self._offset = offset
         self.wire.send(PeerFrame(resume=SnapshotResume(offset=offset)))
 
-    async def _say_alive(self) -> None:
+    async def _send_keepalives(self) -> None:
         while True:
             await asyncio.sleep(ALIVE_SECONDS)
             if self.installing:
-                self.say_where(self._offset)
+                self.send_offset(self._offset)
 
-    def say(self, code: Code | None = None, error: str = "") -> None:
-        """Tell the sender why it failed, or that its snapshot is the state now."""
+    def send_result(self, code: Code | None = None, error: str = "") -> None:
+        """Send the final result: success, or an error code with its reason."""
         done = SnapshotDone(ok=code is None, code=code or "", error=error)
         self.wire.send(PeerFrame(done=done))
 
 
-def _offered(session: SnapshotSession, offer: SnapshotOffer) -> SnapshotManifest:
-    """Note an offer's message, and return the file that it speaks of."""
+def _parse_offer(session: SnapshotSession, offer: SnapshotOffer) -> SnapshotManifest:
+    """Validate an offer, store its Raft message in ``session``, and return its manifest."""
     message = session.message
     try:
         message.ParseFromString(offer.message)
@@ -275,5 +278,5 @@ def _offered(session: SnapshotSession, offer: SnapshotOffer) -> SnapshotManifest
     if message.msg_type != MsgSnapshot or message.from_ != session.peer_id:
         raise SnapshotRefused("the offer's message is not a snapshot message of its sender")
     if (manifest.id, manifest.size, manifest.sha256) != (offer.id, offer.size, offer.sha256):
-        raise SnapshotRefused("the offer and its message speak of different files")
+        raise SnapshotRefused("the offer and its message name different files")
     return manifest

@@ -1,7 +1,7 @@
-"""Sending snapshots: each transfer on a connection of its own, in checked chunks, throttled.
+"""Sends snapshots, each on its own connection, in checksummed and throttled chunks.
 
-A transfer that breaks off continues where it stopped: its file is kept until then, also if
-newer ones are made, as long as the log still holds what follows it.
+An interrupted transfer resumes where it stopped. Its file is kept for that, even if newer ones are
+created, as long as the log still has the entries after it.
 """
 
 import asyncio
@@ -24,48 +24,48 @@ from raftwire.proto.peer_pb2 import SnapshotChunk, SnapshotOffer
 
 SEND_BYTES: Final = min(256 * 1024, SNAPSHOT_CHUNK_BYTES_MAX)
 SENDS_MAX: Final = 2
-"""Transfers out at once; further peers wait for their next attempt."""
+"""Maximum number of concurrent transfers. Other peers wait for their next attempt."""
 
 ANSWER_SECONDS: Final = 30.0
-"""Silence after which a receiver is given up; one that installs gives signs of life."""
+"""Timeout for a silent receiver. It sends keepalives while it installs."""
 
 BUFFERED_BYTES_MAX: Final = 1024 * 1024
-"""Written to a connection and not taken by the system yet."""
+"""High-water mark of a connection's write buffer."""
 
 _FAILURES_MAX: Final = 6
-"""In a row, each of which doubles the wait before the next attempt."""
+"""The retry delay doubles with each consecutive failure, up to this many."""
 
 Dial = Callable[[int, Callable[[bytes], None]], Awaitable[Dialer]]
 _Answers = asyncio.Queue[PeerFrame | None]
-"""What a receiver has said; None: it has closed the connection."""
+"""The receiver's replies; None marks the end of the connection."""
 
 
 @dataclass(slots=True)
 class Transfer:
-    """One transfer on its way."""
+    """A transfer in progress."""
 
-    file: SnapshotFile  # What is sent.
-    # When this attempt began, in loop time, and at which byte.
+    file: SnapshotFile
+    # Loop time and file offset at the start of this attempt.
     began_at: float
     began_with: int = 0
     offset: int = 0  # Bytes that have been sent, those of earlier attempts included.
 
     def rate(self, now: float) -> float:
-        """Return the bytes a second of this attempt."""
+        """Return this attempt's rate in bytes per second."""
         seconds = now - self.began_at
         return (self.offset - self.began_with) / seconds if seconds > 0 else 0.0
 
     def seconds_left(self, now: float) -> float:
-        """Return how long the rest will take at this rate; 0 if not known yet."""
+        """Estimate the remaining time at the current rate; 0 if unknown."""
         rate = self.rate(now)
         return (self.file.size - self.offset) / rate if rate > 0 else 0.0
 
 
 class Sender:
-    """The transfers to other members.
+    """Manages the snapshot transfers to other members.
 
     Args:
-        dial: Opens a snapshot connection to a member, whose answers the second argument takes.
+        dial: Opens a snapshot connection to a member. Its second argument receives the replies.
     """
 
     def __init__(self, node: RaftLoop, files: SnapshotStore, dial: Dial, threads: Threads) -> None:
@@ -75,18 +75,18 @@ class Sender:
         self._dial = dial
         self._threads = threads
         self._tasks: dict[int, tuple[int, asyncio.Task[None]]] = {}
-        self.transfers: dict[int, Transfer] = {}  # What is sent now, by member.
+        self.transfers: dict[int, Transfer] = {}  # Running transfers, by member.
         self._unfinished: dict[int, str] = {}
         files.pinned = self._unfinished.values()
         self._failures: dict[int, int] = {}
-        # Index of the snapshot that a member was given last; for its user to forget.
+        # Index of the last snapshot delivered to each member. `log_hold` removes the entries.
         self.delivered: dict[int, int] = {}
 
     def send(self, message: Message) -> None:
-        """Take a snapshot message of the core: transfer the file it speaks of, then report.
+        """Transfer the file of a snapshot message, and report the outcome to the core.
 
-        One of a later term replaces a running transfer to the same member: the
-        message of the earlier term would be refused, and the file continues where it was.
+        A message of a later term replaces a running transfer to the same member, whose message
+        would be refused. The download resumes at the same offset.
         """
         to = message.to
         if to in self._tasks:
@@ -101,32 +101,32 @@ class Sender:
         self._tasks[to] = message.term, task
 
     async def _run(self, message: Message) -> None:
-        """Transfer a file and report how that ended: until then the core sends nothing else."""
+        """Run one transfer. The core sends the member nothing until the outcome is reported."""
         to, index = message.to, message.snapshot.metadata.index
         try:
             try:
-                why = await self._send(message)
+                reason = await self._send(message)
             except Exception as error:
-                why = str(error) or repr(error)
-            if why:
-                self._log.warning("snapshot not sent", to=to, reason=why)
-                # Not at once again: the peer has just said no, or is gone.
+                reason = str(error) or repr(error)
+            if reason:
+                self._log.warning("snapshot not sent", to=to, reason=reason)
+                # Back off: the peer has just refused, or is unreachable.
                 failures = self._failures[to] = min(self._failures.get(to, 0) + 1, _FAILURES_MAX)
                 await asyncio.sleep(self._config.heartbeat * 2 ** (failures - 1))
             else:
                 self._failures.pop(to, None)
-                self._forget(to)
+                self._unpin(to)
                 self.delivered[to] = index
                 self._log.info("snapshot sent", to=to, index=index)
         finally:
-            mine = self._tasks.get(to)
-            if mine is not None and mine[1] is asyncio.current_task():
+            current = self._tasks.get(to)
+            if current is not None and current[1] is asyncio.current_task():
                 del self._tasks[to]
                 self.transfers.pop(to, None)
-        self._report(to, not why)
+        self._report(to, not reason)
 
     async def _send(self, message: Message) -> str:
-        """Send the file that a message speaks of; return why it failed, empty if it did not."""
+        """Send a message's file; return the reason for a failure, or an empty string."""
         file = self._files.find(SnapshotManifest.decode(message.snapshot.data).id)
         if file is None:
             return "the file has been replaced by a newer one"
@@ -161,12 +161,12 @@ class Sender:
                 self._failures.pop(message.to, None)
                 answer = await self._answer(answers)
                 while answer.HasField("resume"):
-                    # It checks and installs, and says now and then that it lives.
+                    # A keepalive: the receiver is verifying and installing the file.
                     answer = await self._answer(answers)
             if answer.done.ok:
                 return ""
             if answer.done.code == Code.CORRUPT:
-                await self._check(file)
+                await self._remove_if_damaged(file)
             return answer.done.error or "it was refused"
 
     async def _send_chunks(
@@ -188,14 +188,14 @@ class Sender:
             transfer.offset += len(data)
             await dialer.drain()
             if not answers.empty():
-                return  # It says why it wants no more.
+                return  # The receiver has ended the transfer.
             rate = self._config.snapshot_rate
             if rate:
-                # Time that was lost to a slow receiver is not made up for by a burst.
+                # Do not make up for time lost to a slow receiver with a burst.
                 due = max(due, self._loop.time() - SEND_BYTES / rate) + len(data) / rate
                 await asyncio.sleep(due - self._loop.time())
             else:
-                # Heartbeats and proposals have their turn between two chunks.
+                # Let heartbeats and proposals run between chunks.
                 await asyncio.sleep(0)
 
     async def _answer(self, answers: _Answers) -> PeerFrame:
@@ -208,8 +208,8 @@ class Sender:
             raise ConnectionResetError("the peer closed the connection")
         return answer
 
-    async def _check(self, file: SnapshotFile) -> None:
-        """Remove the file if the damage that a receiver has found is in this node's copy."""
+    async def _remove_if_damaged(self, file: SnapshotFile) -> None:
+        """After a receiver has reported damage, delete the local file if it is damaged too."""
 
         def is_intact() -> bool:
             # Hashing releases the GIL; decoding the records would compete with the event loop.
@@ -221,41 +221,41 @@ class Sender:
             self._log.error("snapshot damaged", file=str(file.path), reason=reason)
             self._files.remove(file)
 
-    def _forget(self, to: int) -> None:
+    def _unpin(self, to: int) -> None:
         if self._unfinished.pop(to, None) is not None:
             self._files.prune()
 
     def unfinished(self, to: int, at_least: int) -> SnapshotFile | None:
-        """Return the file of a transfer to a member that broke off, if it reaches ``at_least``."""
+        """Return the file of an interrupted transfer, unless it ends before ``at_least``."""
         file = self._files.find(self._unfinished.get(to, ""))
         if file is None or file.header.index < at_least:
-            self._forget(to)
+            self._unpin(to)
             return None
         return file
 
     def forget(self, to: int) -> None:
-        """Keep nothing for a member any more, unless a transfer to it is at work."""
+        """Release the file and log entries kept for a member, unless a transfer is running."""
         if to not in self._tasks:
             self.delivered.pop(to, None)
-            self._forget(to)
+            self._unpin(to)
 
     def forget_all(self) -> None:
-        """Keep and send nothing more: another member leads, and sends its own."""
+        """Cancel all transfers and release their files, because another member leads now."""
         self.close()
         self.delivered.clear()
         for to in list(self._unfinished):
-            self._forget(to)
+            self._unpin(to)
 
     @property
     def busy(self) -> bool:
-        """Whether anything is being sent, or kept for a member."""
+        """Whether a transfer is running, or anything is being kept for a member."""
         return bool(self._tasks or self._unfinished or self.delivered)
 
     def in_flight(self, to: int) -> SnapshotFile | None:
-        """Return the file that a member is being sent, or will be sent."""
+        """Return the file of a running or interrupted transfer to a member."""
         return self._files.find(self._unfinished.get(to, ""))
 
     def close(self) -> None:
-        """End all transfers."""
+        """Cancel all transfers."""
         for _, task in list(self._tasks.values()):
             task.cancel()

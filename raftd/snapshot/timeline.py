@@ -1,8 +1,8 @@
-"""The first start of restored or recovered data: agree on a timeline, then continue there.
+"""The first start of restored or recovered data: agrees on a timeline, then jumps to it.
 
-The node answers its clients meanwhile, but has no links and takes no part in Raft. It asks the
-other restored voters for their state with a hello of its own kind; `raftd.snapshot.agreement`
-decides. The move to the timeline's index is installed like a snapshot.
+Until then the node answers clients, but has no peer links and takes no part in Raft. It polls the
+other restored voters with a special handshake, and `raftd.snapshot.agreement` decides. The jump to
+the timeline's index is installed like a snapshot.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from raftwire.peer import HelloReply
 
 _ASK_SECONDS: Final = 0.05
 _RETRY_SECONDS: Final = 0.25
-"""Between two questions to a node that takes part, and to one that does not."""
+"""Polling intervals for a node that takes part in the agreement, and for one that does not."""
 
 _INSIST_CHANCE: Final = 0.1
 
@@ -43,11 +43,11 @@ class Network(Protocol):
     """The connections of a restored node."""
 
     timeline: TimelineState | None
-    #: Why each other voter does not take part in the agreement, and what to do about it.
+    # For each voter missing from the agreement: the reason, and advice for the operator.
     absent: dict[int, tuple[str, str]]
 
     async def ask_timeline(self, peer_id: int) -> HelloReply:
-        """Return a voter's answer with its state; OSError or RemoteError if there is none."""
+        """Ask a voter for its state; raise OSError or RemoteError if it does not answer."""
 
     def timeline_begun(self, founders: Sequence[tuple[int, int]]) -> None:
         """Connect to the other members."""
@@ -70,13 +70,13 @@ class TimelineStart:
 
 
 class FirstStart:
-    """Begins the timeline of a node whose data is pending; does nothing on any other."""
+    """Begins the timeline of a node whose data is pending. Does nothing on other nodes."""
 
     def __init__(self, node: RaftLoop, replica: Replica, network: Network) -> None:
         self._node, self._replica, self._network = node, replica, network
         self._store, self._applier = replica.store, replica.applier
         self._reports: dict[int, Report] = {}
-        self._news = asyncio.Event()
+        self._report_changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._voters = sorted(self._store.conf_state.voters)
         state = network.timeline
@@ -90,7 +90,7 @@ class FirstStart:
             self._task = asyncio.create_task(self._run(self._network.timeline), name="timeline")
 
     def close(self) -> None:
-        """Stop; the next start continues."""
+        """Stop the agreement. It resumes at the next start."""
         if self._task is not None:
             self._task.cancel()
 
@@ -99,20 +99,20 @@ class FirstStart:
         others = [voter for voter in self._voters if voter != node.id]
         for peer_id in others:
             self._network.absent[peer_id] = "it has not answered yet", _ADVICE
-        asking = [asyncio.create_task(self._ask(peer_id)) for peer_id in others]
+        pollers = [asyncio.create_task(self._poll(peer_id)) for peer_id in others]
         try:
-            # A recovered log ends with entries that need this program's state machines.
+            # First apply the log that a recovery left, which needs this program's state machines.
             while self._applier.index < self._store.last_index():
                 await node.changed()
             await self._begin(await self._agree(state))
         except Exception as error:
             node.fail(error)
         finally:
-            for task in asking:
+            for task in pollers:
                 task.cancel()
 
-    async def _ask(self, peer_id: int) -> None:
-        """Keep the report of another voter current."""
+    async def _poll(self, peer_id: int) -> None:
+        """Poll another voter and keep its report up to date."""
         while True:
             try:
                 reply = await self._network.ask_timeline(peer_id)
@@ -126,7 +126,7 @@ class FirstStart:
                     state, reply.data_made_ms, reply.serving, reply.data_known_ms
                 )
                 pause = _RETRY_SECONDS if state.begun else _ASK_SECONDS
-            self._news.set()
+            self._report_changed.set()
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311  (jitter)
 
     def _note_absent(self, peer_id: int, reason: str) -> None:
@@ -135,10 +135,10 @@ class FirstStart:
             self._node.log.warning("peer unreachable", peer=peer_id, reason=reason, advice=_ADVICE)
 
     async def _agree(self, state: TimelineState) -> TimelineState:
-        """Take steps until a timeline is chosen; return the state with it."""
+        """Run the agreement until a timeline is chosen, and return the final state."""
         node, made_ms = self._node, self._store.identity.created_ms
         while True:
-            self._news.clear()
+            self._report_changed.clear()
             reports = {**self._reports, node.id: Report(state, made_ms)}
             insist = random.random() < _INSIST_CHANCE  # noqa: S311  (breaks ties)
             after = step(node.id, reports, len(self._voters), self._propose, insist=insist)
@@ -148,15 +148,15 @@ class FirstStart:
                 save_timeline(self._store.kv, after)
                 state = self._network.timeline = after
                 continue
-            self._judge_begun(made_ms)
-            await self._news.wait()
+            self._check_earlier_timelines(made_ms)
+            await self._report_changed.wait()
 
     def _propose(self, founders: Mapping[int, Report]) -> Timeline:
         index, term = self._applier.index, self._node.raft.term
         return new_timeline(os.urandom(16).hex(), index, term, now_ms(), founders)
 
-    def _judge_begun(self, made_ms: int) -> None:
-        """Say why this node joins no timeline that others have begun; raise if it never can."""
+    def _check_earlier_timelines(self, made_ms: int) -> None:
+        """Report peers on an earlier restore's timeline; raise if this node can never join."""
         node_id, replaced = self._node.id, 0
         for peer_id, report in self._reports.items():
             if report.state.begun:
@@ -194,7 +194,7 @@ class FirstStart:
         self._network.timeline_begun(timeline.founders)
 
     def _admit_earlier_releases(self, timeline: Timeline) -> None:
-        """Undo `raftd.storage.timeline.bar_earlier_releases`, also after a crash at this point."""
+        """Undo `raftd.storage.timeline.bar_earlier_releases`. Repeated at start, for crashes."""
         store = self._store
         identity = store.identity.encode()
         if store.last_index() == timeline.index and store.kv.side_read(SIDE_IDENTITY) != identity:

@@ -1,1 +1,1 @@
-"""What is on disk: a key-value store, the log on it, and whose data it is."""
+"""Data on disk: the key-value store, the Raft log in it, and the node's identity."""

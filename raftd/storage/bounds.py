@@ -1,10 +1,12 @@
-"""Detects a store that has lost data, by a record beside the database of how far it had come.
+"""Detects lost data by recording the store's progress in a file beside the database.
 
-A database that lost its write-ahead log, or was replaced by an older copy, opens without an error,
-and its node could vote twice. A store behind its bounds is refused. The bounds contain only what
-never decreases (term, vote, commit index, number of writes) and are raised only after it is
-durable: at once for terms and votes, every ``BOUNDS_EVERY`` entries and at a clean stop for the
-rest. A missing write-ahead log is noticed in between too, by the number of its newest file.
+A database that has lost its write-ahead log, or was replaced by an older copy, opens without an
+error, and its node could vote twice. So a store that is behind its recorded bounds is refused.
+
+The bounds are values that never decrease (term, vote, commit index, number of writes), and are
+raised only after the value is durable: immediately for terms and votes, otherwise every
+``BOUNDS_EVERY`` entries and at a clean stop. In between, the number of the newest WAL file still
+reveals a missing WAL.
 """
 
 from dataclasses import asdict, dataclass
@@ -26,7 +28,7 @@ _NAMES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How far a store had come, as written beside it."""
+    """The minimum progress that a store must show when it is opened."""
 
     term: int = 0
     vote: int = 0
@@ -37,7 +39,7 @@ class Bounds:
 
 
 def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
-    """Return what was recorded beside the store; IdentityError if the store holds less."""
+    """Return the recorded bounds; raise IdentityError if ``found`` is behind them."""
     data = kv.side_read(SIDE_BOUNDS)
     if data is None:
         raise MissingMeta(
@@ -57,7 +59,7 @@ def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
     if bounds.vote and bounds.term == found.term and bounds.vote != found.vote:
         lost.append(f"vote {found.vote} in term {bounds.term}, was {bounds.vote}")
     if lost:
-        raise _lost("bounds.json recorded", lost)
+        raise _data_lost("bounds.json recorded", lost)
     return bounds
 
 
@@ -81,12 +83,12 @@ def check_wal_position(found: Position, recorded: Position, synced: int) -> None
         if getattr(found, field) < getattr(recorded, field)
     ]
     if lost:
-        raise _lost("bounds.json recorded", lost)
+        raise _data_lost("bounds.json recorded", lost)
     if found.sequence < synced:
-        raise _lost("it had synced", [f"{_NAMES['sequence']} {found.sequence}, was {synced}"])
+        raise _data_lost("it had synced", [f"{_NAMES['sequence']} {found.sequence}, was {synced}"])
 
 
-def _lost(than: str, lost: list[str]) -> IdentityError:
+def _data_lost(than: str, lost: list[str]) -> IdentityError:
     return IdentityError(
         f"the store holds less than {than} ({'; '.join(lost)}): its write-ahead log was lost or an"
         " older copy was put back; acknowledged entries and votes may be gone, so this node must"
@@ -95,5 +97,5 @@ def _lost(than: str, lost: list[str]) -> IdentityError:
 
 
 def save_bounds(kv: KeyValueStore, bounds: Bounds) -> None:
-    """Record how far the store has come. Blocks."""
+    """Write the bounds durably. Blocks."""
     kv.side_write(SIDE_BOUNDS, encode_json(asdict(bounds)))

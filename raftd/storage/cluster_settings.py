@@ -1,8 +1,7 @@
-"""ClusterSettings that are part of the replicated state: every member must apply them alike.
+"""Cluster-wide settings, which are part of the replicated state.
 
-What decides which entries, keys or results are forgotten decides what a later command answers. Such
-numbers cannot come from one node's flags; they are changed by a control entry, and all members
-switch at the same index.
+Retention limits affect the results of later commands, so they cannot come from each node's own
+options. A control entry changes them, and all members switch at the same index.
 """
 
 import json
@@ -18,20 +17,19 @@ CLUSTER_VERSION_MAX: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """Bounds of what the cluster remembers. 0 means no bound, except for ``sessions_max``."""
+    """Retention limits and other replicated settings. 0 is no limit, except in ``sessions_max``."""
 
-    # Client keys remembered, 1 or more; older ones are removed, but none at once.
+    # Number of idempotency keys kept, at least 1. Very recent keys are kept beyond this number.
     sessions_max: int = 100_000
-    session_ttl_ms: int = 24 * 3600 * 1000  # Age in log time after which a client key is forgotten.
-    # How much the state machine keeps for readers that follow: applied entries of ``log``,
-    # watchable changes of ``kv``.
+    # Lifetime of an idempotency key, by the cluster's clock.
+    session_ttl_ms: int = 24 * 3600 * 1000
+    # Limits of the history kept for readers: applied entries of ``log``, and changes of ``kv``.
     history_count: int = 100_000
     history_bytes: int = 256 * MIB
     history_age_ms: int = 0
-    # The change of membership that every leader carries out until it is complete: an encoded
-    # ``PlanChange`` in hexadecimal; empty: there is none.
+    # The membership change in progress, as a hex-encoded ``PlanChange``; empty if there is none.
     planned_change: str = ""
-    # Decides what entries may contain and how they are applied; it only rises.
+    # Determines what entries may contain and how they are applied. It never decreases.
     cluster_version: int = 1
 
     def __post_init__(self) -> None:
@@ -56,7 +54,7 @@ class ClusterSettings:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterSettings":
-        """Return what ``encode`` was called on; CorruptionError if it is damaged, or newer."""
+        """Parse stored settings; raise CorruptionError if they are damaged or too new."""
         try:
             return replace(cls(), **json.loads(data))
         except UNREADABLE as error:

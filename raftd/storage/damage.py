@@ -1,7 +1,7 @@
-"""Tells damage from I/O errors, and keeps the verdict that a data directory is damaged.
+"""Distinguishes corruption from I/O errors, and marks a data directory as damaged.
 
-A damaged block is found only when it is read. Without the verdict, a supervisor would restart the
-node, and it would vote and count as healthy until it read that block again.
+A damaged block is noticed only when it is read. Without the marker, a supervisor would restart the
+node, which would vote and count as healthy until it read that block again.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ from typing import Final
 from raftd.storage.data_dir import sync_dir, write_file
 from raftd.storage.kvstore import ADD_AGAIN, UNREADABLE, CorruptionError
 
-_VERDICT: Final = "damaged"
+_MARKER: Final = "damaged"
 
 _SYSTEM_ERRORS: Final = tuple(
     os.strerror(number) for number in errno.errorcode if number != errno.ENOENT
@@ -23,7 +23,7 @@ _SYSTEM_ERRORS: Final = tuple(
 
 
 def is_io_error(message: str) -> bool:
-    """Return whether a message of RocksDB says that the system refused a call.
+    """Return whether a RocksDB error message reports a failed system call.
 
     RocksDB wraps some of these in "Corruption". A missing file is damage, not an I/O error.
     """
@@ -31,32 +31,32 @@ def is_io_error(message: str) -> bool:
     if start < 0:
         return False
     cause = message[start:]
-    if any(f": {words}" in cause for words in _SYSTEM_ERRORS):
+    if any(f": {text}" in cause for text in _SYSTEM_ERRORS):
         return True
     return start == 0 and os.strerror(errno.ENOENT) not in cause
 
 
 def is_damage(message: str) -> bool:
-    """Return whether a message of RocksDB about an open database reports changed or lost bytes."""
+    """Return whether an error message from an open RocksDB reports corrupted or missing data."""
     return message.startswith(("Corruption", "IO error")) and not is_io_error(message)
 
 
 def record_damage(data_dir: Path, what: str) -> None:
-    """Keep a node from starting on ``data_dir`` until `clear_damage`. The first verdict stays.
+    """Block starts on ``data_dir`` until `clear_damage`. An existing marker is kept.
 
-    Never raises: the disk may accept no write, and the caller has the damage to report.
+    Never raises: the disk may refuse all writes, and the caller must still report the damage.
     """
     found_at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime())
     with contextlib.suppress(OSError):
         if not _path(data_dir).exists():
             try:
-                write_file(data_dir, _VERDICT, json.dumps({"what": what, "at": found_at}).encode())
+                write_file(data_dir, _MARKER, json.dumps({"what": what, "at": found_at}).encode())
             except OSError:
                 _path(data_dir).touch(0o600)  # A full disk may still accept an empty file.
 
 
 def record_failure(data_dir: Path, error: BaseException | None) -> None:
-    """Record the damage that made a node fail, if that was the cause."""
+    """Mark the directory as damaged if ``error`` was caused by corruption."""
     while error is not None and not isinstance(error, CorruptionError):
         error = error.__cause__
     if error is not None:
@@ -64,10 +64,10 @@ def record_failure(data_dir: Path, error: BaseException | None) -> None:
 
 
 def recorded_damage(data_dir: Path) -> str:
-    """Return when and where damage was found; empty if there is no verdict."""
+    """Return when and where damage was found; empty if there is no marker."""
     try:
-        verdict = json.loads(_path(data_dir).read_bytes())
-        return f"{verdict['at']}: {verdict['what']}"
+        marker = json.loads(_path(data_dir).read_bytes())
+        return f"{marker['at']}: {marker['what']}"
     except FileNotFoundError:
         return ""
     except UNREADABLE:
@@ -75,7 +75,7 @@ def recorded_damage(data_dir: Path) -> str:
 
 
 def refuse_damaged(data_dir: Path) -> None:
-    """Raise CorruptionError if there is a verdict."""
+    """Raise CorruptionError if the directory is marked as damaged."""
     if found := recorded_damage(data_dir):
         raise CorruptionError(
             f"the data in {data_dir} was found damaged ({found})",
@@ -85,10 +85,10 @@ def refuse_damaged(data_dir: Path) -> None:
 
 
 def clear_damage(data_dir: Path) -> None:
-    """Remove the verdict, after all data was read without an error."""
+    """Remove the marker, after all data has been read without an error."""
     _path(data_dir).unlink(missing_ok=True)
     sync_dir(data_dir)
 
 
 def _path(data_dir: Path) -> Path:
-    return data_dir / f"{_VERDICT}.json"
+    return data_dir / f"{_MARKER}.json"

@@ -1,4 +1,4 @@
-"""A node's data directory: who may use it, and the small files beside the database."""
+"""A node's data directory: its lock, its permissions, and the small files beside the database."""
 
 import contextlib
 import errno
@@ -18,9 +18,9 @@ INITIALIZING: Final = "initializing"
 
 
 class DirectoryLock:
-    """The exclusive use of a data directory: an flock on its file LOCK, which names the holder.
+    """An exclusive flock on a data directory's LOCK file, which contains the holder's pid.
 
-    RocksDB has a lock of its own, but its error does not say who holds it.
+    RocksDB has its own lock, but its error does not name the holder.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -37,17 +37,17 @@ class DirectoryLock:
             pid = int(holder) if holder.isdigit() else None
             raise LockedError(str(data_dir), pid) from None
         _HELD.add(self)
-        # The name is only for messages; on a full disk the lock must work without it.
+        # The pid is only for error messages. On a full disk the lock must work without it.
         with contextlib.suppress(OSError):
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
-        """Let the directory go. The file stays: removing it would let two holders in."""
+        """Release the lock. The file stays, because deleting it could admit two holders."""
         if self._fd >= 0:
             with contextlib.suppress(OSError):
                 os.ftruncate(self._fd, 0)
-            # A child that was just forked may still have the descriptor.
+            # Unlock explicitly: a child that was just forked may still share the descriptor.
             fcntl.flock(self._fd, fcntl.LOCK_UN)
             self._close()
 
@@ -70,10 +70,10 @@ os.register_at_fork(after_in_child=_forget_locks)
 
 
 def check_data_dir(data_dir: Path) -> None:
-    """Make sure that no other user can change a data directory.
+    """Raise DataDirError unless the directory is usable and safe from other users.
 
-    Modes that are too wide are corrected: Kubernetes widens them at each mount of a volume with
-    fsGroup.
+    A mode that is too permissive is corrected, because Kubernetes widens it whenever it mounts a
+    volume with fsGroup.
     """
     try:
         found = os.stat(data_dir)
@@ -111,10 +111,10 @@ def check_data_dir(data_dir: Path) -> None:
 
 
 def is_initialized(data_dir: Path) -> bool:
-    """Return whether a node's store was made here: a restart must open it, not create it.
+    """Return whether the directory has a store, which must be opened rather than created.
 
-    An unfinished creation counts as none. Any other trace of a store counts as one, so that a
-    damaged store is opened, and refused with its reason, instead of being made again.
+    An unfinished creation does not count. Any other trace of a store does, so that a damaged store
+    is reported instead of being overwritten.
     """
     if (data_dir / f"{INITIALIZING}.json").exists():
         return False
@@ -136,7 +136,7 @@ def write_file(directory: Path, name: str, data: bytes) -> None:
 
 
 def sync_dir(directory: Path) -> None:
-    """Make durable which files are in ``directory``."""
+    """Fsync a directory, making file creations, renames and deletions durable."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

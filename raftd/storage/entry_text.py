@@ -1,4 +1,4 @@
-"""Entries of the log as clients read them: what each is, who proposed it, what it does."""
+"""Describes log entries for clients: their type, their origin and their effect."""
 
 from collections.abc import Iterable
 
@@ -13,11 +13,11 @@ from raftwire.proto.admin_pb2 import LogEntry, MemberChangeRequest
 
 
 def describe(entry: Entry) -> LogEntry:
-    """Return an entry as clients read it."""
+    """Convert a Raft entry to the LogEntry that clients see."""
     shown = LogEntry(index=entry.index, term=entry.term)
     if entry.entry_type:
         shown.type = "conf"
-        shown.description = _conf_words(entry, shown)
+        shown.description = _describe_conf_change(entry, shown)
         return shown
     try:
         origin = unpack_origin(entry.context)
@@ -32,14 +32,14 @@ def describe(entry: Entry) -> LogEntry:
     if origin.kind == CONTROL and entry.sync_log:  # See `raftd.legacy`.
         shown.type, shown.description = "control", "control entry of release 8f384db"
     elif origin.kind == CONTROL:
-        shown.type, shown.description = "control", _control_words(entry.data)
+        shown.type, shown.description = "control", _describe_control(entry.data)
     else:
         shown.type, shown.data, shown.key = "normal", entry.data, origin.key
         shown.state_machine = origin.machine
     return shown
 
 
-def _conf_words(entry: Entry, shown: LogEntry) -> str:
+def _describe_conf_change(entry: Entry, shown: LogEntry) -> str:
     try:
         change = parse_conf_change(entry)
     except CodecError as error:
@@ -57,31 +57,31 @@ def _conf_words(entry: Entry, shown: LogEntry) -> str:
             for single in change.changes
         ]
         return ", ".join(parts) or "leave joint"
-    words = ConfChangeType.Name(change.change_type)
+    text = ConfChangeType.Name(change.change_type)
     if change.HasField("configuration"):
         target = change.configuration
-        words += f" voters {ids_in_words(target.voters)}"
+        text += f" voters {ids_in_words(target.voters)}"
         if target.learners:
-            words += f" learners {ids_in_words(target.learners)}"
+            text += f" learners {ids_in_words(target.learners)}"
         if change.hold:
-            words += " and hold"
+            text += " and hold"
     elif change.node_id:
-        words += f" {change.node_id}"
+        text += f" {change.node_id}"
     try:
         _, addresses = unpack_conf_context(change.context)
     except MessageError:
         addresses = {}
     if addresses:
-        words += "; " + ", ".join(f"{node_id}={addr}" for node_id, addr in addresses.items())
-    return words
+        text += "; " + ", ".join(f"{node_id}={addr}" for node_id, addr in addresses.items())
+    return text
 
 
 def ids_in_words(ids: Iterable[int]) -> str:
-    """Return ids as the command line takes them."""
+    """Format ids as on the command line: ``1,2,3``."""
     return ",".join(map(str, sorted(ids)))
 
 
-def _control_words(data: bytes) -> str:
+def _describe_control(data: bytes) -> str:
     try:
         command = ControlCommand.FromString(data)
     except DecodeError:
@@ -94,11 +94,11 @@ def _control_words(data: bytes) -> str:
     if kind == "set_version":
         return f"set_version {command.set_version.version}"
     if kind == "plan_change":
-        return f"plan_change {_planned(command.plan_change.request)}"
+        return f"plan_change {_describe_plan(command.plan_change.request)}"
     return kind or "nothing"
 
 
-def _planned(request: bytes) -> str:
+def _describe_plan(request: bytes) -> str:
     if not request:
         return "given up"
     change = MemberChangeRequest.FromString(request)

@@ -1,4 +1,4 @@
-"""Whose store a data directory is, and why a node may refuse to start from one."""
+"""The identity of a data directory, and the errors that keep a node from starting on one."""
 
 import hashlib
 import json
@@ -15,16 +15,17 @@ _META: Final = ColumnFamily.META
 SIDE_IDENTITY: Final = "identity"
 
 FORMAT: Final = 2
-"""The highest format of a data directory that this code reads. A directory has the format that its
-cluster version needs, so that a node can go back to an earlier release until that is raised."""
+"""The highest data format that this code reads. A directory only gets the format that its cluster
+version needs, so a node can be rolled back to an earlier release until that version is raised.
+"""
 
 
 class IdentityError(Exception):
-    """The store is not one that this node may start from: it refuses before it does anything."""
+    """The node must not start on this store. Raised before anything is changed."""
 
 
 class NotInitialized(IdentityError):
-    """No node was made in this store."""
+    """The store has not been initialized for a node."""
 
 
 class WrongStateMachine(IdentityError):
@@ -32,21 +33,21 @@ class WrongStateMachine(IdentityError):
 
 
 class LaterFormat(IdentityError):
-    """A later release wrote the store; it is not damaged."""
+    """A later release wrote the store. It is not damaged."""
 
 
 class MissingMeta(IdentityError):
-    """The records that say whose store this is are gone."""
+    """The store's identity or other required metadata is missing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose store it is."""
+    """The cluster and the node that a store belongs to."""
 
-    cluster_id: bytes  # 16 random bytes, made with the cluster.
-    node_id: int  # 1 to 2^53-1; never given to another store of the same cluster.
+    cluster_id: bytes  # 16 bytes, fixed when the cluster is created.
+    node_id: int  # 1 to 2^53-1; never reused within a cluster.
     state_machine: str  # Registered name of the cluster's state machine.
-    created_ms: int = 0  # When the store was made, milliseconds since 1970; for people.
+    created_ms: int = 0  # Unix time in milliseconds; peers use it to notice a replaced store.
     format: int = 1  # Version of the layout.
 
     def __post_init__(self) -> None:
@@ -61,7 +62,7 @@ class Identity:
 
     @classmethod
     def decode(cls, data: bytes, what: str) -> "Identity":
-        """Return what ``encode`` was called on; LaterFormat if its format is above ``FORMAT``."""
+        """Parse an identity; raise LaterFormat if its format is above ``FORMAT``."""
         refuse_later_format(data, what)
         found = decode_json(data, what)
         try:
@@ -71,9 +72,9 @@ class Identity:
 
 
 def refuse_later_format(identity: bytes, what: str) -> None:
-    """Raise LaterFormat if an encoded identity names a format above ``FORMAT``.
+    """Raise LaterFormat if an encoded identity has a format above ``FORMAT``.
 
-    Nothing else is looked at, not even the checksum: a later release may have changed all of it.
+    Nothing else is checked, not even the checksum: a later release may have changed any of it.
     """
     try:
         form = json.loads(identity)["format"]
@@ -89,7 +90,7 @@ def refuse_later_format(identity: bytes, what: str) -> None:
 def expect(
     identity: Identity, node_id: int | None = None, state_machine: str | None = None
 ) -> None:
-    """Refuse (IdentityError) a store that is not what its node was started as; None: any."""
+    """Raise IdentityError if the store has another node id or state machine. None matches any."""
     if node_id is not None and identity.node_id != node_id:
         raise IdentityError(
             f"this store belongs to node {identity.node_id}, but the node was started with id"
@@ -105,15 +106,15 @@ def expect(
 
 
 def load_identity(kv: KeyValueStore) -> Identity:
-    """Return whose store it is; IdentityError if file or record is missing, or they differ."""
-    side = kv.side_read(SIDE_IDENTITY)
+    """Return a store's identity; raise IdentityError if its file and its record do not agree."""
+    file_data = kv.side_read(SIDE_IDENTITY)
     sealed = kv.get(_META, keys.IDENTITY)
-    if side is None and sealed is None:
+    if file_data is None and sealed is None:
         raise NotInitialized(
             "no node was made in this store; there is nothing to start; bootstrap a cluster or"
             " join one"
         )
-    if side is None:
+    if file_data is None:
         raise MissingMeta(
             "the file identity.json is gone though the database holds a node; someone"
             " removed it or copied the database alone, so the other guards may be gone too;"
@@ -126,24 +127,24 @@ def load_identity(kv: KeyValueStore) -> Identity:
             " lost and with them votes and entries; remove the node from its cluster and add it"
             " again under a new id"
         )
-    identity = Identity.decode(side, "identity.json")
-    inner = Identity.decode(keys.unseal(sealed, "the identity record"), "the identity record")
-    if inner.cluster_id != identity.cluster_id:
+    identity = Identity.decode(file_data, "identity.json")
+    stored = Identity.decode(keys.unseal(sealed, "the identity record"), "the identity record")
+    if stored.cluster_id != identity.cluster_id:
         raise IdentityError(
             f"identity.json names cluster {identity.cluster_id.hex()}, the database beside it"
-            f" cluster {inner.cluster_id.hex()}; two data directories were mixed; put the right"
+            f" cluster {stored.cluster_id.hex()}; two data directories were mixed; put the right"
             " files back"
         )
-    if inner.node_id != identity.node_id:
+    if stored.node_id != identity.node_id:
         raise IdentityError(
             f"identity.json names node {identity.node_id}, the database beside it node"
-            f" {inner.node_id}; two data directories were mixed; put the right files back"
+            f" {stored.node_id}; two data directories were mixed; put the right files back"
         )
-    return inner
+    return stored
 
 
 def encode_json(values: Mapping[str, object]) -> bytes:
-    """Return one line of JSON that carries its own checksum under ``crc32``."""
+    """Encode ``values`` as one line of JSON, with a checksum in the field ``crc32``."""
     body = json.dumps(values, sort_keys=True)
     return (
         json.dumps({**values, "crc32": zlib.crc32(body.encode())}, sort_keys=True).encode() + b"\n"
@@ -151,7 +152,7 @@ def encode_json(values: Mapping[str, object]) -> bytes:
 
 
 def decode_json(data: bytes, what: str) -> dict[str, Any]:
-    """Return what ``encode_json`` was given; CorruptionError, naming ``what``, if it changed."""
+    """Parse the output of `encode_json`; raise CorruptionError, naming ``what``, if damaged."""
     try:
         values = json.loads(data)
         crc = values.pop("crc32")
@@ -165,10 +166,9 @@ def decode_json(data: bytes, what: str) -> dict[str, Any]:
 
 
 def check_token(kv: KeyValueStore, token: str) -> None:
-    """Refuse a store that was started with another token before; remember the first one.
+    """Store the first cluster token, and raise IdentityError if a later one differs.
 
-    An empty token is not compared. What is written is not flushed: what a crash loses is written
-    again.
+    An empty token is not compared. The write is not synced: after a crash it is simply repeated.
     """
     if not token:
         return
@@ -186,7 +186,7 @@ def check_token(kv: KeyValueStore, token: str) -> None:
 
 
 class KnownData:
-    """What this node remembers of the others' disks; CorruptionError if that is damaged."""
+    """The creation time of each peer's data, by which a peer that lost its disk is recognized."""
 
     def __init__(self, kv: KeyValueStore) -> None:
         self._kv = kv
@@ -199,14 +199,14 @@ class KnownData:
 
     @property
     def made(self) -> Mapping[int, int]:
-        """When the data of each id was made, milliseconds since 1970; grows as members are met."""
+        """Creation times by node id, as Unix time in milliseconds."""
         return self._made
 
     def note(self, node_id: int, made_ms: int) -> None:
-        """Remember a member's data, unless something is remembered of it already. Blocks.
+        """Record a member's data when it is first seen. Blocks.
 
-        It is durable before anything that the member says counts: else it could lose its disk, and
-        this node its memory of it, and the member's promises would be forgotten.
+        This must be durable before the member's messages count. Otherwise the member could lose its
+        disk and this node the record, and the member's votes would be forgotten unnoticed.
         """
         if not made_ms or node_id in self._made:
             return

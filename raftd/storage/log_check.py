@@ -1,4 +1,4 @@
-"""Checking a whole log: for commands on the data of a stopped node."""
+"""Checks a whole log, for the offline commands."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from raftd.storage.records import decode_entry
 
 @dataclass(slots=True)
 class CheckReport:
-    """What ``LogStore.check`` found."""
+    """The result of `check_log`."""
 
     first_index: int = 0
     last_index: int = 0
@@ -24,10 +24,9 @@ class CheckReport:
 
 
 def check_log(store: LogStore, progress: Callable[[int], None] | None = None) -> CheckReport:
-    """Read the whole log and check it: checksums, continuity, terms, and the records about it.
+    """Read the whole log and check its checksums, continuity, terms and metadata.
 
-    Takes time in proportion to the log and constant memory; ``progress`` is called with every
-    10,000th index.
+    Uses constant memory. ``progress`` is called with every 10,000th index.
     """
     report = CheckReport(
         first_index=store.first_index(),

@@ -1,4 +1,4 @@
-"""Reads what is left of a damaged RocksDB database. All work is done on a copy."""
+"""Reads the intact parts of a damaged RocksDB database. All work is done on a copy."""
 
 import errno
 import os
@@ -22,27 +22,27 @@ _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
 _KEY_MARGIN: Final = 32
-"""Bytes beyond the last intact key that are searched for the next one."""
+"""Bytes added to the key width when searching for the next readable key."""
 
 
 @dataclass(slots=True)
 class Hole:
-    """A range of keys that a damaged block covers; None: it has no end."""
+    """The key range of a damaged block. ``before`` is None if the range has no upper bound."""
 
     family: ColumnFamily
     after: bytes
     before: bytes | None
-    # Keys in it that other tables have too, so that their names are known but not their values.
+    # Lost keys whose names are known, because other tables contain them too.
     named: list[bytes] = field(default_factory=list)
 
 
 class DamagedStore:
-    """A copy of a database in the empty folder ``work``, opened as far as that is possible.
+    """A copy of a database in the empty directory ``work``, opened as far as possible.
 
     Attributes:
-        repaired: Damage that was undone without loss, in sentences.
-        lost: Loss that is not confined to a range of keys, in sentences.
-        holes: The ranges that `scan` has passed over.
+        repaired: Descriptions of damage that was repaired without loss.
+        lost: Descriptions of losses that are not confined to a key range.
+        holes: The ranges that `scan` has skipped.
     """
 
     def __init__(self, data_dir: Path, work: Path, progress: Callable[[int], None]) -> None:
@@ -55,7 +55,7 @@ class DamagedStore:
         self._damaged_tables: set[str] = set()
         _copy_database(data_dir / DB_DIR, self._copy / DB_DIR, progress)
         try:
-            self._mend_wal(synced_sequence(data_dir))
+            self._repair_wal(synced_sequence(data_dir))
             self._kv = RocksStore.open_read_only(self._copy)
         except CorruptionError as error:
             cause = str(error.__cause__ or error.what).replace(f"{self._copy}/", "")
@@ -66,8 +66,8 @@ class DamagedStore:
             )
             self._kv = _rebuild(self._copy)
 
-    def _mend_wal(self, synced: int) -> None:
-        """Undo flipped bits, and cut the WAL where it cannot be read."""
+    def _repair_wal(self, synced: int) -> None:
+        """Repair flipped bits, and truncate the WAL at its first unreadable record."""
         db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy)
         sequence, tail = wal.inspect(db_path, manifest, 0)
         while tail is not None and tail.flipped is not None and len(self.repaired) < _FLIPS_MAX:
@@ -114,8 +114,8 @@ class DamagedStore:
     def _next_readable(self, family: ColumnFamily, start: bytes, end: bytes) -> bytes:
         """Return the lowest position after ``start`` at which a seek succeeds, or ``end``.
 
-        An iterator cannot step over a damaged block. So keys are taken as numbers, and the distance
-        is doubled until a seek succeeds, then halved.
+        An iterator cannot step over a damaged block. So this treats keys as numbers, doubles the
+        distance until a seek succeeds, and then bisects.
         """
         width = max(len(start), len(end)) + _KEY_MARGIN
         bad, limit = (int.from_bytes(key.ljust(width, b"\x00")) for key in (start, end))
@@ -140,10 +140,11 @@ class DamagedStore:
     def _from_other_tables(
         self, hole: Hole, start: bytes, end: bytes
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs of a hole that do not depend on the damaged block.
+        """Yield the pairs in a hole that do not depend on the damaged block.
 
-        One block of a small table may span most keys. A lookup avoids it if a newer table has the
-        key, or its filter excludes the key; the names come from a database without that table.
+        One block of a small table may span most keys. A lookup avoids that block if a newer table
+        has the key, or if the table's filter excludes it. The candidate keys come from a copy of
+        the database without the damaged table.
         """
         for key in self._keys_without_damaged_tables(hole.family, start, end):
             try:
@@ -176,11 +177,11 @@ class DamagedStore:
 
 
 def _rebuild(data_dir: Path) -> RocksStore:
-    """Have RocksDB make a new list of tables from the files that it can read; open the result."""
+    """Let RocksDB rebuild its manifest from the readable files, and open the result."""
     db_path = str(data_dir / DB_DIR)
     try:
         rocksdict.Rdict.repair(db_path, options_for(None, create=True))
-        # A family of which no table is left is missing from the new list.
+        # Recreate column families that have no table left: the new manifest lacks them.
         families = {family.name.lower(): options_for(family) for family in ColumnFamily}
         rocksdict.Rdict(db_path, options_for(None, create=True), column_families=families).close()
     except Exception as error:
@@ -216,7 +217,7 @@ def _read(fd: int, offset: int, size: int) -> bytes:
 
 
 def _link_table(source: str, target: str) -> None:
-    """Share a table, which RocksDB never changes; copy any other file."""
+    """Hard-link a table, which RocksDB never modifies; copy any other file."""
     (os.link if source.endswith(".sst") else shutil.copyfile)(source, target)
 
 

@@ -1,8 +1,8 @@
-"""The sequence number of the last write that was synced, in a file beside the database.
+"""The sequence number of the last synced write, kept in a file beside the database.
 
-It tells acknowledged records of the WAL from a torn tail. It is written after each sync and is not
-synced itself, so it is never too high: exact after a crash of the process, and as old as the
-kernel's last writeback after a power loss.
+It distinguishes acknowledged WAL records from a torn tail. It is written after each sync but not
+synced itself, so it is never too high: exact after a process crash, and as old as the kernel's last
+writeback after a power loss.
 """
 
 import ctypes
@@ -17,8 +17,8 @@ from raftd.storage.kvstore import CorruptionError
 
 SYNC_MARK_FILE: Final = "synced"
 
-# os.pwrite releases the GIL. The flush thread would then wait for it a second time before it can
-# report its flush, for up to 5 ms.
+# os.pwrite releases the GIL, so the flush thread would wait up to 5 ms to reacquire it before it
+# could report its flush. PyDLL keeps the GIL.
 _pwrite = ctypes.PyDLL(None).pwrite
 _pwrite.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_long)
 _pwrite.restype = ctypes.c_ssize_t
@@ -60,9 +60,9 @@ class SyncMark:
 
 
 def _database_id(data_dir: Path) -> int:
-    """Return a number that changes when the database is created again.
+    """Return a number that changes when the database is recreated.
 
-    Earlier releases do that without removing the mark.
+    Earlier releases recreate it without removing the mark.
     """
     try:
         return zlib.crc32((data_dir / DB_DIR / "IDENTITY").read_bytes())

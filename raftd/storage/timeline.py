@@ -17,10 +17,10 @@ from raftwire.limits import NUMBER_MAX
 
 _KEY: Final = b"timeline"
 _FIRST_FORMAT: Final = 2
-"""The first data format whose readers know timelines."""
+"""The first data format that supports timelines."""
 
 Ballot = tuple[int, int]
-"""A round, and the node that leads it."""
+"""A Paxos ballot: the round, and the node that leads it."""
 
 NO_BALLOT: Final[Ballot] = (0, 0)
 
@@ -30,10 +30,10 @@ class Timeline:
     """One history of a restored or recovered cluster."""
 
     id: str  # 16 random bytes, hexadecimal.
-    index: int  # Its log continues after this index,
-    term: int  # and its elections after this term.
-    begun_ms: int  # Milliseconds since 1970.
-    # The members that agreed on it, each with the time when its data was made.
+    index: int  # Its log continues after this index.
+    term: int  # Its elections continue after this term.
+    begun_ms: int  # Unix time in milliseconds.
+    # The members that agreed on it, each with the creation time of its data.
     founders: tuple[tuple[int, int], ...]
 
     def __post_init__(self) -> None:
@@ -45,7 +45,7 @@ class Timeline:
 
 @dataclass(frozen=True, slots=True)
 class TimelineState:
-    """How far this node has come in the agreement on a timeline."""
+    """This node's state in the agreement on a timeline."""
 
     # Equal on nodes that were restored from the same file with the same options; hexadecimal.
     origin: str
@@ -61,7 +61,7 @@ class TimelineState:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Return what ``encode`` was called on; ValueError if it is not that."""
+        """Parse the output of ``encode``; raise ValueError if it is invalid."""
         try:
             values = json.loads(data)
             found = values["timeline"]
@@ -116,8 +116,8 @@ def save_timeline(kv: KeyValueStore, state: TimelineState) -> None:
 def bar_earlier_releases(kv: KeyValueStore, identity: Identity) -> None:
     """Write identity.json so that releases without timelines refuse the store.
 
-    They would run on pending data and repeat the numbers of the lost history. The node writes the
-    file again when its timeline has begun.
+    They would start on the pending data and reuse indexes of the lost history. The node rewrites
+    the file once its timeline has begun.
     """
     barred = replace(identity, format=max(identity.format, _FIRST_FORMAT))
     kv.side_write(SIDE_IDENTITY, barred.encode())

@@ -1,8 +1,8 @@
-"""Reads RocksDB's write-ahead log (WAL), to tell a torn tail from damage.
+"""Parses RocksDB's write-ahead log (WAL), to distinguish a torn tail from damage.
 
-No recovery mode of RocksDB does that. The strict ones refuse a record whose last pages a power loss
-has left as zeros, and take a record with a damaged length for the end of the file. The others drop
-acknowledged records without an error.
+None of RocksDB's recovery modes does that. The strict ones refuse a record whose last pages are
+zeros after a power loss, and mistake a record with a damaged length for the end of the file. The
+others silently drop acknowledged records.
 
 A WAL file is a series of 32 KiB blocks. A batch is stored in one or more fragments, none of which
 crosses a block: CRC-32C, length, type, payload. A batch starts with its first sequence number and
@@ -28,7 +28,7 @@ _TYPE_AT: Final = 6
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 
 _BATCH_START: Final = re.compile(rb"(?=.{6}[\x01\x02].{6}\x00\x00)", re.DOTALL)
-"""Where a batch may start: the type is FULL or FIRST, and the sequence number is below 2^48."""
+"""Matches a possible start of a batch: type FULL or FIRST, and a sequence number below 2^48."""
 
 _WRITES_MAX: Final = 2**26
 """More writes than all WAL files of a store can hold."""
@@ -50,8 +50,8 @@ class Tail:
     file: Path
     offset: int
     later_files: tuple[Path, ...]
-    size: int  # In bytes, with the later files.
-    damage: str  # Why a power loss cannot have caused it; empty if it can.
+    size: int  # In bytes, including the later files.
+    damage: str  # Why this cannot be a torn write; empty if it can be one.
     flipped: Bit | None = None  # The bit that makes the batch readable again, if there is one.
 
     def drop(self) -> None:
@@ -72,16 +72,16 @@ class Contents(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The facts about the WAL in RocksDB's list of files."""
+    """Information about the WAL from RocksDB's manifest."""
 
     first_file: int  # WAL files with lower numbers are obsolete.
-    sequence: int  # The last sequence number when the list last changed.
+    sequence: int  # The last sequence number at the manifest's last change.
     # The number of the newest table that a flush wrote. A flush syncs all closed WAL files first.
     newest_flush: int
 
 
 class _Unreadable(Exception):
-    """The fragment at ``offset`` is cut short, out of place, or does not match its checksum."""
+    """The fragment at ``offset`` is truncated, out of order, or fails its checksum."""
 
     def __init__(self, offset: int) -> None:
         self.offset = offset
@@ -94,7 +94,7 @@ def wal_files(db_path: Path) -> list[Path]:
 
 
 def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
-    """Find the end of the readable WAL, and judge the bytes after it.
+    """Find the end of the readable WAL, and classify the bytes after it.
 
     Args:
         synced: Writes up to this sequence number are known to have been durable. RocksDB checks
@@ -120,12 +120,12 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
                 sequence, offset = first + count - 1, end
         except _Unreadable as error:
             complete = manifest.sequence if sequence is None else sequence
-            damage, flipped = _judge(data, error.offset, sequence, synced)
-            # The file that follows the incomplete one. Its own first record may well be torn.
-            closed_by = files[position + (not after_gap) :][:1] if sequence is not None else []
+            damage, flipped = _diagnose(data, error.offset, sequence, synced)
+            # The file after the incomplete one, if any. Its own first record may be torn.
+            successors = files[position + (not after_gap) :][:1] if sequence is not None else []
             if complete < synced:
                 damage = "it had been flushed to the disk"
-            elif any(int(later.stem) < manifest.newest_flush for later in closed_by):
+            elif any(int(later.stem) < manifest.newest_flush for later in successors):
                 damage = FLUSHED_LATER
             later_files = tuple(files[position + 1 :])
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)
@@ -157,10 +157,12 @@ def _read_batch(data: bytes, offset: int, *, verify: bool) -> tuple[int, int, in
         offset, expected = start + length, (_MIDDLE, _LAST)
 
 
-def _judge(data: bytes, offset: int, sequence: int | None, synced: int) -> tuple[str, Bit | None]:
-    """Return why the unreadable fragment at ``offset`` is not a torn write, and its flipped bit.
+def _diagnose(
+    data: bytes, offset: int, sequence: int | None, synced: int
+) -> tuple[str, Bit | None]:
+    """Return why an unreadable fragment cannot be a torn write, and its flipped bit if any.
 
-    A power loss cuts a file short and leaves sectors as zeros, in any order. It does not flip bits.
+    A power loss truncates a file or leaves sectors as zeros, in any order. It does not flip bits.
     """
     if offset + _FRAGMENT.size > len(data):
         return "", None
@@ -203,7 +205,7 @@ def _next_sequence(data: bytes, start: int, after: int | None) -> int | None:
 
 
 def _flipped_bit(data: bytes, offset: int, length: int) -> Bit | None:
-    """Return the one bit without whose change a fragment would match its checksum."""
+    """Return the single bit whose flip would make a fragment match its checksum, if any."""
     for bit in range(16):
         other = length ^ (1 << bit)
         if _fits(data, offset, other) and _matches(data, offset, other):
