@@ -6,23 +6,23 @@ hold exactly what a member holds that converts at entry 100.
 
 1. ``directory`` copies the database. State, history and idempotency keys get the current format
    (``convert``). Each entry of the log is marked as old, and keeps its mark when it is replicated.
-2. The converted state is *inherited*: beside its records lies a *ledger* of what the old rules
-   need and the current format lacks, such as the time of each change. Snapshots carry it along.
+2. The converted state is called *inherited*. It has extra records, the *ledger*, with data that
+   only the old rules need, such as the time of each change. Snapshots include the ledger.
 3. ``replay`` applies marked entries by the old rules, with the old results. So the rolling digest
    continues as if release 8f384db had applied them.
-4. The first entry of the first leader after the upgrade ends the inheritance, at the same index on
+4. The first entry of the first leader after the upgrade ends this phase, at the same index on
    every member: the ledger is removed, and the current rules apply from there on.
 
-layout.py     the stored forms of 8f384db
+layout.py     the storage formats of 8f384db
 messages.py   its commands and results of ``kv``
 history.py    the history of an inherited state
 sessions.py   its idempotency keys
 state.py      an inherited state as a whole
 kv.py         the old commands of ``kv``
-convert.py    old records to an inherited state
+convert.py    converting old records to an inherited state
 replay.py     applying marked entries
 directory.py  migrating a data directory, and reading one that is not migrated
 backup.py     restoring a backup
 
-The rules in these files are those of a release: changing one makes members differ.
+These files reproduce released behaviour. Changing it would make members diverge.
 """

@@ -1,4 +1,4 @@
-"""Restoring a backup of release 8f384db, or one made before the first election after an upgrade."""
+"""Restores a backup of release 8f384db, or one taken between an upgrade and the next election."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,14 +16,14 @@ def make_current(
     epoch: int,
     report: Callable[[Progress], None] = lambda progress: None,
 ) -> tuple[SnapshotHeader, int]:
-    """Give the records of any backup the current format. Blocks.
+    """Convert the records of any backup to the current format. Blocks.
 
     Args:
         kv: A new store, into which the backup's records were loaded under ``epoch``.
         report: Called after each step of a conversion.
 
     Returns:
-        The header that describes the records now, and the epoch under which they are.
+        The updated header, and the epoch that now holds the records.
     """
     settings, old_time_ms = upgraded(header.settings), header.log_time_ms
     if old_time_ms is not None:

@@ -1,4 +1,4 @@
-"""Converting the records of release 8f384db into an inherited state, in steps of bounded size."""
+"""Converts the records of release 8f384db to an inherited state, in steps of bounded size."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
@@ -13,13 +13,13 @@ from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore
 
 STEP_BYTES: Final = 512 * 1024
 RECORD_BYTES: Final = 128
-"""Bytes converted in one step, and what each record counts beside its own."""
+"""Bytes converted per step, and the overhead counted for each record."""
 
 _STATE: Final = ColumnFamily.STATE
 
 
 class Progress(NamedTuple):
-    """How many records of a part of the data are converted; ``total`` is 0 if it is not known."""
+    """Number of converted records in one part of the data. ``total`` is 0 if unknown."""
 
     part: str
     done: int
@@ -52,7 +52,7 @@ class Conversion:
         yield from self._in_steps("key ages", self._sessions(keys.SESSION_BY_AGE), count)
 
     def _in_steps(self, part: str, sizes: Iterable[int], total: int = 0) -> Iterator[Progress]:
-        """Write whenever enough was converted; ``sizes`` converts a record for each it yields."""
+        """Write a batch every ``STEP_BYTES``. ``sizes`` converts records and yields their sizes."""
         done = unwritten = 0
         for done, size in enumerate(sizes, 1):
             unwritten += size + RECORD_BYTES
@@ -77,7 +77,7 @@ class Conversion:
             yield len(key) + len(record)
 
     def _record(self, stored: bytes) -> bytes:
-        """Return an old pair in the current format, with its value inside."""
+        """Convert an old pair to the current format, inlining a large value."""
         pair = layout.decode_pair(stored)
         value = pair.value
         if pair.large_bytes:
@@ -104,7 +104,7 @@ class Conversion:
         for _, chunk in self._scan(_STATE, prefix + b"c", prefix + b"d"):
             for number, time_ms, payload in layout.history_records(chunk):
                 if number < history.first:
-                    continue  # Forgotten, but its chunk is still needed.
+                    continue  # Already trimmed; its chunk also has later records.
                 if self._target.machine == "log":
                     yield history.add_proposal(number, time_ms, payload)
                 else:

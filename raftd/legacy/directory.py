@@ -1,9 +1,9 @@
-"""Migrating a data directory of release 8f384db, and reading one that is not migrated.
+"""Migrates a data directory of release 8f384db, and reads one that is not migrated yet.
 
-The converted database is built in the folder ``db.migration``, and the old one is only read. Until
-``identity.json`` is replaced, a kill or a full disk leaves data that 8f384db opens, and the next
-start begins again. With that file the directory has format 2, which earlier releases refuse, and
-whoever opens it next moves the converted files into place.
+The converted database is built in ``db.migration``; the old one is only read. Replacing
+``identity.json`` commits the migration. Before that, a kill or a full disk leaves data that 8f384db
+can open, and the next start begins again. After it, the directory has format 2, which earlier
+releases refuse, and the next process to open it moves the converted files into place.
 """
 
 import asyncio
@@ -44,15 +44,15 @@ _IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
 _META: Final = ColumnFamily.META
 
 Check = Callable[[LogStore], None]
-"""Looks at the old data before it is migrated, and raises if it is not what the caller wants."""
+"""Inspects the old data before it is migrated, and raises to prevent the migration."""
 
 
 def prepare(directory: Path) -> None:
-    """Make a data directory ready to be opened; call this before its lock is taken.
+    """Check a directory's format and finish a committed migration. Call this before locking it.
 
     Raises:
         LaterFormat: A later release wrote it. Nothing was touched.
-        LockedError: A migration is to be completed, and another process uses the directory.
+        LockedError: A migration must be finished, but another process uses the directory.
     """
     identity = _read(directory / _IDENTITY_FILE)
     refuse_later_format(identity, str(directory / _IDENTITY_FILE))
@@ -71,7 +71,7 @@ def prepare(directory: Path) -> None:
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
-    """Open a data directory of any release for writing. A migration lets the event loop run."""
+    """Open a data directory of any release for writing. A migration yields to the event loop."""
     kv = _open(directory)
     if not is_earlier(kv):
         return kv
@@ -102,21 +102,22 @@ def open_store_blocking(
 
 
 def is_earlier(kv: KeyValueStore) -> bool:
-    """Return whether 8f384db wrote a store: only the length of one record tells it from 5dae991."""
+    """Return whether 8f384db wrote a store. Only one record's length differs from 5dae991."""
     sealed = kv.get(_META, keys.APPLIED)
     return sealed is not None and len(sealed) == len(keys.seal(bytes(layout.APPLIED.size)))
 
 
 def readable(kv: KeyValueStore) -> KeyValueStore:
-    """Return a store of any release in a form that ``LogStore.open(read_only=True)`` can read.
+    """Wrap a store of any release so that ``LogStore.open(read_only=True)`` can read it.
 
-    Of 8f384db that shows identity, log, configuration, position and clock, but not the state.
+    For 8f384db this exposes the identity, log, configuration, position and clock, but not the
+    state.
     """
     return cast(KeyValueStore, _EarlierStore(kv)) if is_earlier(kv) else kv
 
 
 class _EarlierStore:
-    """A store of 8f384db, with its position, clock and entries as a migration would write them."""
+    """Presents the position, clock and entries of an 8f384db store in their migrated form."""
 
     def __init__(self, kv: KeyValueStore) -> None:
         self._kv = kv
@@ -151,7 +152,7 @@ def _open(directory: Path) -> RocksStore:
         _discard(directory)
     kv = RocksStore.open(directory)
     try:
-        is_earlier(kv)  # If this fails, the caller gets no store that it could close.
+        is_earlier(kv)  # Read here, where the store can still be closed on an error.
     except BaseException:
         kv.close()
         raise
@@ -159,7 +160,7 @@ def _open(directory: Path) -> RocksStore:
 
 
 def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
-    """Build the converted copy and commit to it; `prepare` does the rest. Closes ``kv``."""
+    """Build the converted copy and commit it; `prepare` moves it into place. Closes ``kv``."""
     directory = kv.data_dir
     with closing(kv):
         source = _EarlierStore(kv)
@@ -185,7 +186,7 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
 def _build(
     directory: Path, store: LogStore, log_time_ms: int, identity: bytes
 ) -> Iterator[Progress]:
-    """Make the migration's folder a complete, durable data directory, or remove it."""
+    """Build a complete, durable data directory in ``db.migration``; delete it on failure."""
     folder = directory / MIGRATION_DIR
     try:
         with closing(RocksStore.create(folder)) as target:
@@ -213,7 +214,7 @@ def _build(
 def _copy(store: LogStore, log_time_ms: int, target: KeyValueStore) -> Iterator[Progress]:
     yield from _copy_log(store, target)
     applied, settings, epoch = store.applied, store.load_settings(), store.load_epoch()
-    # Before its first entry a member must equal one that starts without data, and it does.
+    # A member that has applied nothing must equal a newly bootstrapped one, so convert nothing.
     if applied.index > BOOTSTRAP_INDEX:
         settings = upgraded(settings)
         state = InheritedState(target, epoch, store.identity.state_machine, settings, applied)
@@ -243,7 +244,7 @@ def _copy_log(store: LogStore, target: KeyValueStore) -> Iterator[Progress]:
 
 
 def _discard(directory: Path) -> None:
-    """Remove an unfinished copy, which may have taken the space that opening the old data needs."""
+    """Delete an unfinished copy first: opening the old data may need its disk space."""
     check_data_dir(directory)
     lock = DirectoryLock(directory)
     try:
@@ -254,16 +255,16 @@ def _discard(directory: Path) -> None:
 
 
 def _is_committed(directory: Path) -> bool:
-    """Return whether the migration's folder holds, or held, the data that is now in force."""
+    """Return whether the migration has been committed by replacing ``identity.json``."""
     built = _read(directory / MIGRATION_DIR / _IDENTITY_FILE)
     return bool(built) and built == _read(directory / _IDENTITY_FILE)
 
 
 def _complete(directory: Path) -> None:
-    """Move the converted files into place and remove the old ones; may be repeated at any point."""
+    """Move the converted files into place and delete the old ones. Safe to repeat."""
     folder = directory / MIGRATION_DIR
     if not _is_committed(directory):
-        return  # Another process was quicker.
+        return  # Another process has already finished it.
     moves = [(folder / f"{SIDE_BOUNDS}.json", directory / f"{SIDE_BOUNDS}.json")]
     if (folder / DB_DIR).exists():
         moves += [(directory / DB_DIR, folder / "replaced"), (folder / DB_DIR, directory / DB_DIR)]
@@ -273,7 +274,7 @@ def _complete(directory: Path) -> None:
             sync_dir(folder)
             sync_dir(directory)
             hit("migrate.moved")
-    # Before the identity, without which nobody would remove the rest.
+    # Delete the old database first: without the folder's identity file, this would not rerun.
     shutil.rmtree(folder / "replaced", ignore_errors=True)
     hit("migrate.removed")
     shutil.rmtree(folder)
@@ -289,7 +290,7 @@ def _bytes_in(folder: Path) -> int:
 
 
 def _read(path: Path) -> bytes:
-    """Return a small file, or nothing: whoever opens the store reports what is wrong with it."""
+    """Read a small file; empty on an error, which opening the store reports later."""
     try:
         return path.read_bytes()
     except OSError:

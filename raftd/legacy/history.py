@@ -1,11 +1,11 @@
 """The history of an inherited state: stored in the current format, trimmed by the old rules.
 
-Release 8f384db forgot record by record, by count, by its own measure of bytes, and by the time of
-each record. The ledger has those. It found the pair before a change by looking it up in the
-history, so a change keeps that pair exactly as long as the record that made it is kept.
+Release 8f384db trimmed one record at a time, by count, by its own measure of bytes, and by age. The
+ledger has those sizes and times. That release looked up a change's previous pair in the history, so
+a change keeps that pair only as long as the record that created it is kept.
 
-Each record is a chunk of its own, so that it can be removed or rewritten alone. At the end of the
-inheritance all records become one block, which the current rules forget as a whole.
+Each record is its own chunk, so that it can be removed or rewritten individually. When the
+inherited phase ends, all records become one block, which the current rules trim as a whole.
 """
 
 from collections.abc import Sequence
@@ -18,19 +18,21 @@ from raftd.state_machine.write_buffer import Records, WriteBuffer
 from raftd.storage import keys
 
 _PREVIOUS_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Bytes of replaced pairs that one revision keeps. Each of its changes has an equal share, so that
-whether a pair is kept does not depend on which others are still in the history."""
+"""Bytes of previous pairs that one revision keeps. Each change gets an equal share, so whether a
+pair is kept does not depend on which others are still in the history.
+"""
 
-# The forms of `raftd.state_machine.history`.
+# The record layouts of `raftd.state_machine.history`.
 _HEADER: Final = Struct(">QQI")
 _COUNTERS: Final = Struct(">QQQQQ")
 _BLOCK: Final = Struct(">QQQQ")
 
 _AGE: Final = keys.INHERITED + b"h"
-"""Followed by the value that ``first`` has when a record is the oldest: its number, time, bytes."""
-_AGE_FORM: Final = Struct(">QQQ")
+"""Ledger prefix of a record's number, time and size, keyed by the ``first`` that makes it oldest.
+"""
+_AGE_RECORD: Final = Struct(">QQQ")
 _REPLACED_AT: Final = keys.INHERITED + b"r"
-"""Followed by the revision of a put: the revision that replaced or deleted its pair."""
+"""Ledger prefix that maps a put's revision to the revision that replaced or deleted its pair."""
 
 
 class InheritedHistory:
@@ -46,7 +48,7 @@ class InheritedHistory:
         self.last: int = counters[1]
         self.count: int = counters[2]
         self.bytes: int = counters[3]
-        # Revisions that hold a previous pair whose own record was forgotten since `flush`.
+        # Revisions whose previous pair comes from a record trimmed since the last `flush`.
         self._outdated: set[int] = set()
 
     def add_proposal(self, index: int, time_ms: int, payload: bytes) -> int:
@@ -70,18 +72,22 @@ class InheritedHistory:
         return self._store(revision, 0, b"".join(parts))
 
     def _add(self, number: int, time_ms: int, size: int) -> None:
-        self._ledger.unsaved[_AGE + U64.pack(self.last + 1)] = _AGE_FORM.pack(number, time_ms, size)
+        self._ledger.unsaved[_AGE + U64.pack(self.last + 1)] = _AGE_RECORD.pack(
+            number, time_ms, size
+        )
         self.last = number
         self.count += 1
         self.bytes += size
 
     def trim(self) -> None:
-        """Forget the oldest records, as 8f384db did after each record and each clock stamp."""
+        """Drop the oldest records, as 8f384db did after each record and each clock update."""
         settings, ledger = self._records.settings, self._ledger
         age_ms = settings.history_age_ms
         while self.count:
-            place = _AGE + U64.pack(self.first)
-            number, time_ms, size = unpack(_AGE_FORM, ledger.get(place), "a record of the history")
+            age_key = _AGE + U64.pack(self.first)
+            number, time_ms, size = unpack(
+                _AGE_RECORD, ledger.get(age_key), "a record of the history"
+            )
             if not (
                 0 < settings.history_count < self.count
                 or (0 < settings.history_bytes < self.bytes and self.count > 1)
@@ -91,7 +97,7 @@ class InheritedHistory:
             self.first = number + 1
             self.count -= 1
             self.bytes -= size
-            ledger.unsaved[place] = None
+            ledger.unsaved[age_key] = None
             self._records.delete(self._chunk_key(number))
             if (successor := ledger.get(_REPLACED_AT + U64.pack(number))) is not None:
                 self._outdated.add(int.from_bytes(successor))
@@ -111,7 +117,7 @@ class InheritedHistory:
         self._records.put(self._prefix + b"s", counters)
 
     def end(self, index: int) -> None:
-        """Make one block of all records, as old as entry ``index``. ``flush`` must follow."""
+        """Merge all records into one block, dated at entry ``index``. ``flush`` must follow."""
         if self.count:
             block = _BLOCK.pack(self.last, self.count, self.bytes, index)
             self._records.put(self._prefix + b"b" + U64.pack(self.last), block)

@@ -1,6 +1,6 @@
-"""The commands of ``kv`` as release 8f384db applied them, on converted records.
+"""The ``kv`` commands as release 8f384db applied them, running on converted records.
 
-Results and the texts of refusals go into the rolling digest: they must stay as they are.
+Results and refusal texts are part of the rolling digest, so they must not change.
 """
 
 from typing import Any, Final
@@ -27,7 +27,7 @@ class OldKv:
         self._history = history
 
     def apply(self, command: bytes) -> bytes:
-        """Carry out an old command and return its old result, or raise CommandRefused."""
+        """Apply an old command and return its old-format result, or raise CommandRefused."""
         try:
             parsed = messages.Command.FromString(command)
         except DecodeError:
@@ -124,7 +124,7 @@ def _stored_key(key: bytes) -> bytes:
 
 
 def _span(command: Any) -> tuple[bytes, bytes]:
-    """Return the stored keys of a range. Unlike today, an end of one zero byte is not special."""
+    """Return the stored bounds of a range. In 8f384db an end of one zero byte is not special."""
     key: bytes = command.key
     if command.prefix:
         if command.range_end:

@@ -1,4 +1,4 @@
-"""The stored forms of release 8f384db, where they differ from the current ones.
+"""The storage formats of release 8f384db, where they differ from the current ones.
 
 META      ``applied``            also holds the cluster's clock, as Unix time
 STATE     ``k`` + key            create revision, mod revision, version, value (``kv``)
@@ -23,7 +23,7 @@ APPLIED: Final = Struct(">QQ16sQQQQ")
 SESSION: Final = Struct(">QQQB")
 SESSION_AGE: Final = Struct(">QQ")
 RESULT_OMITTED: Final = 0x80
-"""Flag beside the outcome of a session record: the result was too long to keep."""
+"""Flag in a session record's outcome: the result was too long to keep."""
 
 HISTORY_PREFIXES: Final = {"kv": b"h", "log": b"j"}
 HISTORY_COUNTERS: Final = Struct(">QQQQ")
@@ -39,7 +39,7 @@ _EVENT: Final = Struct(">BIIQ")
 
 
 class Pair(NamedTuple):
-    """A stored pair of ``kv``; of a large value, ``value`` is empty and ``large_bytes`` is set."""
+    """A stored ``kv`` pair. For a large value, ``value`` is empty and ``large_bytes`` is set."""
 
     created: int
     modified: int
@@ -49,7 +49,7 @@ class Pair(NamedTuple):
 
 
 class Change(NamedTuple):
-    """The change of one key; ``previous`` is the revision of the pair before, 0 if none."""
+    """A change to one key. ``previous`` is the revision of the replaced pair, or 0."""
 
     kind: int
     key: bytes
@@ -96,13 +96,13 @@ def changes(payload: bytes) -> Iterator[Change]:
 
 
 def change_bytes(key_bytes: int, value_bytes: int) -> int:
-    """Return what 8f384db counted for a change against the history's limit in bytes."""
+    """Return the size that 8f384db counted for a change against the history's byte limit."""
     reference = U64.size if value_bytes >= LARGE_VALUE_BYTES else 0
     return _EVENT.size + key_bytes + _PAIR.size + value_bytes + reference
 
 
 def unpack(form: Struct, data: bytes | None, what: str, at: int = 0) -> tuple[int, ...]:
-    """Return the numbers at ``at``; CorruptionError, naming ``what``, if they are not there."""
+    """Unpack ``form`` at ``at``; raise CorruptionError, naming ``what``, if data is missing."""
     if data is None or len(data) < at + form.size:
         raise CorruptionError(f"{what} is missing or cut short")
     return form.unpack_from(data, at)

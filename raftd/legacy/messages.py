@@ -1,7 +1,7 @@
-"""The commands and results of ``kv`` in release 8f384db, whose field numbers were used again.
+"""The ``kv`` commands and results of release 8f384db, whose field numbers were later reused.
 
-They are built here instead of generated, in a pool of their own: no client can import them, and no
-change of the current ``kv.proto`` changes how an old entry is read.
+They are built at run time in a separate descriptor pool, so that clients cannot import them and
+changes to the current ``kv.proto`` cannot affect how old entries are read.
 """
 
 from typing import Any, Final

@@ -1,6 +1,6 @@
-"""Applying the entries of release 8f384db that a member had not applied when it was upgraded.
+"""Applies the entries of release 8f384db that a member had not applied before its upgrade.
 
-They get the results, refusals and rolling digest that 8f384db gives them, because other members
+They must produce the same results, refusals and rolling digest as in 8f384db, because other members
 may have applied them with that release.
 """
 
@@ -17,7 +17,7 @@ from raft.eraftpb import ConfState, Entry
 from raftd.failpoints import hit
 from raftd.legacy.kv import OldKv
 from raftd.legacy.layout import RELEASE, U64
-from raftd.legacy.sessions import SWEEP_BY_CONTROL, Remembered
+from raftd.legacy.sessions import SWEEP_BY_CONTROL, StoredOutcome
 from raftd.legacy.state import InheritedState, upgraded
 from raftd.state_machine.applier import Applied, Applier, EntryKind
 from raftd.state_machine.hosted import ApplyError, ApplyOutcome
@@ -36,16 +36,16 @@ _SETTINGS: Final = (
     "history_bytes",
     "history_age_ms",
 )
-_DONE: Final = Remembered(ApplyOutcome.APPLIED, b"")
+_DONE: Final = StoredOutcome(ApplyOutcome.APPLIED, b"")
 
 
 def mark(entry: Entry) -> None:
-    """Mark an entry as one of 8f384db, in a field that raftd never sets and the core carries."""
+    """Mark an entry as written by 8f384db, in a field that raftd does not otherwise use."""
     entry.sync_log = True
 
 
 class Replay:
-    """Applies old entries in the place of ``applier``, to a state that is saved.
+    """Applies old entries instead of ``applier``, whose state must have been saved.
 
     Args:
         on_conf_entry: As for the applier.
@@ -61,13 +61,13 @@ class Replay:
     def __call__(
         self, batch: Batch, entries: Sequence[Entry], *, end: bool = False
     ) -> tuple[list[Applied], Sequence[Entry]]:
-        """Apply the old ones of ``entries``, and put all that changes into ``batch``.
+        """Apply the old entries among ``entries``, and add all changes to ``batch``.
 
-        The caller writes the batch and reloads the applier. If a new entry follows the old ones,
-        or with ``end``, the inheritance ends.
+        The caller writes the batch and reloads the applier. The inherited phase ends if a new entry
+        follows the old ones, or if ``end`` is set.
 
         Returns:
-            The membership changes that were applied, and the entries that are left to the applier.
+            The applied membership changes, and the remaining entries for the applier.
 
         Raises:
             ApplyError, MachineError: An entry cannot be applied; the member must stop.
@@ -75,13 +75,13 @@ class Replay:
         store, applier = self._store, self._applier
         if not applier.inherited and applier.index != BOOTSTRAP_INDEX:
             raise _unreadable(applier.index + 1, "the state before it is not of that release")
-        run = _Run(store, applier, batch, self._on_conf_entry)
+        run = _BatchReplay(store, applier, batch, self._on_conf_entry)
         rest: Sequence[Entry] = ()
         for position, entry in enumerate(entries):
             applied = run.state.applied
             if entry.index <= applied.index:
                 continue
-            # By the term too: a recovery replaces old membership changes with unmarked entries.
+            # Check the term too: a recovery replaces old membership changes with unmarked entries.
             if not entry.sync_log and entry.term > applied.term:
                 rest = entries[position:]
                 break
@@ -96,8 +96,8 @@ class Replay:
         return run.changes, rest
 
 
-class _Run:
-    """Old entries that are applied together."""
+class _BatchReplay:
+    """Applies one batch of old entries."""
 
     def __init__(
         self,
@@ -128,9 +128,9 @@ class _Run:
         elif not origin:
             kind, done = EntryKind.NOOP, _DONE
         elif len(origin) >= ORIGIN_BYTES and origin[0] == PROPOSAL:
-            kind, done = EntryKind.PROPOSAL, self._proposal(origin[ORIGIN_BYTES:], entry.data)
+            kind, done = EntryKind.PROPOSAL, self._apply_proposal(origin[ORIGIN_BYTES:], entry.data)
         elif len(origin) >= ORIGIN_BYTES and origin[0] == CONTROL:
-            kind, done = EntryKind.CONTROL, self._control(entry)
+            kind, done = EntryKind.CONTROL, self._apply_control(entry)
         else:
             raise _unreadable(entry.index, "its origin cannot be read")
         position = entry.index, entry.term
@@ -140,19 +140,21 @@ class _Run:
         state.applied = replace(state.applied, index=entry.index, term=entry.term, digest=digest)
 
     def finish_machine(self) -> None:
-        """Let a state machine of the user's write what it has held back."""
+        """Let a user's state machine flush its buffered writes."""
         finish = getattr(self._machine, "finish", None)
         if self.state.history is None and finish is not None and self._context.index:
             self._call(lambda: finish(self._context))
 
-    def _proposal(self, key: bytes, command: bytes) -> Remembered:
+    def _apply_proposal(self, key: bytes, command: bytes) -> StoredOutcome:
         context, sessions = self._context, self.state.sessions
         now_ms, settings = context.log_time_ms, context.settings
         if key and (known := sessions.lookup(key, now_ms, settings)) is not None:
             return known
         context.begin()
         try:
-            done = Remembered(ApplyOutcome.APPLIED, self._call(lambda: self._command(command)))
+            done = StoredOutcome(
+                ApplyOutcome.APPLIED, self._call(lambda: self._apply_command(command))
+            )
         except CommandRefused as refusal:
             context.undo()
             done = _refused(str(refusal))
@@ -160,7 +162,7 @@ class _Run:
             sessions.record(key, (context.index, context.term), done, now_ms, settings)
         return done
 
-    def _command(self, command: bytes) -> bytes:
+    def _apply_command(self, command: bytes) -> bytes:
         context, history = self._context, self.state.history
         if history is None:
             return self._machine.apply(context, command)
@@ -171,7 +173,7 @@ class _Run:
         return b""
 
     def _call(self, method: Callable[[], bytes | None]) -> bytes:
-        """Run code of the state machine. A failure is no refusal: 8f384db stopped at it."""
+        """Call the state machine. An exception stops the node, as it did in 8f384db."""
         try:
             return method() or b""
         except (CommandRefused, StoreError):
@@ -183,7 +185,7 @@ class _Run:
                 " correct the state machine, then start the node again"
             ) from error
 
-    def _control(self, entry: Entry) -> Remembered:
+    def _apply_control(self, entry: Entry) -> StoredOutcome:
         context, sessions = self._context, self.state.sessions
         try:
             command = ControlCommand.FromString(entry.data)
@@ -199,7 +201,7 @@ class _Run:
                 return _refused(f"node {node} is not a member of the group")
             self.addresses[node] = command.set_addr.addr
         elif kind == "advance_clock":
-            # This was SetClock, with the leader's Unix time in its only field.
+            # In 8f384db this was SetClock, whose only field was the leader's Unix time.
             self.state.clock.now_ms = max(context.log_time_ms, command.advance_clock.since_index)
             self._advance()
         elif kind == "expire_sessions":
@@ -225,7 +227,7 @@ class _Run:
             self.state.history.trim()
 
     def _change_members(self, entry: Entry) -> bytes:
-        """Apply a membership change; return the context inside it."""
+        """Apply a membership change and return its context."""
         try:
             origin = parse_conf_change(entry).context
             addresses = self.addresses | dict(MemberInfo.FromString(origin[ORIGIN_BYTES:]).addrs)
@@ -253,8 +255,8 @@ class _Run:
         return origin
 
 
-def _refused(reason: str) -> Remembered:
-    return Remembered(ApplyOutcome.REFUSED, reason.encode())
+def _refused(reason: str) -> StoredOutcome:
+    return StoredOutcome(ApplyOutcome.REFUSED, reason.encode())
 
 
 def _unreadable(index: int, why: str) -> ApplyError:

@@ -1,7 +1,7 @@
 """The idempotency keys of an inherited state.
 
-The ledger holds the table as release 8f384db stored it, and the old rules run on that. Each change
-is mirrored in the current table, which clients read and which stays when the ledger is removed.
+The ledger holds the table in the format of release 8f384db, and the old rules operate on it. Each
+change is mirrored in the current table, which clients read and which outlives the ledger.
 """
 
 from bisect import bisect_right
@@ -22,13 +22,13 @@ SWEEP_BY_CONTROL: Final = 1024
 _SWEEP_BY_KEY: Final = 2
 _RESULT_BYTES_MAX: Final = 64 * 1024
 _CLOCK_MARKS: Final = 64
-"""An inherited key expires late by at most this part of the age of the oldest key."""
+"""Number of clock marks. An inherited key expires late by at most 1/64 of the oldest key's age."""
 
-# The form of `raftd.state_machine.sessions`.
+# The record layout of `raftd.state_machine.sessions`.
 _CURRENT: Final = Struct(">QQB16s")
 
 
-class Remembered(NamedTuple):
+class StoredOutcome(NamedTuple):
     """The outcome of the first proposal with a key; the result is empty if it was too long."""
 
     outcome: ApplyOutcome
@@ -36,7 +36,7 @@ class Remembered(NamedTuple):
 
 
 class InheritedSessions:
-    """The table in ``ledger``; ``of_kv``: results are those of the state machine ``kv``."""
+    """The old table in ``ledger``. ``of_kv`` is true if its results are ``kv`` results."""
 
     def __init__(self, ledger: Records, applied: AppliedState, *, of_kv: bool) -> None:
         self._ledger = ledger
@@ -60,25 +60,25 @@ class InheritedSessions:
             result = _current_kv_result(result)
         return _CURRENT.pack(index, term, flags, UNKNOWN_COMMAND) + result
 
-    def lookup(self, key: bytes, now_ms: int, settings: ClusterSettings) -> Remembered | None:
-        """Return what became of the first proposal with ``key``; None if it is not remembered."""
+    def lookup(self, key: bytes, now_ms: int, settings: ClusterSettings) -> StoredOutcome | None:
+        """Return the outcome of the first proposal with ``key``; None if unknown or expired."""
         value = self._ledger.get(keys.INHERITED + keys.SESSION_BY_KEY + key)
         if value is None:
             return None
         index, _, time_ms, flags = SESSION.unpack_from(value)
         if index <= self.floor or _is_expired(time_ms, now_ms, settings):
             return None
-        return Remembered(ApplyOutcome(flags & ~RESULT_OMITTED), value[SESSION.size :])
+        return StoredOutcome(ApplyOutcome(flags & ~RESULT_OMITTED), value[SESSION.size :])
 
     def record(
         self,
         key: bytes,
         position: tuple[int, int],
-        first: Remembered,
+        first: StoredOutcome,
         now_ms: int,
         settings: ClusterSettings,
     ) -> None:
-        """Remember the outcome of a new key, used at ``position``: index and term."""
+        """Record the outcome of a new key, first used at ``position`` (index, term)."""
         flags, result = int(first.outcome), first.result
         if len(result) > _RESULT_BYTES_MAX:
             flags, result = flags | RESULT_OMITTED, b""
@@ -91,7 +91,7 @@ class InheritedSessions:
     def sweep(self, now_ms: int, settings: ClusterSettings, limit: int) -> None:
         """Remove up to ``limit`` of the oldest keys, if they are expired or too many."""
         for _ in range(min(limit, self.next - self.oldest)):
-            index, time_ms, key = self._aged(self.oldest)
+            index, time_ms, key = self._age_record(self.oldest)
             if not (
                 self.next - self.oldest > settings.sessions_max
                 or index <= self.floor
@@ -106,29 +106,29 @@ class InheritedSessions:
             self.oldest += 1
 
     def end(self, now_ms: int, settings: ClusterSettings) -> list[tuple[int, int]]:
-        """Turn the times of the keys into indexes, by which the current rules expire them.
+        """Convert the keys' times to log indexes, by which the current rules expire them.
 
-        Keys that have expired go below the floor. For the others, return marks of the cluster's
-        clock: times before ``now_ms``, each with the last index that was used by then.
+        Expired keys fall below the floor. For the others, return marks for the cluster's clock:
+        times before ``now_ms``, each with the last index used by then.
         """
         if settings.session_ttl_ms:
             expired = self._last_used_by(now_ms - settings.session_ttl_ms - 1)
             self.floor = max(self.floor, expired)
         if self.oldest == self.next:
             return []
-        since = self._aged(self.oldest)[1]
+        since = self._age_record(self.oldest)[1]
         if settings.session_ttl_ms:
             since = max(since, now_ms - settings.session_ttl_ms)
         times = {since + (now_ms - since) * part // _CLOCK_MARKS for part in range(_CLOCK_MARKS)}
         return [(time_ms, self._last_used_by(time_ms)) for time_ms in sorted(times - {now_ms})]
 
     def _last_used_by(self, time_ms: int) -> int:
-        """Return the index of the newest key that was first used by ``time_ms``; 0: none was."""
+        """Return the index of the newest key first used by ``time_ms``; 0 if there is none."""
         numbers = range(self.oldest, self.next)
-        count = bisect_right(numbers, time_ms, key=lambda number: self._aged(number)[1])
-        return self._aged(numbers[count - 1])[0] if count else 0
+        count = bisect_right(numbers, time_ms, key=lambda number: self._age_record(number)[1])
+        return self._age_record(numbers[count - 1])[0] if count else 0
 
-    def _aged(self, number: int) -> tuple[int, int, bytes]:
+    def _age_record(self, number: int) -> tuple[int, int, bytes]:
         value = self._ledger.get(keys.INHERITED + keys.SESSION_BY_AGE + U64.pack(number)) or b""
         index, time_ms = unpack(SESSION_AGE, value, f"idempotency key number {number}")
         return index, time_ms, value[SESSION_AGE.size :]

@@ -1,4 +1,4 @@
-"""An inherited state: converted records with their ledger, and the writes not saved yet."""
+"""An inherited state: the converted records, their ledger, and unsaved writes."""
 
 from dataclasses import replace
 from struct import Struct
@@ -16,19 +16,19 @@ from raftd.storage.kvstore import Batch, ColumnFamily, KeyValueStore
 from raftd.storage.records import AppliedState
 
 CLUSTER_VERSION: Final = 2
-"""The cluster version and the format that converted data has."""
+"""The cluster version and data format of converted data."""
 
 CLOCK_MARK: Final = Struct(">QQ")
-"""The form of `raftd.state_machine.clock`: a time, and the last index applied by then."""
+"""The layout of a mark in `raftd.state_machine.clock`: a time, and the last index applied then."""
 
 
 class InheritedState:
     """The state under ``epoch`` of ``kv``, as of ``applied``.
 
     Attributes:
-        records: Of the state machine; its ``ApplyContext``.
-        history: Of ``kv`` or ``log``; None for any other state machine.
-        revision: Of ``kv``. An empty store had revision 0.
+        records: The state machine's records; also its ``ApplyContext``.
+        history: The history of ``kv`` or ``log``; None for other state machines.
+        revision: The ``kv`` revision. In 8f384db an empty store had revision 0.
     """
 
     def __init__(
@@ -51,11 +51,11 @@ class InheritedState:
         prefix = HISTORY_PREFIXES.get(machine)
         self.history = InheritedHistory(self.records, self._ledger, prefix) if prefix else None
         self.revision = int.from_bytes(self.records.get(REVISION) or b"") if machine == "kv" else 0
-        # Of the clock, once the inheritance has ended.
+        # Clock marks, set when the inherited phase ends.
         self._marks: list[tuple[int, int]] = []
 
     def end(self) -> None:
-        """End the inheritance at the applied index. ``save`` must follow."""
+        """End the inherited phase at the applied index. ``save`` must follow."""
         now_ms, index = self.clock.now_ms, self.applied.index
         self._marks = [*self.sessions.end(now_ms, self.records.settings), (now_ms, index)]
         if self.history is not None:
@@ -63,7 +63,7 @@ class InheritedState:
         self.revision = max(self.revision, 1)
 
     def save(self, batch: Batch) -> AppliedState:
-        """Put all changes into ``batch``; return the applied position that belongs to them."""
+        """Add all changes to ``batch``, and return the matching applied position."""
         if self.history is not None:
             self.history.flush()
         if self.machine == "kv":
@@ -85,7 +85,7 @@ class InheritedState:
         )
 
     def write(self) -> AppliedState:
-        """Save to a batch of its own and write that, which frees the memory of the changes."""
+        """Write all changes in a new batch, and free their memory."""
         batch = self._kv.new_batch()
         applied = self.save(batch)
         self._kv.write(batch)
