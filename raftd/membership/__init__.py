@@ -1,1 +1,1 @@
-"""The other members: their addresses, the connections to them, and changes of the membership."""
+"""The other members: their addresses, the connections to them, and membership changes."""

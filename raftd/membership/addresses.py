@@ -1,4 +1,4 @@
-"""Where the members listen: what the cluster has agreed on, and what each node says of itself."""
+"""The members' peer addresses: replicated, self-reported, configured and observed."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -8,13 +8,14 @@ from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import Announce
 
 _ANNOUNCED_SECONDS: Final = 30.0
-"""An announcement of a node that waits to be added is forgotten after this time."""
+"""How long the announcement of a joining node is remembered."""
 
 
 class AddressBook:
-    """Where members listen: the agreed address first, then what a member and the settings say.
+    """The known addresses of each member.
 
-    The IP address that a member was last connected from comes last.
+    In order of preference: the replicated one, the one from its handshake, the one in ``--peers``,
+    and the IP address that it last connected from.
     """
 
     def __init__(self, own_id: int, own_address: str, given: Mapping[int, str] = {}) -> None:
@@ -22,14 +23,15 @@ class AddressBook:
         self.own_address = own_address
         self.replicated: dict[int, str] = {}  # The addresses that the cluster has agreed on.
         self._given = given
-        self.said: dict[int, str] = {}  # As each member says of itself.
-        self.seen: dict[int, str] = {}  # The same port at the IP address that it connected from.
+        self.said: dict[int, str] = {}  # From each member's last handshake.
+        self.seen: dict[int, str] = {}  # That port, at the IP address the member connected from.
         self._announced: dict[int, tuple[str, float]] = {}
 
     def hint(self, node_id: int, address: str, host: str) -> bool:
-        """Note where a peer says that it listens; return whether that is new.
+        """Record a peer's self-reported address; return whether it is new.
 
-        ``host``: the IP address that it has connected from, for times when its name leads nowhere.
+        ``host`` is the IP address that it connected from, a fallback for when its name does not
+        resolve.
         """
         host = f"[{host}]" if ":" in host else host
         seen = host and f"{host}:{address.rpartition(':')[2]}"
@@ -41,16 +43,16 @@ class AddressBook:
         return True
 
     def announced(self, announce: Announce, now: float) -> bool:
-        """Note a node that waits to be added; return whether it was not known."""
+        """Record a node that waits to be added; return whether its address is new."""
         fresh = self._announced.get(announce.id, ("", 0.0))[0] != announce.addr
         if fresh and len(self._announced) >= MEMBERS_MAX:
-            self._announced = {one: self._announced[one] for one in self._lately(now)}
+            self._announced = {one: self._announced[one] for one in self._recent_announcements(now)}
             if len(self._announced) >= MEMBERS_MAX:
                 return False
         self._announced[announce.id] = (announce.addr, now)
         return fresh
 
-    def _lately(self, now: float) -> dict[int, str]:
+    def _recent_announcements(self, now: float) -> dict[int, str]:
         return {
             node_id: address
             for node_id, (address, seen) in sorted(self._announced.items())
@@ -58,14 +60,16 @@ class AddressBook:
         }
 
     def waiting(self, now: float) -> dict[int, str]:
-        """Return the nodes that announced themselves lately and are not members."""
-        return {k: v for k, v in self._lately(now).items() if k not in self.replicated}
+        """Return the nodes that have announced themselves recently and are not members."""
+        return {
+            k: v for k, v in self._recent_announcements(now).items() if k not in self.replicated
+        }
 
     def find(self, node_id: int, now: float) -> str:
-        """Return where a node listens; empty if that is not known."""
+        """Return a node's preferred address; empty if unknown."""
         if node_id == self.own_id:
             return self.replicated.get(node_id, self.own_address)
-        for known in (self.replicated, self._lately(now), self.said):
+        for known in (self.replicated, self._recent_announcements(now), self.said):
             if node_id in known:
                 return known[node_id]
         return ""
@@ -73,12 +77,12 @@ class AddressBook:
     def links(
         self, state: ConfState, now: float, others: Iterable[int] = ()
     ) -> dict[int, tuple[str, ...]]:
-        """Return the addresses of all nodes to link to: every other member with a known one.
+        """Return the addresses of all nodes to connect to.
 
-        Also ``others``, unless they were removed: one of them may lead by a configuration that this
-        node has not received yet, and it can only receive that if its answers arrive. A node
-        without a configuration links to every node that was named to it or has connected to it,
-        for the same reason.
+        These are the other members, and ``others`` unless they were removed. One of ``others`` may
+        lead under a configuration that this node has not received yet, and can only send it if this
+        node's replies arrive. For the same reason, a node without a configuration connects to every
+        node that it has heard of.
         """
         ids = member_ids(state) or {*self.replicated, *self.said}
         ids |= set(others) - set(state.removed)

@@ -1,6 +1,6 @@
-"""Requests to change the membership: checked and recorded by the leader, awaited by any member.
+"""Membership requests: the leader validates and records them, and any member can await them.
 
-How a recorded change is carried out: ``raftd.membership.planned``.
+`raftd.membership.planned` carries out a recorded change.
 """
 
 import asyncio
@@ -36,11 +36,11 @@ _CODES: Final = {
 }
 
 _SETTLE_ELECTIONS: Final = 3
-"""Election timeouts that a new leader may take to apply what it found in its log."""
+"""Election timeouts to wait for a new leader to apply its predecessor's entries."""
 
 
 def error_of(error: Error) -> AdminError:
-    """Return a refusal of the core as clients read it."""
+    """Convert an error of the Raft core to an AdminError."""
     if isinstance(error, ConfChangeError):
         return AdminError(_CODES[error.reason], error.message)
     if isinstance(error, InvalidState):
@@ -51,7 +51,7 @@ def error_of(error: Error) -> AdminError:
 
 
 class Membership:
-    """Takes requests to change the membership, and the addresses of members."""
+    """Serves requests to change the membership or a member's address."""
 
     def __init__(
         self, node: RaftLoop, planned: PlannedChange, book: AddressBook, probe: Probe
@@ -64,16 +64,15 @@ class Membership:
 
     @property
     def phase(self) -> str:
-        """Where a change stands, as in ``MemberStatusReply``."""
-        # A node that has left does not receive the end of the change by which it left.
+        """The phase of the current change, as in ``MemberStatusReply``."""
+        # A removed node never receives the end of the change that removed it.
         member = self._node.cluster.status is MemberStatus.MEMBER
         return phase_of(self._node, member and self.planned.request is not None)
 
     def describe(self, request: MemberChangeRequest) -> MemberChangeReply:
-        """Return what a change would lead to: a dry run.
+        """Return the expected result of a change: a dry run.
 
-        Clients that may only read can ask for it. So it changes nothing, waits for nothing, holds
-        up no change and connects to no node.
+        Read-only clients may call this, so it changes nothing, takes no lock and probes no node.
 
         Raises:
             AdminError: The change is not possible, as far as this node can tell.
@@ -84,29 +83,29 @@ class Membership:
         joint = bool(now.voters_outgoing)
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
         if request.kind == Kind.ABORT and self.planned.request and not joint:
-            reply = self._filled(MemberChangeReply())
+            reply = self._with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
-            reply = self._ending(request, self._require_joint(request))
+            reply = self._preview_end(request, self._require_joint(request))
         elif _is_begun(request, now):
-            reply = self._filled(MemberChangeReply(unchanged=reached(request, now)))
+            reply = self._with_current_state(MemberChangeReply(unchanged=reached(request, now)))
         elif request.kind == Kind.SET_ADDR:
             _require_member(request.id, now)
-            reply = self._filled(MemberChangeReply())
+            reply = self._with_current_state(MemberChangeReply())
         else:
             target = self._target(request, now)
             addresses = self._addresses(request, target.ids - member_ids(now))
             missing = self._node.cluster.missing()
             unreachable = {k: why for k, why in missing.items() if k in target.future_voters}
-            reply = self._checked(request, now, target, addresses, unreachable)
+            reply = self._preview(request, now, target, addresses, unreachable)
         reply.dry_run = True
         return reply
 
-    # --- taking a request, as the leader --------------------------------------------------------
+    # --- accepting a request, on the leader -----------------------------------------------------
 
     async def record(self, request: MemberChangeRequest, seconds: float) -> MemberChangeReply:
-        """Check a change and record it, so that it is carried out whatever happens to this node."""
+        """Validate a change and record it in the log, so that it survives this node's failure."""
         deadline = asyncio.get_running_loop().time() + seconds
-        await self._settled(deadline, request.kind in (Kind.ABORT, Kind.FINALIZE))
+        await self._until_settled(deadline, request.kind in (Kind.ABORT, Kind.FINALIZE))
         if request.kind == Kind.ABORT:
             return await self._abort(request, deadline)
         async with self._checking:
@@ -126,10 +125,10 @@ class Membership:
                 f"node {node.id} does not lead; the leader is {node.raft.leader_id or 'unknown'}",
             )
 
-    async def _settled(self, deadline: float, ends: bool) -> None:
-        """Wait until it is known which configuration is in force: a moment after an election.
+    async def _until_settled(self, deadline: float, ends: bool) -> None:
+        """Wait until no membership entry is pending, as one may be just after an election.
 
-        And, unless the request ends a joint state, until one that ends by itself is over.
+        Unless the request ``ends`` a joint configuration, also wait for an automatic one to end.
         """
         node = self._node
         now = asyncio.get_running_loop().time()
@@ -148,7 +147,7 @@ class Membership:
         known = member_ids(before)
         if _is_begun(request, before):
             await self._correct_addresses(request, known, deadline)
-            return self._filled(MemberChangeReply(unchanged=reached(request, before)))
+            return self._with_current_state(MemberChangeReply(unchanged=reached(request, before)))
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             return await self._finalize(end, deadline)
@@ -158,12 +157,12 @@ class Membership:
             await self._require_caught_up(request.id, deadline)
         addresses = self._addresses(request, target.ids - known)
         unreachable = await self._reach.unreachable({*target.future_voters, *addresses}, addresses)
-        reply = self._checked(request, before, target, addresses, unreachable)
+        reply = self._preview(request, before, target, addresses, unreachable)
         plan = MemberChangeRequest()
         plan.CopyFrom(request)
         for node_id, address in addresses.items():
             plan.addrs[node_id] = address
-        reply.index = await self.planned.record(plan, _left(deadline))
+        reply.index = await self.planned.record(plan, _seconds_left(deadline))
         return reply
 
     def _target(self, request: MemberChangeRequest, before: ConfState) -> Target:
@@ -174,17 +173,17 @@ class Membership:
                 f"the cluster is between two configurations since entry {before.begin_index}: from "
                 f"voters {ids_in_words(before.voters_outgoing)} to {ids_in_words(before.voters)}",
             )
-        if not self._continues(request):
-            _expect(request, before)
+        if not self._is_in_progress(request):
+            _check_expected_config(request, before)
         target = target_of(request, before)
-        back = sorted((target.ids - member_ids(before)) & {*before.removed})
-        if back:
+        returning = sorted((target.ids - member_ids(before)) & {*before.removed})
+        if returning:
             raise AdminError(
-                Code.REMOVED_MEMBER, f"id {back[0]} has left the cluster and may not return"
+                Code.REMOVED_MEMBER, f"id {returning[0]} has left the cluster and may not return"
             )
         return target
 
-    def _checked(
+    def _preview(
         self,
         request: MemberChangeRequest,
         before: ConfState,
@@ -192,30 +191,30 @@ class Membership:
         addresses: Mapping[int, str],
         unreachable: Mapping[int, str],
     ) -> MemberChangeReply:
-        """Return the answer to a change as known before it begins; AdminError if it is unsafe."""
+        """Build the reply that previews a change; raise AdminError if the change is unsafe."""
         facts = self._node.cluster.facts()
-        uncounted = out_of_sync(facts)
+        not_in_sync = out_of_sync(facts)
         # A new voter catches up before it votes, unless the request skips that.
-        late = {k: why for k, why in uncounted.items() if k in before.voters or request.unsafe}
+        lagging = {k: why for k, why in not_in_sync.items() if k in before.voters or request.unsafe}
         unproven = target.voters - member_ids(before) if request.unsafe else ()
         reply = MemberChangeReply(
             phase=self.phase,
             before=configuration_message(before),
             after=configuration_message(target.state()),
-            quorum_before=quorum_of(before.voters, facts.missing, uncounted),
-            quorum_after=quorum_of(target.future_voters, unreachable, {*late, *unproven}),
+            quorum_before=quorum_of(before.voters, facts.missing, not_in_sync),
+            quorum_after=quorum_of(target.future_voters, unreachable, {*lagging, *unproven}),
             leader_leaves=self._node.id not in target.voters,
         )
-        _warn(reply, target.future_voters, unreachable, late)
-        # A change that is recorded continues in any case, and waits for the nodes that it needs.
+        _add_warnings(reply, target.future_voters, unreachable, lagging)
+        # A recorded change continues anyway, and waits for the nodes that it needs.
         if not request.unsafe and not self._is_planned(request):
             require_majority(target.voters, unreachable)
             _require_new_voters(target.voters - {*before.voters}, unreachable)
         self._set_addresses(reply, target.ids, addresses)
         return reply
 
-    def _continues(self, request: MemberChangeRequest) -> bool:
-        """Return whether the same change is being carried out; AdminError if another one is."""
+    def _is_in_progress(self, request: MemberChangeRequest) -> bool:
+        """Return whether this change is already in progress; raise AdminError if another is."""
         planned = self.planned.request
         if planned is None or self._is_planned(request):
             return planned is not None
@@ -229,20 +228,20 @@ class Membership:
         )
 
     def _is_planned(self, request: MemberChangeRequest) -> bool:
-        """Return whether the recorded change is the same; addresses and checks may differ."""
+        """Return whether this is the recorded change, ignoring addresses and safety flags."""
         planned = self.planned.request
         return planned is not None and in_words(planned) == in_words(request)
 
     async def _require_caught_up(self, node_id: int, deadline: float) -> None:
-        """Refuse (LEARNER_LAGGING) to promote a learner that is too far behind.
+        """Raise LEARNER_LAGGING if a learner is too far behind to be promoted.
 
-        It has an election timeout to show that it follows: a new leader does not know yet.
+        Waits up to an election timeout, because a new leader does not know its progress yet.
         """
         node = self._node
-        patience = min(deadline, asyncio.get_running_loop().time() + node.election_timeout)
+        wait_until = min(deadline, asyncio.get_running_loop().time() + node.election_timeout)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(patience):
-                while node.is_leader and self.planned.lag(node_id):  # noqa: ASYNC110  (no event tells)
+            async with asyncio.timeout_at(wait_until):
+                while node.is_leader and self.planned.lag(node_id):  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_SECONDS)
         self._require_leader()
         lag = self.planned.lag(node_id)
@@ -278,7 +277,7 @@ class Membership:
     async def _correct_addresses(
         self, request: MemberChangeRequest, known: Collection[int], deadline: float
     ) -> None:
-        """Check a request's addresses; correct those of members; AdminError if one is wrong."""
+        """Verify a request's addresses, and update those of members; raise AdminError if wrong."""
         for node_id, address in addresses_in(request).items():
             if self._book.replicated.get(node_id) == address:
                 continue
@@ -287,9 +286,9 @@ class Membership:
             except OSError as error:
                 answers = node_id == self._node.id or self._node.cluster.reachable(node_id)
                 if node_id in known and answers:
-                    raise _no_answer(node_id, address, error) from None
+                    raise _no_answer_error(node_id, address, error) from None
             if node_id in known:
-                await self._agree_on_address(node_id, address, deadline)
+                await self._replicate_address(node_id, address, deadline)
 
     async def _set_address(
         self, request: MemberChangeRequest, now: ConfState, deadline: float
@@ -299,14 +298,14 @@ class Membership:
             await self._reach.check(request.id, request.addr)
         except OSError as error:
             if not request.unsafe:
-                raise _no_answer(request.id, request.addr, error) from None
-        index = await self._agree_on_address(request.id, request.addr, deadline)
+                raise _no_answer_error(request.id, request.addr, error) from None
+        index = await self._replicate_address(request.id, request.addr, deadline)
         return MemberChangeReply(index=index)
 
-    async def _agree_on_address(self, node_id: int, address: str, deadline: float) -> int:
+    async def _replicate_address(self, node_id: int, address: str, deadline: float) -> int:
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
-        return (await self._node.proposals.control(command, _left(deadline))).index
+        return (await self._node.proposals.control(command, _seconds_left(deadline))).index
 
     def _set_addresses(
         self, reply: MemberChangeReply, ids: Iterable[int], more: Mapping[int, str]
@@ -314,36 +313,36 @@ class Membership:
         known = {**self._book.replicated, **more}
         reply.addrs.update({node_id: known[node_id] for node_id in known.keys() & ids})
 
-    # --- ending a joint state -------------------------------------------------------------------
+    # --- ending a joint configuration -----------------------------------------------------------
 
     async def _finalize(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         before = self._require_joint(request)
         if not request.unsafe and not request.wait:
-            # Once it is in the log, the end of the change cannot be taken back.
+            # A finalize cannot be undone once it is in the log.
             require_majority(
                 before.voters,
                 await self._reach.unreachable(before.voters, {}),
                 hint="bring them back, or go back with `raftctl member abort`; --unsafe skips this "
                 "check, and then there is no way back",
             )
-        reply = self._ending(request, before)
-        reply.index = await self.planned.record(request, _left(deadline))
+        reply = self._preview_end(request, before)
+        reply.index = await self.planned.record(request, _seconds_left(deadline))
         return reply
 
     async def _abort(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
-        """Give up the planned change, or take back the one that is joint."""
+        """Cancel the planned change, or roll back the joint configuration."""
         node = self._node
         if self.planned.request is not None and not node.raft.prs.is_in_membership_change():
-            index = await self.planned.record(None, _left(deadline))
-            return self._filled(MemberChangeReply(index=index))
+            index = await self.planned.record(None, _seconds_left(deadline))
+            return self._with_current_state(MemberChangeReply(index=index))
         before = self._require_joint(request)
-        reply = self._ending(request, before)
+        reply = self._preview_end(request, before)
         node.call(node.raw.propose_rollback)
         await self._until_ended(reply, deadline)
         return reply
 
     async def abort_by_force(self, deadline: float) -> MemberChangeReply:
-        """Campaign by the old majority alone and take the joint change back; on any old voter.
+        """Campaign among the old voters alone, then roll back the joint configuration.
 
         Raises:
             ConfChangeError: This node may not campaign.
@@ -351,7 +350,7 @@ class Membership:
         """
         request = MemberChangeRequest(kind=Kind.ABORT)
         before = self._require_joint(request)
-        reply = self._ending(request, before)
+        reply = self._preview_end(request, before)
         await win_for_rollback(self._node, before.voters_outgoing, deadline)
         await self._until_ended(reply, deadline)
         return reply
@@ -360,11 +359,11 @@ class Membership:
         before = self._node.raft.prs.to_conf_state()
         if not before.voters_outgoing:
             raise AdminError(Code.NOT_JOINT, "the cluster is not between two configurations")
-        _expect(request, before)
+        _check_expected_config(request, before)
         return before
 
-    def _ending(self, request: MemberChangeRequest, before: ConfState) -> MemberChangeReply:
-        """Return what the end of a joint state is to lead to."""
+    def _preview_end(self, request: MemberChangeRequest, before: ConfState) -> MemberChangeReply:
+        """Describe the configuration after finalizing or aborting the joint change."""
         after = ConfState(voters=before.voters, learners=[*before.learners, *before.learners_next])
         if request.kind == Kind.ABORT:
             after = ConfState(voters=before.voters_outgoing, learners=before.learners_outgoing)
@@ -382,26 +381,26 @@ class Membership:
     async def complete(
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
     ) -> None:
-        """Wait until a recorded change is complete; fill in ``reply``; AdminError if it is not."""
+        """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
         if request.kind == Kind.FINALIZE:
             await self._until_ended(reply, deadline)
         elif request.kind == Kind.SET_ADDR:
             await self._until(lambda: self._has_applied(reply.index), deadline)
-            self._filled(reply)
+            self._with_current_state(reply)
         elif request.kind != Kind.ABORT:
             await self._until(lambda: self._is_complete(request, reply), deadline)
             now = self._node.cluster.configuration()
             if not reached(request, now) and self._node.cluster.status is not MemberStatus.REMOVED:
-                raise _ended_otherwise(now)
-            self._filled(reply)
+                raise _superseded(now)
+            self._with_current_state(reply)
             if request.kind == Kind.ADD and request.wait and reply.HasField("quorum_after"):
-                self._recount(reply, now)
+                self._update_quorum(reply, now)
 
     async def ended(
         self, request: MemberChangeRequest, before: ConfState, deadline: float
     ) -> MemberChangeReply:
-        """Return what became of a joint state that a request was to end; errors as `complete`."""
-        reply = self._ending(request, before)
+        """Wait for a finalize or an abort to take effect, and return its reply; see `complete`."""
+        reply = self._preview_end(request, before)
         await self._until_ended(reply, deadline)
         return reply
 
@@ -420,10 +419,10 @@ class Membership:
         return not now.voters_outgoing or reached(request, now)
 
     async def _until_ended(self, reply: MemberChangeReply, deadline: float) -> None:
-        """Wait until this node sees that the joint state is over.
+        """Wait until this node sees the joint configuration end.
 
-        A node that leaves may not hear that the last entry is committed: that others turn it away
-        as a former member tells it the same.
+        A removed node may never learn that the last entry is committed. Being refused by its peers
+        as a former member counts as well.
         """
         node, prs = self._node, self._node.raft.prs
         await self._until(
@@ -441,8 +440,8 @@ class Membership:
         if {*now.voters} != {
             *reply.after.voters
         } and node.cluster.status is not MemberStatus.REMOVED:
-            raise _ended_otherwise(now)
-        self._filled(reply)
+            raise _superseded(now)
+        self._with_current_state(reply)
 
     async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
         if not await self._node.until(holds, deadline):
@@ -455,12 +454,12 @@ class Membership:
                 outcome=Outcome.UNKNOWN,
             )
 
-    def _filled(self, reply: MemberChangeReply) -> MemberChangeReply:
-        """Put the configuration in force into ``reply``, and return it."""
+    def _with_current_state(self, reply: MemberChangeReply) -> MemberChangeReply:
+        """Put the current configuration into ``reply``, and return it."""
         node = self._node
         state, reply.phase = node.raft.prs.to_conf_state(), self.phase
         if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
-            # This node left with the new configuration in force, and will not see its entry.
+            # This node was removed by the change, and will not receive its last entry.
             state = node.cluster.told or ConfState(voters=state.voters, learners=state.learners)
             reply.phase = "stable"
         reply.index, reply.term = state.config_index or reply.index, node.raft.term
@@ -470,29 +469,29 @@ class Membership:
         self._set_addresses(reply, member_ids(state), {})
         return reply
 
-    def _recount(self, reply: MemberChangeReply, state: ConfState) -> None:
-        """Count the majority again: a node may have been started only after it was added."""
+    def _update_quorum(self, reply: MemberChangeReply, state: ConfState) -> None:
+        """Recompute the quorum, because a node may have been started only after it was added."""
         facts = self._node.cluster.facts()
         voters = {*state.voters, *state.awaiting_promotion}
         # The leader has just seen the new voters catch up; their reports may not be here yet.
-        late = {k: why for k, why in out_of_sync(facts).items() if k in reply.before.voters}
+        lagging = {k: why for k, why in out_of_sync(facts).items() if k in reply.before.voters}
         missing = {k: why for k, why in facts.missing.items() if k in voters}
-        reply.quorum_after.CopyFrom(quorum_of(voters, missing, late))
+        reply.quorum_after.CopyFrom(quorum_of(voters, missing, lagging))
         del reply.warnings[:]
-        _warn(reply, voters, missing, late)
+        _add_warnings(reply, voters, missing, lagging)
 
 
-def _left(deadline: float) -> float:
+def _seconds_left(deadline: float) -> float:
     return deadline - asyncio.get_running_loop().time()
 
 
 def _is_begun(request: MemberChangeRequest, now: ConfState) -> bool:
-    """Return whether a change has been made, or is being made without a further request."""
+    """Return whether a change is complete, or will complete without another request."""
     awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
     return awaited or reached(request, now)
 
 
-def _expect(request: MemberChangeRequest, now: ConfState) -> None:
+def _check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
     if request.expect_config not in (0, now.config_index):
         raise AdminError(
             Code.PRECONDITION,
@@ -505,7 +504,7 @@ def _require_member(node_id: int, now: ConfState) -> None:
         raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member")
 
 
-def _ended_otherwise(now: ConfState) -> AdminError:
+def _superseded(now: ConfState) -> AdminError:
     return AdminError(
         Code.CANCELLED,
         f"the change was ended by another request: the voters are {ids_in_words(now.voters)} since "
@@ -514,7 +513,7 @@ def _ended_otherwise(now: ConfState) -> AdminError:
     )
 
 
-def _no_answer(node_id: int, address: str, error: OSError) -> AdminError:
+def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
     return AdminError(
         Code.MEMBER_UNREACHABLE,
         f"node {node_id} does not answer at {address} ({error}); its address was not changed",
@@ -524,7 +523,7 @@ def _no_answer(node_id: int, address: str, error: OSError) -> AdminError:
 
 
 def _require_new_voters(new: Collection[int], unreachable: Mapping[int, str]) -> None:
-    """Refuse (UNSAFE_RECONFIG) a change that would wait for a node that does not run."""
+    """Raise UNSAFE_RECONFIG if a new voter is unreachable: the change would wait for it."""
     missing = min(new & unreachable.keys(), default=0)
     if missing:
         raise AdminError(
@@ -535,11 +534,11 @@ def _require_new_voters(new: Collection[int], unreachable: Mapping[int, str]) ->
         )
 
 
-def _warn(
+def _add_warnings(
     reply: MemberChangeReply,
     ids: Collection[int],
     unreachable: Mapping[int, str],
-    late: Mapping[int, str],
+    lagging: Mapping[int, str],
 ) -> None:
     voters = len(ids)
     if voters - majority(voters) == 0:
@@ -555,13 +554,13 @@ def _warn(
     )
     reply.warnings.extend(
         f"node {node_id} {why}"
-        for node_id, why in sorted(late.items())
+        for node_id, why in sorted(lagging.items())
         if node_id in ids and node_id not in unreachable
     )
 
 
 def configuration_message(state: ConfState) -> Configuration:
-    """Return a configuration as clients read it."""
+    """Convert a ConfState to the admin protocol's Configuration."""
     return Configuration(
         joint=bool(state.voters_outgoing),
         voters=sorted(state.voters),
@@ -579,7 +578,7 @@ def configuration_message(state: ConfState) -> Configuration:
 
 
 def phase_of(node: RaftLoop, planned: bool = False) -> str:
-    """Return the phase of a change in one word; ``planned``: one is recorded that has not begun."""
+    """Return the phase of a change. ``planned`` means that one is recorded but has not begun."""
     raft, told = node.raft, node.cluster.told
     if told is not None:
         return "joint" if told.voters_outgoing else "stable"

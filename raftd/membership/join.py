@@ -14,57 +14,57 @@ from raftwire.proto.peer_pb2 import Announce
 
 _ANNOUNCE_SECONDS: Final = 2.0
 _RETRY_SECONDS: Final = 0.5
-_FINAL: Final = frozenset(
+_PERMANENT_REFUSALS: Final = frozenset(
     {Code.REMOVED_MEMBER, Code.SAME_ID, Code.DATA_LOST, Code.STATE_MACHINE_MISMATCH}
 )
-"""Refusals that no waiting changes."""
+"""Refusals that retrying cannot fix."""
 
 
 async def find_group(
     addresses: tuple[str, ...], mine: Expectations, log: Log, security: Security
 ) -> HelloReply:
-    """Ask the nodes at ``addresses`` which cluster they belong to; return the first answer.
+    """Ask the nodes at ``addresses`` for their cluster, and return the first answer.
 
-    Asks again for as long as none answers.
+    Retries until one answers.
 
     Raises:
-        HelloRefused: a member says that this one cannot join, and why.
+        HelloRefused: A member has permanently refused this node.
     """
-    said: dict[str, str] = {}
+    last_logged: dict[str, str] = {}
     while True:
         for address in addresses:
             try:
                 dialer, reply = await dial(address, mine, Hello.JOIN, security=security)
                 dialer.abort()
             except HelloRefused as error:
-                if error.code in _FINAL:
+                if error.code in _PERMANENT_REFUSALS:
                     raise
-                why = str(error)
+                reason = str(error)
             except (OSError, RemoteError) as error:
-                why = str(error)
+                reason = str(error)
             else:
                 return reply
-            if said.get(address) != why:
-                said[address] = why
-                log.warning("no member answers here yet", addr=address, reason=why)
+            if last_logged.get(address) != reason:
+                last_logged[address] = reason
+                log.warning("no member answers here yet", addr=address, reason=reason)
         await asyncio.sleep(_RETRY_SECONDS)
 
 
 async def announce(
     address: str,
     mine: Callable[[], Expectations],
-    waits: Callable[[], bool],
+    is_waiting: Callable[[], bool],
     log: Log,
     security: Security,
 ) -> None:
-    """Tell the member at ``address``, again and again, that this node waits to be added."""
+    """Announce this node to the member at ``address`` for as long as it waits to be added."""
     me = mine()
     frame = PeerFrame(announce=Announce(id=me.node_id, addr=me.advertise, version=__version__))
-    while waits():
+    while is_waiting():
         try:
             dialer, _ = await dial(address, me, Hello.JOIN, security=security)
             try:
-                while waits() and not dialer.closed.done():
+                while is_waiting() and not dialer.closed.done():
                     dialer.write(frame)
                     await asyncio.wait({dialer.closed}, timeout=_ANNOUNCE_SECONDS)
             finally:

@@ -1,4 +1,4 @@
-"""Requests of this node's clients that another member serves, and its answers."""
+"""Relays requests to other members, and matches their responses."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from raftwire.peer import PeerFrame, Relay
 
 
 async def answers_of(asked: Mapping[int, Awaitable[Response]]) -> dict[int, Response]:
-    """Return what several members answer; for one that does not, an answer with the reason."""
+    """Await responses from several members. An AdminError becomes an error response."""
     found = {}
     answers = await asyncio.gather(*asked.values(), return_exceptions=True)
     for peer_id, answer in zip(asked, answers, strict=True):
@@ -26,56 +26,67 @@ async def answers_of(asked: Mapping[int, Awaitable[Response]]) -> dict[int, Resp
 
 
 class Relays:
-    """Requests on their way to other members."""
+    """The relayed requests that await a response."""
 
     def __init__(self, send: Callable[[int, PeerFrame], bool], incarnation: int) -> None:
         self._send = send
-        # A member may still answer what a former process of this node has asked.
+        # Start from the incarnation, so that late responses to a previous process match nothing.
         self._next = incarnation % 2**40 << 20
         self._waiting: dict[int, tuple[int, bool, asyncio.Future[Response]]] = {}
 
     async def ask(
         self, peer_id: int, relay: Relay, seconds: float, *, reads: bool = False
     ) -> Response:
-        """Have a member serve a request and return its answer.
+        """Send a request to a member and return its response.
 
         Args:
-            relay: The request, and the user that asks; gets its id here.
-            reads: The request changes nothing, so its outcome is never unknown.
+            relay: The request and the requesting user. Its id is set here.
+            reads: The request is read-only, so its outcome is never unknown.
 
         Raises:
-            AdminError: There is no answer. The outcome is unknown only if the request may have
-                arrived and changes something.
+            AdminError: There is no response. The outcome is unknown only for a write that may have
+                arrived.
         """
+        return await self.send(peer_id, relay, seconds, reads=reads)
+
+    def send(
+        self, peer_id: int, relay: Relay, seconds: float, *, reads: bool = False
+    ) -> asyncio.Future[Response]:
+        """Like `ask`, for callers without a task. Cancel the future to stop waiting."""
         self._next += 1
-        relay.id = self._next
+        number = relay.id = self._next
         if not self._send(peer_id, PeerFrame(relay=relay)):
             raise AdminError(
                 Code.MEMBER_UNREACHABLE, f"node {peer_id} cannot be reached; nothing was changed"
             )
-        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        self._waiting[relay.id] = (peer_id, reads, future)
-        try:
-            async with asyncio.timeout(seconds):
-                return await future
-        except TimeoutError:
-            raise AdminError(
-                Code.TIMEOUT if reads else Code.TIMEOUT_UNKNOWN,
-                f"node {peer_id} was asked and has not answered in time",
-            ) from None
-        finally:
-            self._waiting.pop(relay.id, None)
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Response] = loop.create_future()
+
+        def expire() -> None:
+            if not future.done():
+                code = Code.TIMEOUT if reads else Code.TIMEOUT_UNKNOWN
+                text = f"node {peer_id} was asked and has not answered in time"
+                future.set_exception(AdminError(code, text))
+
+        def forget(_: object) -> None:
+            timer.cancel()
+            del self._waiting[number]
+
+        timer = loop.call_later(seconds, expire)
+        self._waiting[number] = (peer_id, reads, future)
+        future.add_done_callback(forget)
+        return future
 
     async def read(self, peer_id: int, request: Request, seconds: float) -> Response:
-        """Ask a member for its view on this node's own behalf; see `ask`."""
+        """Send a read-only request on this node's own behalf; see `ask`."""
         relay = Relay(request=request.SerializeToString(), uid=os.geteuid(), role="ro")
         return await self.ask(peer_id, relay, seconds, reads=True)
 
     def answered(self, peer_id: int, number: int, answer: bytes) -> bool:
-        """Take an answer; False if it is malformed."""
+        """Deliver a response; return False if it is malformed."""
         asked, _, future = self._waiting.get(number, (0, False, None))
         if future is None or asked != peer_id:
-            return True  # It is too late, or of another member's request.
+            return True  # The request has timed out, or was sent to another member.
         try:
             response = Response.FromString(answer)
         except DecodeError:
@@ -85,7 +96,7 @@ class Relays:
         return True
 
     def lost(self, peer_id: int) -> None:
-        """Fail what a member was asked for: the link to it is gone."""
+        """Fail all pending requests to a member, whose link has closed."""
         for asked, reads, future in list(self._waiting.values()):
             if asked == peer_id and not future.done():
                 future.set_exception(

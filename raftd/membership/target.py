@@ -1,4 +1,4 @@
-"""What a request to change the membership asks for: the configuration that it leads to."""
+"""Computes the configuration that a membership request asks for."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ class Target:
         return self.voters | self.promotable
 
     def state(self) -> ConfState:
-        """Return the target as Raft's message."""
+        """Return the target as a ConfState."""
         return ConfState(
             voters=sorted(self.voters),
             learners=sorted(self.learners),
@@ -41,7 +41,7 @@ class Target:
 
 
 def addresses_in(request: MemberChangeRequest) -> dict[int, str]:
-    """Return the addresses that a request gives, by the id of the node."""
+    """Return the addresses in a request, by node id."""
     addresses = dict(request.addrs)
     if request.addr:
         addresses[request.new_id or request.id] = request.addr
@@ -49,7 +49,7 @@ def addresses_in(request: MemberChangeRequest) -> dict[int, str]:
 
 
 def learners_in(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
-    """Return the learners that a request for a whole target asks for, seen from ``now``."""
+    """Return a CHANGE or BEGIN request's learners; by default the current ones stay."""
     if request.learners or request.no_learners:
         return frozenset(request.learners)
     present = now.learners_outgoing if now.voters_outgoing else now.learners
@@ -57,13 +57,13 @@ def learners_in(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
 
 
 def leads_to(request: MemberChangeRequest, now: ConfState) -> bool:
-    """Return whether the target of ``now``, joint or not, is the one that a request lists."""
+    """Return whether ``now``, or its incoming half if joint, has the request's members."""
     listed = {*now.voters} == {*request.voters}
     return listed and {*now.learners, *now.learners_next} == learners_in(request, now)
 
 
 def reached(request: MemberChangeRequest, now: ConfState) -> bool:
-    """Return whether the configuration ``now`` is what the request asks for."""
+    """Return whether the configuration ``now`` already satisfies the request."""
     voters, learners = {*now.voters}, {*now.learners, *now.learners_next}
     kind, node_id = request.kind, request.id
     if kind == Kind.BEGIN and not request.auto_finalize:
@@ -88,7 +88,7 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
 
 
 def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
-    """Return what a request asks for, seen from ``now``; AdminError if it is not possible."""
+    """Apply a request to the configuration ``now``; raise AdminError if that is impossible."""
     voters, learners = frozenset(now.voters), frozenset(now.learners)
     promotable = frozenset(now.awaiting_promotion)
     kind, node_id = request.kind, request.id
@@ -130,7 +130,7 @@ def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
         _require(node_id, voters | learners, "a member")
         if request.new_id in voters or request.new_id == node_id:
             raise AdminError(Code.MEMBER_EXISTS, f"node {request.new_id} is a member already")
-        # It may be a learner already: it catches up as one.
+        # The new node may already be a learner.
         new = frozenset((request.new_id,))
         rest, promotable = learners - one - new, promotable - one - new
         if node_id in voters:
@@ -139,7 +139,7 @@ def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
             target = Target(voters, rest | new, promotable)
     else:
         raise AdminError(Code.INVALID_REQUEST, "unknown kind of change")
-    _refuse_impossible(target)
+    _validate(target)
     if request.successor and request.successor not in target.voters:
         raise AdminError(
             Code.UNKNOWN_MEMBER, f"the successor {request.successor} is no voter of the target"
@@ -152,7 +152,7 @@ def _require(node_id: int, ids: Iterable[int], what: str) -> None:
         raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not {what} of the cluster")
 
 
-def _refuse_impossible(target: Target) -> None:
+def _validate(target: Target) -> None:
     if not target.voters:
         raise AdminError(Code.INVALID_CONFIG, "a cluster needs at least one voter")
     both = target.voters & target.learners
