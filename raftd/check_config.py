@@ -1,4 +1,4 @@
-"""Checks what the settings name on this host, without changing anything: files, data, ports."""
+"""Checks the files, data and ports that the settings refer to, without changing anything."""
 
 import errno
 import importlib.util
@@ -34,7 +34,7 @@ from raftwire.values import split_address
 
 
 def check_environment(config: DaemonConfig) -> list[str]:
-    """Return what is wrong with the files and groups that are named, or with a new cluster."""
+    """Return problems with the configured files and groups, and with a new cluster's size."""
     problems = []
     too_many = len(config.peers) > MEMBERS_MAX and not config.join
     if too_many and not is_initialized(config.data_dir):
@@ -59,9 +59,16 @@ def check_environment(config: DaemonConfig) -> list[str]:
 
 
 def check_start(config: DaemonConfig) -> list[str]:
-    """Return what else would end a start. If the node runs, its ports and socket may be in use."""
+    """Return the other problems that would prevent a start.
+
+    If the node is already running, its ports and its socket may be in use.
+    """
     running = _is_running(config.data_dir)
-    problems = [*_data(config, running), *_admin_socket(config, running), *_ports(config, running)]
+    problems = [
+        *_check_data(config, running),
+        *_check_admin_socket(config, running),
+        *_check_ports(config, running),
+    ]
     file = config.log_file
     if (
         file is not None
@@ -75,7 +82,7 @@ def check_start(config: DaemonConfig) -> list[str]:
 
 
 def _is_running(data_dir: Path) -> bool:
-    """Return whether a node has the data open. Trying its lock could make a start fail."""
+    """Return whether a node has the data open. Probing the lock itself could fail a start."""
     try:
         os.kill(int((data_dir / LOCK_FILE).read_text()), 0)
     except PermissionError:
@@ -85,44 +92,48 @@ def _is_running(data_dir: Path) -> bool:
     return True
 
 
-def _existing(path: Path) -> Path:
+def _nearest_existing(path: Path) -> Path:
     """Return the path, or the nearest directory above it that exists."""
-    # os.path answers False for what this user may not even see; Path raises.
+    # os.path.exists returns False on a permission error, where Path.exists raises.
     return next(each for each in (path, *path.parents) if os.path.exists(each))
 
 
-def _is_judged(directory: Path) -> bool:
-    """Root often checks the settings of a service that runs as the directory's owner."""
+def _owner_check_applies(directory: Path) -> bool:
+    """Return False if root is checking a directory for a service that runs as its owner."""
     return bool(os.geteuid()) or not directory.stat().st_uid
 
 
-def _is_repaired(directory: Path) -> bool:
-    """Return whether a start would narrow the mode of the data directory; a check must not."""
+def _start_would_fix_mode(directory: Path) -> bool:
+    """Return whether a start would tighten the directory's mode, which a check must not do."""
     found = directory.stat()
     shared = found.st_mode & stat.S_ISVTX and any(directory.iterdir())
     return found.st_uid == os.geteuid() and bool(found.st_mode & 0o022) and not shared
 
 
-def _data(config: DaemonConfig, running: bool) -> Iterator[str]:
+def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
     directory = Path(os.path.abspath(config.data_dir))
-    parent = _existing(directory)
+    parent = _nearest_existing(directory)
     if not parent.is_dir():
         yield f"--data-dir {directory}: {parent} is not a directory"
     elif not os.access(parent, os.R_OK | os.W_OK | os.X_OK):
         yield f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
     else:
         try:
-            if parent == directory and _is_judged(directory) and not _is_repaired(directory):
+            if (
+                parent == directory
+                and _owner_check_applies(directory)
+                and not _start_would_fix_mode(directory)
+            ):
                 check_data_dir(directory)
             if is_initialized(directory):
                 _require_own_data(config, directory, running)
             else:
-                yield from _new_data(config, directory)
+                yield from _check_new_data(config, directory)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
             yield str(error)
 
 
-def _new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
+def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
     if config.bootstrap == "never":
         yield (
             f"--data-dir {directory} holds no data, and --bootstrap never makes none: is it the "
@@ -134,7 +145,7 @@ def _new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
 
 
 def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
-    """Raise what a start would for another node's data; the log itself is not checked."""
+    """Raise the error that a start would if the data is not this node's. Skips the log."""
     refuse_damaged(directory)
     file = directory / f"{SIDE_IDENTITY}.json"
     try:
@@ -158,14 +169,14 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
                     raise
 
 
-def _admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
+def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
     path = Path(os.path.abspath(config.admin_socket))
-    parent = _existing(path.parent)
+    parent = _nearest_existing(path.parent)
     if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
         yield f"--admin-socket {path}: {parent} is not a directory to write to"
         return
     try:
-        if parent == path.parent and _is_judged(parent):
+        if parent == path.parent and _owner_check_applies(parent):
             require_safe(parent)
         if not (running and os.path.lexists(path) and stat.S_ISSOCK(path.lstat().st_mode)):
             is_stale(path)
@@ -178,7 +189,7 @@ def _admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
         yield f"--admin-group: user {os.geteuid()} is not in the group {config.admin_group}"
 
 
-def _ports(config: DaemonConfig, running: bool) -> Iterator[str]:
+def _check_ports(config: DaemonConfig, running: bool) -> Iterator[str]:
     for flag, address in (
         ("--listen", config.listen),
         ("--metrics-listen", config.metrics_listen),
@@ -189,13 +200,13 @@ def _ports(config: DaemonConfig, running: bool) -> Iterator[str]:
         if error.errno == errno.EADDRINUSE:
             if not running:
                 yield f"{flag} {address} is in use by another process"
-        # A start waits until the node's own name leads to this host.
-        elif flag != "--listen" or error.errno == errno.EACCES or _is_number(address):
+        # A start waits until the host name in --listen resolves to this host.
+        elif flag != "--listen" or error.errno == errno.EACCES or _is_ip_address(address):
             yield f"cannot listen on {flag} {address}: {error.strerror}"
 
 
 def _bind_error(address: str) -> OSError | None:
-    """Return why no address of a host can be bound; None: one can."""
+    """Return the error that prevents binding to ``address``, or None."""
     try:
         found = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
     except OSError as error:
@@ -204,7 +215,7 @@ def _bind_error(address: str) -> OSError | None:
     for family, kind, _, _, target in found:
         try:
             with socket.socket(family, kind) as sock:
-                # Bound so, and not listening, it does not keep a node from starting meanwhile.
+                # With SO_REUSEADDR and no listen(), this cannot block a starting node.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 sock.bind(target)
         except OSError as error:
@@ -214,6 +225,6 @@ def _bind_error(address: str) -> OSError | None:
     return errors[0] if len(errors) == len(found) else None
 
 
-def _is_number(address: str) -> bool:
+def _is_ip_address(address: str) -> bool:
     host = split_address(address)[0]
     return ":" in host or host.replace(".", "").isdigit()

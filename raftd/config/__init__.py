@@ -1,1 +1,1 @@
-"""The settings of one daemon: the table of options, how they are read and read again."""
+"""A node's settings: the table of options, and how they are loaded and reloaded."""

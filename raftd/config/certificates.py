@@ -1,4 +1,4 @@
-"""Reads what a certificate says: the node or client that it names, and how long it is valid.
+"""Extracts the node or client name and the validity period from a certificate.
 
 A certificate names its owner in one URI among its alternative names:
 
@@ -31,15 +31,15 @@ _CLIENT: Final = re.compile(
 
 
 class SecurityError(Exception):
-    """A connection, or a file, that is refused; the text says why, and what would be accepted."""
+    """A connection or a TLS file was refused. The message says why, and what is required."""
 
     def __init__(self, text: str, reason: str = "tls") -> None:
         super().__init__(text)
-        self.reason = reason  # One word for counting.
+        self.reason = reason  # A one-word label for metrics.
 
 
 class PeerName(NamedTuple):
-    """Whom a certificate names."""
+    """The cluster and node that a member's certificate names."""
 
     cluster: str
     node_id: int
@@ -65,9 +65,9 @@ class Validity(NamedTuple):
     lifetime_ms: int
 
     def is_due(self, now_ms: int) -> bool:
-        """Return whether it is time to renew it: in its last quarter, at most 30 days ahead.
+        """Return whether renewal is due: in the last quarter of its life, at most 30 days ahead.
 
-        Automatic issuers such as cert-manager renew a third ahead, so they cause no warning.
+        Automatic issuers such as cert-manager renew with a third left, so they cause no warning.
         """
         return self.not_after_ms - now_ms < min(30 * DAY_MS, self.lifetime_ms // 4)
 
@@ -84,7 +84,7 @@ def validity_of(certificate: Certificate) -> Validity:
 
 
 def time_left(seconds: float) -> str:
-    """Return a time such as ``5 hours``, rounded down."""
+    """Format a duration, rounded down, such as ``5 hours``."""
     for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= 2 * length:
             return f"{int(seconds // length)} {unit}s"
@@ -116,7 +116,7 @@ def name_in(certificate: Certificate | None) -> PeerName:
 
 
 def client_in(certificate: Certificate, cluster: str) -> ClientName:
-    """Return the client that a certificate names; SecurityError if it is not one of ``cluster``."""
+    """Return the client that a certificate names; SecurityError if it is not for ``cluster``."""
     names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "URI"]
     parts = _CLIENT.fullmatch(str(names[0])) if len(names) == 1 else None
     if parts is None or parts["cluster"] != cluster:

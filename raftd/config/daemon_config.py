@@ -1,8 +1,8 @@
-"""The daemon's settings, resolved: flags over environment over a TOML file over defaults.
+"""Loads and validates a node's settings.
 
-An option may come from several sources; the first of these wins. An unknown key of the file or an
-unknown ``RAFTD_*`` variable is refused with the nearest known name, because a misspelt limit
-that is silently ignored is found out in an outage.
+Flags override the environment, which overrides the TOML file, which overrides the defaults. An
+unknown key or ``RAFTD_*`` variable is an error that suggests the nearest known name, because a
+silently ignored typo in a limit would only be discovered in an outage.
 """
 
 import difflib
@@ -27,8 +27,8 @@ from raftwire.values import split_address
 
 _RESERVED_ENV: Final = frozenset({"RAFTD_CONFIG", "RAFTD_FAIL"})
 _KUBERNETES_ENV: Final = re.compile(r"RAFTD_(\w+_)?(PORT|SERVICE_HOST|SERVICE_PORT)(_\w+)?$")
-"""What Kubernetes sets in every pod for Services named raftd or raftd-something."""
-_FROM_ONE: Final = (
+"""Variables that Kubernetes sets in every pod for Services named raftd or raftd-something."""
+_AT_LEAST_ONE: Final = (
     "max_inflight_msgs",
     "max_pending",
     "max_clients",
@@ -38,7 +38,7 @@ _FROM_ONE: Final = (
 
 
 class ConfigError(Exception):
-    """Settings that cannot be used; `problems` tells where each came from, and what would do."""
+    """Invalid settings. Each of `problems` names a setting's source and what is expected."""
 
     def __init__(self, *problems: str) -> None:
         super().__init__("\n".join(problems))
@@ -51,12 +51,12 @@ class ConfigError(Exception):
 def load(
     flags: Mapping[str, Any], environ: Mapping[str, str] | None = None, file: Path | None = None
 ) -> DaemonConfig:
-    """Resolve every option and check that together they make sense, or raise ConfigError.
+    """Resolve and validate all options; raise ConfigError if they are invalid.
 
     Args:
-        flags: Option name to the text or texts given on the command line; absent if not given.
-        environ: The environment, None: of the process. An empty variable is as good as none.
-        file: A TOML file; None: the one named by ``RAFTD_CONFIG``, if any.
+        flags: The command-line values by option name; options that were not given are absent.
+        environ: The environment; None uses the process's. Empty variables count as unset.
+        file: A TOML file; None uses the one named by ``RAFTD_CONFIG``, if any.
     """
     environ = os.environ if environ is None else environ
     if file is None and environ.get("RAFTD_CONFIG"):
@@ -95,7 +95,7 @@ def load(
     if problems:
         raise ConfigError(*problems)
     _check_schemes(values, schemes)
-    _settle(values)
+    _resolve(values)
     warnings += warnings_of(values, origins)
     kept = {name: value for name, value in environ.items() if name.startswith("RAFTD_")}
     read_again = partial(load, dict(flags), kept, file)
@@ -118,8 +118,8 @@ def _did_you_mean(word: str, known: Mapping[str, Any]) -> str:
     return f": did you mean {close[0]}?" if close else f"; known are {', '.join(sorted(known))}"
 
 
-def _key_meant(section: str, key: str) -> str:
-    # Most often it is right but for its section, or written like the flag.
+def _suggest_key(section: str, key: str) -> str:
+    # Usually the key is in the wrong section, or is spelled like the flag.
     word = key.replace("-", "_")
     for option in OPTIONS:
         if word in (option.key.partition(".")[2], option.name, option.flag_name.replace("-", "_")):
@@ -143,7 +143,7 @@ def _parse_file(file: Path) -> dict[str, Any]:
 
 
 def _toml_advice(text: str, error: ValueError) -> str:
-    """Name the usual mistake in the line of a syntax error, if it has one."""
+    """Return a hint if the line with a syntax error contains a common mistake."""
     number = re.search(r"at line (\d+)", str(error))
     line = text.split("\n")[int(number[1]) - 1 if number else -1]
     if odd := re.search("[\u00a0\u200b\ufeff\u2018\u2019\u201c\u201d]", line):
@@ -159,20 +159,20 @@ def _toml_advice(text: str, error: ValueError) -> str:
 
 
 def _read_file(file: Path, problems: list[str]) -> dict[str, Any]:
-    """Return {option name: raw value} of a TOML file, adding what is wrong with it."""
+    """Return a TOML file's raw values by option name, and append its errors to ``problems``."""
     document = _parse_file(file)
     found: dict[str, Any] = {}
     sections = dict.fromkeys(option.section for option in OPTIONS)
     for section, content in document.items():
         if not isinstance(content, dict):
-            problems.append(f"{file}: unknown key {section}{_key_meant('', section)}")
+            problems.append(f"{file}: unknown key {section}{_suggest_key('', section)}")
         elif section not in sections:
             problems.append(f"{file}: unknown section {section}{_did_you_mean(section, sections)}")
         else:
             for key, value in content.items():
                 option = BY_KEY.get(f"{section}.{key}")
                 if option is None:
-                    advice = _key_meant(section, key)
+                    advice = _suggest_key(section, key)
                     problems.append(f"{file}: unknown key {section}.{key}{advice}")
                 else:
                     found[option.name] = value
@@ -182,12 +182,12 @@ def _read_file(file: Path, problems: list[str]) -> dict[str, Any]:
 # --- checking ---------------------------------------------------------------------------------
 
 
-def _settle(values: dict[str, Any]) -> None:
-    """Fill what depends on other options, and refuse contradictions."""
+def _resolve(values: dict[str, Any]) -> None:
+    """Fill in defaults that depend on other options, and reject contradictions."""
     node_id = values["node_id"]
     if node_id is None:
         raise ConfigError("no id: say which node this is with --id N (or RAFTD_ID, or node.id)")
-    _settle_addresses(values, node_id)
+    _resolve_addresses(values, node_id)
     _check_tls(values)
     if not values["insecure_peers"] and values["tls_cert"] is None:
         peers: dict[int, str] = values["peers"]
@@ -224,7 +224,7 @@ def _settle(values: dict[str, Any]) -> None:
         )
 
 
-def _settle_addresses(values: dict[str, Any], node_id: int) -> None:
+def _resolve_addresses(values: dict[str, Any], node_id: int) -> None:
     peers: dict[int, str] = values["peers"]
     own = peers.get(node_id)
     if values["bootstrap"] == "new" and values["join"]:
@@ -268,7 +268,7 @@ def _check_tls(values: dict[str, Any]) -> None:
 
 
 def _check_schemes(values: dict[str, Any], schemes: Mapping[str, str]) -> None:
-    """Refuse a URL whose scheme is not the one that its port is served with."""
+    """Reject a URL whose scheme does not match how its port is served."""
     if schemes.get("metrics_listen") == "https":
         raise ConfigError("--metrics-listen is served without TLS: write http://, or no scheme")
     served = "http" if values["insecure_clients"] else "https"
@@ -308,12 +308,12 @@ def _check_ports(values: dict[str, Any]) -> list[str]:
         f"--{one.replace('_', '-')} and --{other.replace('_', '-')} both use port {port}: "
         "each needs its own"
         for (one, (host, port)), (other, (other_host, other_port)) in combinations(used.items(), 2)
-        if port == other_port and (host == other_host or _covers(host, other_host))
+        if port == other_port and (host == other_host or _overlap(host, other_host))
     ]
 
 
-def _covers(one: str, other: str) -> bool:
-    """Return whether one of two hosts is all interfaces of the family of the other."""
+def _overlap(one: str, other: str) -> bool:
+    """Return whether either host is the wildcard address of the other's family."""
     return (":" in one) == (":" in other) and not {one, other}.isdisjoint(ALL_INTERFACES)
 
 
@@ -328,7 +328,9 @@ def _check_numbers(values: dict[str, Any]) -> list[str]:
     if values["heartbeat"] < 0.004:
         problems.append("a heartbeat below 4ms is finer than the event loop's timers")
     problems += [
-        f"--{name.replace('_', '-')} must be at least 1" for name in _FROM_ONE if values[name] < 1
+        f"--{name.replace('_', '-')} must be at least 1"
+        for name in _AT_LEAST_ONE
+        if values[name] < 1
     ]
     problems += [
         f"--{name.replace('_', '-')} goes from 1 to 4MiB: a frame holds 8MiB"

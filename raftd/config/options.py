@@ -1,7 +1,8 @@
-"""The settings of a node, in one table: type, key of the file, kind of value, default, meaning.
+"""The table of a node's settings: each one's type, TOML key, value kind, default and help.
 
-Command line, environment, file, ``--print-config``, ``--sample-config``, the manual and the
-completions are made from it. Durations are in seconds, sizes in bytes, addresses ``host:port``.
+The flags, environment variables, file keys, ``--print-config``, ``--sample-config``, the manual and
+the completions are all derived from it. Durations are in seconds, sizes in bytes, and addresses are
+``host:port``.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,11 +14,11 @@ from raftd.config import values
 from raftwire.values import split_address
 
 TICKS_PER_HEARTBEAT: Final = 4
-"""A tick is a quarter of a heartbeat: so election timeouts have 40 random values, not 10."""
+"""With four ticks per heartbeat, the randomized election timeout has 40 values instead of 10."""
 
 
 class Kind(NamedTuple):
-    """How values of an option are read (or refused with a ValueError), shown and called."""
+    """How an option's values are parsed (raising ValueError), displayed, and named in help."""
 
     parse: Callable[[Any], Any]
     show: Callable[[Any], Any]
@@ -47,15 +48,15 @@ def _one_of(metavar: str, *words: str, **synonyms: str) -> Kind:
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    name: str  # The field of ``DaemonConfig``; the flag is this with dashes unless ``flag`` is set.
-    key: str  # ``section.key`` of the file.
+    name: str  # The field of ``DaemonConfig``; with dashes it is also the default flag.
+    key: str  # ``section.key`` in the TOML file.
     kind: Kind
-    # Its value if none is given; None: it follows from other options, or there is none.
+    # None if the default depends on other options, or if there is none.
     default: Any
     help: str
-    flag: str  # The flag without its dashes, where it is not the name.
+    flag: str  # The flag without its leading dashes, if it differs from the name.
     repeatable: bool  # Whether the flag may be given more than once.
-    reload: bool  # Whether a running daemon takes a new value on SIGHUP.
+    reload: bool  # Whether a running daemon adopts a new value on SIGHUP.
 
     @property
     def switch(self) -> bool:
@@ -75,7 +76,7 @@ class Option:
         return self.key.partition(".")[0]
 
     def shown(self, value: Any) -> Any:
-        """Return a value as the file writes it; None if there is none."""
+        """Return a value as it would be written in the file; None if unset."""
         return None if value is None else self.kind.show(value)
 
 
@@ -94,131 +95,183 @@ def _option(
 
 
 class Adopted(NamedTuple):
-    """What a reload did, as keys of the file."""
+    """The result of a reload, as TOML keys."""
 
-    changed: list[str]  # In force now.
-    needs_restart: list[str]  # Different now, and only read when the daemon starts.
+    changed: list[str]  # Now in effect.
+    needs_restart: list[str]  # Changed in the file, but only read at start.
 
 
-# fmt: off
 @dataclass(slots=True)
 class DaemonConfig:
-    """The settings of one node. Its parts share this object; only `adopt` changes it."""
+    """A node's settings. All its components share this object; only `adopt` changes it."""
 
     origins: Mapping[str, str]
     """Where each option's value came from: ``flag``, ``env NAME``, ``file PATH``, ``default``."""
     read_again: Callable[[], "DaemonConfig"]
-    """Reads the file again; flags and environment are still those of the start."""
+    """Reloads the file, with the same flags and environment as at the start."""
 
     node_id: int = _option(
-        "node.id", _ID, None,
-        "This node's id, from 1. The id of a removed node must never be used again.", flag="id",
+        "node.id",
+        _ID,
+        None,
+        "This node's id, from 1. The id of a removed node must never be used again.",
+        flag="id",
     )
     data_dir: Path = _option(
-        "node.data_dir", Kind(values.path, str, "DIR"), None,
+        "node.data_dir",
+        Kind(values.path, str, "DIR"),
+        None,
         "Where the node keeps its data. Default: ./raftd-<id>.",
     )
     peers: Mapping[int, str] = _option(
-        "cluster.peers", _PEERS, {},
+        "cluster.peers",
+        _PEERS,
+        {},
         "The first voters of the cluster: 1=host:port,2=host:port,...; @FILE reads them from a "
-        "file.", repeatable=True,
+        "file.",
+        repeatable=True,
     )
     join: tuple[str, ...] = _option(
-        "cluster.join", _ADDRESSES, (),
+        "cluster.join",
+        _ADDRESSES,
+        (),
         "Start as a new node that waits to be added: addresses of members that it announces "
-        "itself to.", repeatable=True,
+        "itself to.",
+        repeatable=True,
     )
     bootstrap: str = _option(
-        "cluster.bootstrap", _one_of("MODE", "auto", "new", "join", "never"), "auto",
+        "cluster.bootstrap",
+        _one_of("MODE", "auto", "new", "join", "never"),
+        "auto",
         "What to do with an empty data directory. auto: use --peers and start when all of them "
         "have met, or --join. new: use --peers without waiting for all. join: use --join. "
         "never: do not start.",
     )
     cluster_token: str = _option(
-        "cluster.token", Kind(values.text, str, "TEXT"), "",
+        "cluster.token",
+        Kind(values.text, str, "TEXT"),
+        "",
         "Distinguishes clusters with the same first peers; part of the cluster id. With TLS it "
         "must be the cluster name in the certificates.",
     )
     state_machine: str = _option(
-        "cluster.state_machine", _NAME, "log",
+        "cluster.state_machine",
+        _NAME,
+        "log",
         "The state machine for proposals that name none: log, kv, or the name of a plug-in. It "
-        "cannot be changed later. log and kv are always there.",
+        "cannot be changed later. log and kv are always available.",
     )
     listen: str = _option(
-        "listen.peer", _LISTEN, None,
+        "listen.peer",
+        _LISTEN,
+        None,
         "Address on which the node listens for peers. Default: its own entry in --peers.",
     )
     advertise: str = _option(
-        "listen.advertise", _ADDRESS, None,
-        "Address at which peers reach this node. Default: its own entry in --peers, else "
-        "--listen.",
+        "listen.advertise",
+        _ADDRESS,
+        None,
+        "Address at which peers reach this node. Default: its own entry in --peers, else --listen.",
     )
     insecure_peers: bool = _option(
-        "listen.insecure_peers", _SWITCH, False,
+        "listen.insecure_peers",
+        _SWITCH,
+        False,
         "Allow unencrypted peer traffic outside the loopback interface.",
     )
     tls_cert: Path | None = _option(
-        "tls.cert", _FILE, None,
+        "tls.cert",
+        _FILE,
+        None,
         "This node's certificate (PEM), with its name as SAN URI raftd://CLUSTER/ID. With "
         "--tls-key and --tls-ca, all peer traffic uses mutual TLS 1.3. `raftctl tls issue` "
-        "makes one.", reload=True,
+        "makes one.",
+        reload=True,
     )
     tls_key: Path | None = _option(
-        "tls.key", _FILE, None,
-        "The key of that certificate (PEM, no passphrase). Only the node's user may be able to "
-        "read it.", reload=True,
+        "tls.key",
+        _FILE,
+        None,
+        "The private key of --tls-cert (PEM, no passphrase). It must not be world-readable.",
+        reload=True,
     )
     tls_ca: Path | None = _option(
-        "tls.ca", _FILE, None,
-        "Certificates (PEM) of the CAs that peers' certificates may come from.", reload=True,
+        "tls.ca",
+        _FILE,
+        None,
+        "Certificates (PEM) of the CAs that peers' certificates may come from.",
+        reload=True,
     )
     tls_crl: Path | None = _option(
-        "tls.crl", _FILE, None,
-        "Certificate revocation lists (PEM), a current one of each CA.", reload=True,
+        "tls.crl",
+        _FILE,
+        None,
+        "Certificate revocation lists (PEM), a current one of each CA.",
+        reload=True,
     )
     tls_reload: float = _option(
-        "tls.reload_interval", _INTERVAL, 60.0,
-        "How often to check whether the TLS files have changed; 0s: only on SIGHUP.", reload=True,
+        "tls.reload_interval",
+        _INTERVAL,
+        60.0,
+        "How often to check whether the TLS files have changed; 0s: only on SIGHUP.",
+        reload=True,
     )
     admin_socket: Path = _option(
-        "admin.socket", Kind(values.path, str, "PATH"), None,
+        "admin.socket",
+        Kind(values.path, str, "PATH"),
+        None,
         "Unix socket for raftctl. Default: <run dir>/<id>.sock.",
     )
     admin_mode: int = _option(
-        "admin.mode", _MODE, 0o600,
+        "admin.mode",
+        _MODE,
+        0o600,
         "File mode of the admin socket. 0600 admits only the node's own user and root.",
     )
     admin_group: str | None = _option(
-        "admin.group", _GROUP, None,
-        "Members of this group may do everything over the admin socket. Needs a mode such as "
-        "0660.",
+        "admin.group",
+        _GROUP,
+        None,
+        "Members of this group may do everything over the admin socket. Needs a mode such as 0660.",
     )
     admin_readonly_group: str | None = _option(
-        "admin.readonly_group", _GROUP, None,
+        "admin.readonly_group",
+        _GROUP,
+        None,
         "Members of this group may read over the admin socket. Needs a mode such as 0666.",
     )
     metrics_listen: str | None = _option(
-        "http.listen", _LISTEN_HTTP, None,
+        "http.listen",
+        _LISTEN_HTTP,
+        None,
         "Address for /metrics, /livez, /readyz and a live page of the cluster, over HTTP. "
         "Default: none.",
     )
     client_listen: str | None = _option(
-        "client.listen", _LISTEN_HTTP, None,
+        "client.listen",
+        _LISTEN_HTTP,
+        None,
         "Address for clients on other hosts: raftctl, raftwire and clients of etcd. It uses mutual "
         "TLS, with --tls-cert and --client-ca. Default: none.",
     )
     client_advertise: str | None = _option(
-        "client.advertise", Kind(values.url, str, "URL"), None,
+        "client.advertise",
+        Kind(values.url, str, "URL"),
+        None,
         "URL at which clients reach this node; they learn it from any member. Default: "
         "--client-listen, with the host of --advertise if that listens on all interfaces.",
     )
     client_ca: Path | None = _option(
-        "client.ca", _FILE, None,
+        "client.ca",
+        _FILE,
+        None,
         "Certificate (PEM) of the CA of clients' certificates. `raftctl tls issue-client` makes "
         "both.",
     )
     insecure_clients: bool = _option(
-        "client.insecure", _SWITCH, False,
+        "client.insecure",
+        _SWITCH,
+        False,
         "Serve --client-listen without TLS: every process on this host may read and write. Only "
         "on the loopback interface.",
     )
@@ -226,182 +279,272 @@ class DaemonConfig:
         "raft.heartbeat", _DURATION, 0.1, "Time between two heartbeats of a leader."
     )
     election_timeout: float = _option(
-        "raft.election_timeout", _DURATION, 1.0,
-        "A follower that does not hear from a leader for once to twice this time starts an "
-        "election.",
+        "raft.election_timeout",
+        _DURATION,
+        1.0,
+        "A follower starts an election if it hears from no leader for a random time between "
+        "this and twice this.",
     )
     pre_vote: bool = _option(
-        "raft.pre_vote", _SWITCH, True,
-        "Ask the others before an election, so that a node that was disconnected causes none.",
+        "raft.pre_vote",
+        _SWITCH,
+        True,
+        "Hold a pre-vote before each election, so that a reconnecting node does not cause one.",
     )
     check_quorum: bool = _option(
-        "raft.check_quorum", _SWITCH, True,
+        "raft.check_quorum",
+        _SWITCH,
+        True,
         "A leader that does not hear from a majority steps down.",
     )
     max_size_per_msg: int = _option(
-        "raft.max_size_per_msg", _SIZE, 2**20, "Bytes of entries in one append message."
+        "raft.max_size_per_msg", _SIZE, 2**20, "Maximum bytes of entries in one append message."
     )
     max_inflight_msgs: int = _option(
-        "raft.max_inflight_msgs", _COUNT, 256,
-        "Append messages to one follower that are not acknowledged yet.",
+        "raft.max_inflight_msgs",
+        _COUNT,
+        256,
+        "Maximum number of unacknowledged append messages to one follower.",
     )
     max_inflight_bytes: int = _option(
-        "raft.max_inflight_bytes", _SIZE, 64 * 2**20,
-        "Bytes of entries to one follower that are not acknowledged yet.",
+        "raft.max_inflight_bytes",
+        _SIZE,
+        64 * 2**20,
+        "Maximum bytes of unacknowledged entries to one follower.",
     )
     max_uncommitted_size: int = _option(
-        "raft.max_uncommitted_size", _SIZE, 64 * 2**20,
-        "Bytes of proposals that a leader accepts before they are committed.",
+        "raft.max_uncommitted_size",
+        _SIZE,
+        64 * 2**20,
+        "Maximum bytes of uncommitted proposals on a leader.",
     )
     max_committed_size: int = _option(
-        "raft.max_committed_size", _SIZE, 4 * 2**20,
-        "Bytes of entries that are applied before other work continues.",
+        "raft.max_committed_size",
+        _SIZE,
+        4 * 2**20,
+        "Maximum bytes of entries applied in one batch.",
     )
     read_mode: str = _option(
-        "raft.read_mode", _one_of("MODE", "readindex", "lease"), "readindex",
+        "raft.read_mode",
+        _one_of("MODE", "readindex", "lease"),
+        "readindex",
         "How a leader confirms linearizable reads. readindex asks a majority. lease relies on "
         "recent heartbeats, and on clocks that run at nearly the same speed. Must be the same "
         "on all members.",
     )
     fsync: str = _option(
-        "storage.fsync", _one_of("MODE", "always", "unsafe-never"), "always",
+        "storage.fsync",
+        _one_of("MODE", "always", "unsafe-never"),
+        "always",
         "Whether writes are durable before they are acknowledged. unsafe-never loses data when "
         "the power fails.",
     )
     quota: int = _option(
-        "storage.quota_bytes", _SIZE, 0,
+        "storage.quota_bytes",
+        _SIZE,
+        0,
         "Refuse proposals (QUOTA) while the data is larger than this; 0: no limit. They are "
-        "accepted again below nine tenths of it.", reload=True,
+        "accepted again below nine tenths of it.",
+        reload=True,
     )
     min_free_disk: int = _option(
-        "storage.min_free_bytes", _SIZE, 64 * 2**20,
+        "storage.min_free_bytes",
+        _SIZE,
+        64 * 2**20,
         "Refuse proposals (QUOTA) while the file system has less free space than this; 0: no "
-        "limit.", reload=True,
+        "limit.",
+        reload=True,
     )
     compact_entries: int = _option(
-        "storage.compact_entries", _COUNT, 5_000,
-        "Number of entries that are dropped from the log at a time; 0: none is ever dropped.",
+        "storage.compact_entries",
+        _COUNT,
+        5_000,
+        "Number of entries that are dropped from the log at a time; 0: never compact the log.",
         reload=True,
     )
     compact_trailing: int = _option(
-        "storage.compact_trailing", _COUNT, 50_000,
+        "storage.compact_trailing",
+        _COUNT,
+        50_000,
         "Number of applied entries that stay in the log, for slow followers and for readers.",
         reload=True,
     )
     compact_trailing_bytes: int = _option(
-        "storage.compact_trailing_bytes", _SIZE, 256 * 2**20,
-        "Fewer entries stay if they are larger than this together.", reload=True,
+        "storage.compact_trailing_bytes",
+        _SIZE,
+        256 * 2**20,
+        "Limit on the total size of the applied entries that stay in the log.",
+        reload=True,
     )
     snapshot_entries: int = _option(
-        "snapshot.entries", _COUNT, 0,
-        "Make a snapshot after each so many applied entries; 0: only when a follower needs one.",
+        "snapshot.entries",
+        _COUNT,
+        0,
+        "Take a snapshot every this many applied entries; 0: only when a follower needs one.",
         reload=True,
     )
     snapshot_bytes: int = _option(
-        "snapshot.bytes", _SIZE, 0,
-        "Make a snapshot after each so many bytes written to log and state; 0: as above.",
+        "snapshot.bytes",
+        _SIZE,
+        0,
+        "Take a snapshot every this many bytes written to the log and the state; 0: never.",
         reload=True,
     )
     snapshot_keep: int = _option(
-        "snapshot.keep", _COUNT, 2,
-        "Number of snapshots that are kept on disk, at least 1.", reload=True,
+        "snapshot.keep",
+        _COUNT,
+        2,
+        "Number of snapshots that are kept on disk, at least 1.",
+        reload=True,
     )
     snapshot_rate: int = _option(
-        "snapshot.rate_bytes_per_s", _SIZE, 0,
-        "Bytes per second at which a snapshot is sent to one follower; 0: no limit.", reload=True,
+        "snapshot.rate_bytes_per_s",
+        _SIZE,
+        0,
+        "Bytes per second at which a snapshot is sent to one follower; 0: no limit.",
+        reload=True,
     )
     max_entry_bytes: int = _option(
-        "limits.max_entry_bytes", _SIZE, 2 * 2**20, "Largest proposal.", reload=True
+        "limits.max_entry_bytes", _SIZE, 2 * 2**20, "Maximum size of a proposal.", reload=True
     )
     max_pending: int = _option(
-        "limits.max_pending", _COUNT, 10_000,
-        "Proposals of this node's clients that may wait for an answer.", reload=True,
+        "limits.max_pending",
+        _COUNT,
+        10_000,
+        "Maximum number of unanswered proposals from this node's clients.",
+        reload=True,
     )
     max_pending_bytes: int = _option(
-        "limits.max_pending_bytes", _SIZE, 64 * 2**20,
-        "Bytes of proposals that may wait for a leader.", reload=True,
+        "limits.max_pending_bytes",
+        _SIZE,
+        64 * 2**20,
+        "Maximum bytes of proposals that wait for a leader.",
+        reload=True,
     )
     max_apply_lag: int = _option(
-        "limits.max_apply_lag", _COUNT, 50_000,
+        "limits.max_apply_lag",
+        _COUNT,
+        50_000,
         "Refuse proposals (OVERLOADED) while more committed entries than this are not applied "
-        "yet; 0: no limit.", reload=True,
+        "yet; 0: no limit.",
+        reload=True,
     )
     max_clients: int = _option(
-        "limits.max_clients", _COUNT, 4096,
-        "Connections of raftctl and raftwire, on the admin socket and the client port.",
+        "limits.max_clients",
+        _COUNT,
+        4096,
+        "Maximum number of raftctl and raftwire connections, on admin socket and client port.",
         reload=True,
     )
     dedup_entries: int = _option(
-        "limits.dedup_entries", _COUNT, 100_000,
-        "Number of idempotency keys that the cluster remembers; in their first five minutes also "
-        "more. A cluster-wide setting: the leader's value applies to every member.", reload=True,
+        "limits.dedup_entries",
+        _COUNT,
+        100_000,
+        "Number of idempotency keys that the cluster remembers. Keys under five minutes old are "
+        "kept beyond it. A cluster-wide setting: the leader's value applies to every member.",
+        reload=True,
     )
     dedup_ttl: float = _option(
-        "limits.dedup_ttl", _INTERVAL, 24 * 3600.0,
-        "How long the cluster remembers an idempotency key; 0s: no limit in time. "
-        "Cluster-wide.", reload=True,
+        "limits.dedup_ttl",
+        _INTERVAL,
+        24 * 3600.0,
+        "How long the cluster remembers an idempotency key; 0s: no limit in time. Cluster-wide.",
+        reload=True,
     )
     history_entries: int = _option(
-        "history.entries", _COUNT, 100_000,
+        "history.entries",
+        _COUNT,
+        100_000,
         "Number of applied entries (state machine log) or changes (kv) that the cluster keeps "
-        "for readers; 0: no limit. Cluster-wide.", reload=True,
+        "for readers; 0: no limit. Cluster-wide.",
+        reload=True,
     )
     history_bytes: int = _option(
-        "history.bytes", _SIZE, 256 * 2**20,
-        "Bytes of them that the cluster keeps; 0: no limit. Cluster-wide.", reload=True,
+        "history.bytes",
+        _SIZE,
+        256 * 2**20,
+        "Bytes of history that the cluster keeps; 0: no limit. Cluster-wide.",
+        reload=True,
     )
     history_age: float = _option(
-        "history.age", _INTERVAL, 0.0,
-        "How long the cluster keeps them; 0s: no limit. Cluster-wide.", reload=True,
+        "history.age",
+        _INTERVAL,
+        0.0,
+        "How long the cluster keeps history; 0s: no limit. Cluster-wide.",
+        reload=True,
     )
     max_cluster_version: int = _option(
-        "upgrade.max_cluster_version", _COUNT, 0,
+        "upgrade.max_cluster_version",
+        _COUNT,
+        0,
         "Keep the cluster version at or below this, so that an upgrade can be rolled back; 0: no "
-        "limit. It never falls.", reload=True,
+        "limit. The cluster version never decreases.",
+        reload=True,
     )
     shutdown_timeout: float = _option(
-        "shutdown.timeout", _DURATION, 10.0, "Longest time for an orderly stop.", reload=True
+        "shutdown.timeout", _DURATION, 10.0, "Time limit for a graceful shutdown.", reload=True
     )
     transfer_on_stop: bool = _option(
-        "shutdown.transfer_leader", _SWITCH, True,
-        "Transfer leadership to another member before stopping.", reload=True,
+        "shutdown.transfer_leader",
+        _SWITCH,
+        True,
+        "Transfer leadership to another member before stopping.",
+        reload=True,
     )
     joint_warn_after: float = _option(
-        "membership.joint_warn_after", _INTERVAL, 60.0,
-        "Warn if a membership change is not finished after this time; 0s: never.", reload=True,
+        "membership.joint_warn_after",
+        _INTERVAL,
+        60.0,
+        "Warn if a membership change is not finished after this time; 0s: never.",
+        reload=True,
     )
     log_level: str = _option(
-        "log.level", _one_of("LEVEL", "debug", "info", "warning", "error", warn="warning"),
-        "info", "Least severe messages that are logged.", reload=True,
+        "log.level",
+        _one_of("LEVEL", "debug", "info", "warning", "error", warn="warning"),
+        "info",
+        "Minimum severity of logged messages.",
+        reload=True,
     )
     log_format: str = _option(
-        "log.format", _one_of("FORMAT", "auto", "console", "json", text="console"), "auto",
+        "log.format",
+        _one_of("FORMAT", "auto", "console", "json", text="console"),
+        "auto",
         "auto: console on a terminal, else json.",
     )
     log_file: Path | None = _option(
-        "log.file", _FILE, None,
-        "Log to this file instead of standard error. It is opened again on SIGHUP.", reload=True,
+        "log.file",
+        _FILE,
+        None,
+        "Log to this file instead of standard error. It is opened again on SIGHUP.",
+        reload=True,
     )
     slow_fsync: float = _option(
-        "log.slow_fsync", _INTERVAL, 0.1,
-        "Warn if making writes durable takes longer than this; 0s: never.", reload=True,
+        "log.slow_fsync",
+        _INTERVAL,
+        0.1,
+        "Warn if making writes durable takes longer than this; 0s: never.",
+        reload=True,
     )
     slow_apply: float = _option(
-        "log.slow_apply", _INTERVAL, 0.1,
-        "Warn if writing and applying a batch takes longer than this; 0s: never.", reload=True,
+        "log.slow_apply",
+        _INTERVAL,
+        0.1,
+        "Warn if writing and applying a batch takes longer than this; 0s: never.",
+        reload=True,
     )
     loop: str = _option(
-        "runtime.loop", _one_of("LOOP", "auto", "asyncio", "uvloop"), "auto",
+        "runtime.loop",
+        _one_of("LOOP", "auto", "asyncio", "uvloop"),
+        "auto",
         "Event loop. auto: uvloop if it is installed.",
     )
-    # fmt: on
 
     warnings: tuple[str, ...] = ()
-    """Settings that are accepted, but have no effect or not the one that they seem to have."""
+    """Warnings about settings that are valid but have no effect, or a surprising one."""
 
     @property
     def tick_interval(self) -> float:
-        """Seconds of one tick of the core."""
+        """The length of one Raft tick in seconds."""
         return self.heartbeat / TICKS_PER_HEARTBEAT
 
     @property
@@ -416,7 +559,7 @@ class DaemonConfig:
 
     @property
     def client_url(self) -> str:
-        """Where clients on other hosts reach this node; empty: nowhere."""
+        """The URL for clients on other hosts; empty if there is no client port."""
         if self.client_listen is None:
             return ""
         if self.client_advertise is not None:
@@ -436,7 +579,7 @@ class DaemonConfig:
         return sections
 
     def adopt(self, other: "DaemonConfig") -> Adopted:
-        """Take over from ``other`` what may change while the daemon runs; return what differs."""
+        """Copy the reloadable settings from ``other``, and return which settings differ."""
         adopted = Adopted([], [])
         origins = dict(self.origins)
         for option in OPTIONS:

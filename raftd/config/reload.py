@@ -1,4 +1,4 @@
-"""Reads the settings again while the daemon runs."""
+"""Reloads the settings while the daemon runs."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,7 @@ from raftd.telemetry import logger as logging
 from raftd.telemetry.logger import Log
 
 Step = Callable[[], None]
-"""Updates a part that keeps a copy of settings; raises OSError or ValueError if it cannot."""
+"""Applies reloaded settings to one component; raises OSError or ValueError on failure."""
 
 
 class Reloader:
@@ -16,13 +16,14 @@ class Reloader:
         self._config = config
         self._log = log
         self.steps: list[Step] = []
-        """Called after every reload, also if no setting has changed: files may have."""
+        """Called after every reload, even if no setting changed: the files they name may have."""
 
     def reload(self) -> Adopted:
-        """Read the settings again, and adopt those that can change while the daemon runs.
+        """Reload the file, and adopt the settings that can change while the daemon runs.
 
-        Only the file can have changed. After a ConfigError nothing has, or a part of the node could
-        not adopt its settings.
+        Raises:
+            ConfigError: The file is invalid and nothing has changed, or one component could not
+                apply its new settings.
         """
         try:
             found = self._config.read_again()
@@ -31,7 +32,7 @@ class Reloader:
             raise
         adopted = self._config.adopt(found)
         problems = []
-        for step in (self._logging, *self.steps):
+        for step in (self._update_logging, *self.steps):
             try:
                 step()
             except (OSError, ValueError) as error:
@@ -46,6 +47,6 @@ class Reloader:
             raise ConfigError(*problems)
         return adopted
 
-    def _logging(self) -> None:
+    def _update_logging(self) -> None:
         logging.set_level(self._config.log_level)
         logging.reopen(self._config.log_file)

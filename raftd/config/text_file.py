@@ -1,15 +1,15 @@
-"""Reads a text file as editors on any system save it."""
+"""Reads text files saved by editors on any operating system."""
 
 import codecs
 from pathlib import Path
 
 
 def read_text(file: Path) -> str:
-    """Return a file in UTF-8, or in UTF-16 with a byte order mark; its lines end with a newline.
+    """Read a file in UTF-8, or in UTF-16 with a byte order mark, and normalize its line endings.
 
     Raises:
-        OSError: It cannot be read.
-        ValueError: It has another encoding; the text names the line.
+        OSError: The file cannot be read.
+        ValueError: It has another encoding; the message names the line.
     """
     data = file.read_bytes()
     utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

@@ -1,4 +1,4 @@
-"""Loads a node's TLS files, and checks that they fit together."""
+"""Loads a node's TLS files, and checks that they are consistent."""
 
 import contextlib
 import ipaddress
@@ -35,19 +35,19 @@ RENEWAL: Final = {
 on_handshake_error: Final = ContextVar[Callable[[ssl.SSLError], None] | None](
     "on_handshake_error", default=None
 )
-"""Called with the error if the handshake of a client that the current task accepts fails."""
+"""Callback for a failed handshake with the client that the current task is accepting."""
 
 _TRUST: Final = slice(2, 5)
-"""Position of the CA certificates and the revocation list among the stamps."""
+"""Positions of the CA certificates and the revocation list in `stamps_of`."""
 _CRL: Final = re.compile(b"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 
 class _AlertingHandshake(ssl.SSLObject):
-    """Lets the TLS alert reach a refused client, so that it can name the cause.
+    """Delivers the TLS alert to a refused client, so that it can report the cause.
 
-    Event loops drop the connection at a handshake error without sending what OpenSSL has queued.
-    This reports "more input needed" instead, which makes them send it. The connection then ends
-    when the client closes it or sends anything more, or at the handshake's timeout.
+    On a handshake error, event loops drop the connection without sending OpenSSL's queued output.
+    Reporting "more input needed" instead makes them send it. The connection then ends when the
+    client closes it or sends more data, or when the handshake times out.
     """
 
     report: Callable[[ssl.SSLError], None] | None = None
@@ -71,7 +71,7 @@ class _AlertingHandshake(ssl.SSLObject):
 
 
 class Context(ssl.SSLContext):
-    """Knows which generation of the files it was made from."""
+    """An SSLContext that records which generation of the TLS files it was built from."""
 
     generation = 0
 
@@ -85,34 +85,34 @@ class Context(ssl.SSLContext):
 
 
 class Material(NamedTuple):
-    """The result of one reading of the files."""
+    """The TLS contexts and certificate details from one load of the files."""
 
     name: PeerName
     hosts: tuple[str, ...]  # The host names and addresses in the node's certificate.
     server: ssl.SSLContext
     client: ssl.SSLContext
     clients: ssl.SSLContext | None
-    validity: Mapping[str, Validity]  # Of each of `RENEWAL` that is in use.
+    validity: Mapping[str, Validity]  # For each file in `RENEWAL` that is in use.
     loaded_ms: int
     generation: int  # Number of times that CA certificates or revocation list were replaced.
     stamps: tuple[object, ...]
 
     @property
     def ends(self) -> dict[str, int]:
-        """When each of `RENEWAL` expires, in milliseconds since 1970; 0: it is not used."""
+        """The expiry of each file in `RENEWAL`, as Unix time in milliseconds; 0 if unused."""
         return dict.fromkeys(RENEWAL, 0) | {
             what: each.not_after_ms for what, each in self.validity.items()
         }
 
     def names_host(self, host: str) -> bool:
-        """Return whether a client that connects to ``host`` finds it in the node's certificate."""
+        """Return whether the node's certificate is valid for the host name or address ``host``."""
         with contextlib.suppress(ValueError):
             host = str(ipaddress.ip_address(host))
         host = host.lower().removesuffix(".")
         return host in self.hosts or f"*.{host.partition('.')[2]}" in self.hosts
 
     def days_left(self, now_ms: int) -> dict[str, int]:
-        """Return for how many days each of `RENEWAL` that is in use is valid."""
+        """Return the days until each file in use expires."""
         return {what: (end - now_ms) // DAY_MS for what, end in self.ends.items() if end}
 
     def due(self, now_ms: int) -> dict[str, int]:
@@ -132,7 +132,7 @@ class Material(NamedTuple):
 
 
 def load(config: DaemonConfig, now_ms: int, former: Material | None = None) -> Material:
-    """Read the TLS files; SecurityError if they do not fit together, or are another node's."""
+    """Load the TLS files; raise SecurityError if they are inconsistent or for another node."""
     assert config.tls_cert is not None
     assert config.tls_key is not None
     assert config.tls_ca is not None
@@ -162,8 +162,11 @@ def load(config: DaemonConfig, now_ms: int, former: Material | None = None) -> M
             f"{config.cluster_token!r}: leave the token out, or make them the same"
         )
     own = validity_of(certificate)
-    validity = {"certificate": own, "CA certificate": _first_to_end(issuers or [certificate], own)}
-    if config.tls_crl is not None and (listed := _validity_of_lists(config.tls_crl)) is not None:
+    validity = {
+        "certificate": own,
+        "CA certificate": _first_to_expire(issuers or [certificate], own),
+    }
+    if config.tls_crl is not None and (listed := _validity_of_crls(config.tls_crl)) is not None:
         validity["revocation list"] = listed
     if clients is not None:
         validity["client CA certificate"] = _validity_of_bundle(clients, own)
@@ -190,7 +193,7 @@ def _context(
     context = Context(protocol)
     context.generation = generation
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Nodes are known by their ids, not by host names: `Security.admit` compares them.
+    # Peers are identified by node id, not by host name; `Security.admit` checks the id.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     # An intermediate CA that the operator names is trusted without its root.
@@ -211,7 +214,7 @@ def _context(
     if not context.get_ca_certs():
         raise SecurityError(f"{client_ca or config.tls_ca} holds no certificate of an authority")
     try:
-        # OpenSSL would ask for a passphrase on a terminal.
+        # Without the callback, OpenSSL would prompt for a passphrase on the terminal.
         context.load_cert_chain(str(config.tls_cert), str(config.tls_key), password=_no_passphrase)
     except (ssl.SSLError, OSError, ValueError) as error:
         raise SecurityError(
@@ -225,9 +228,9 @@ def _no_passphrase() -> str:
 
 
 def _own_chain(server: ssl.SSLContext, client: ssl.SSLContext, file: Path) -> list[Certificate]:
-    """Shake hands with ourselves, in memory; return the chain as a peer would verify it.
+    """Run a handshake with ourselves in memory, and return the chain that a peer would verify.
 
-    Whatever a peer would refuse about it is found out here, before there is one.
+    This reveals any certificate problem before a real peer connects.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (
@@ -235,7 +238,7 @@ def _own_chain(server: ssl.SSLContext, client: ssl.SSLContext, file: Path) -> li
         server.wrap_bio(to_server, to_client, server_side=True),
     )
     try:
-        for end in ends * 5:  # More turns than it takes.
+        for end in ends * 5:  # More rounds than a handshake needs.
             with contextlib.suppress(ssl.SSLWantReadError):
                 end.do_handshake()
     except ssl.SSLError as error:
@@ -262,7 +265,7 @@ def _check_key_mode(file: Path) -> None:
 
 
 def stamps_of(config: DaemonConfig) -> tuple[object, ...]:
-    """Return what changes when the content of one of the files does."""
+    """Return a hash of each TLS file, to detect changes."""
     found: list[object] = []
     for file in (config.tls_cert, config.tls_key, config.tls_ca, config.tls_crl, config.client_ca):
         try:
@@ -272,33 +275,34 @@ def stamps_of(config: DaemonConfig) -> tuple[object, ...]:
     return tuple(found)
 
 
-def _first_to_end(authorities: Sequence[Certificate], own: Validity) -> Validity:
-    """Return the validity of a chain of CAs.
+def _first_to_expire(authorities: Sequence[Certificate], own: Validity) -> Validity:
+    """Return the validity of the first CA in a chain to expire.
 
-    A CA that is issued for less time than the node's own certificate is not renewed with it, so
-    its end is announced at least as far ahead.
+    A short-lived CA is not renewed along with the node's certificate, so the warning comes at least
+    as early as it would for that certificate.
     """
     first = min(map(validity_of, authorities))
     return first._replace(lifetime_ms=max(first.lifetime_ms, own.lifetime_ms))
 
 
 def _validity_of_bundle(context: ssl.SSLContext, own: Validity) -> Validity:
-    """Return until when a bundle of CAs admits clients: the end of its last issuing CA.
+    """Return how long a CA bundle admits clients: until its last issuing CA expires.
 
-    A CA that has signed another one of the bundle is taken for a root that issues no clients.
+    A CA that signed another one in the bundle is assumed to be a root that issues no client
+    certificates.
     """
     bundle: list[Certificate] = list(context.get_ca_certs())
     roots = {each["issuer"] for each in bundle if each["issuer"] != each["subject"]}
     issuing = [each for each in bundle if each["subject"] not in roots] or bundle
-    return max(_first_to_end([each], own) for each in issuing)
+    return max(_first_to_expire([each], own) for each in issuing)
 
 
-def _validity_of_lists(file: Path) -> Validity | None:
-    """Return the validity of the first of a file's revocation lists to expire.
+def _validity_of_crls(file: Path) -> Validity | None:
+    """Return the validity of the first revocation list in a file to expire.
 
-    The `ssl` module checks it, and does not tell.
+    The `ssl` module enforces this date but does not expose it.
     """
-    from cryptography import x509  # Takes memory that only nodes with such a list need.
+    from cryptography import x509  # Imported late, to save memory on nodes without a CRL.
 
     try:
         lists = [x509.load_pem_x509_crl(block) for block in _CRL.findall(file.read_bytes())]

@@ -1,8 +1,7 @@
-"""How settings are written: durations, sizes, addresses, ids, lists; read from text and shown.
+"""Parsers and formatters for setting values: durations, sizes, addresses, ids and lists.
 
-Every source of settings (flags, environment, file) writes them alike. A parser takes what a flag,
-a variable or a TOML value gives and returns the value, or raises ValueError with words that say
-what would do.
+Flags, environment variables and the TOML file share one syntax. A parser takes a raw value from any
+of them and returns the parsed value, or raises a ValueError that says what is expected.
 """
 
 import re
@@ -34,13 +33,13 @@ def peers(raw: Any) -> dict[int, str]:
 
 def _pairs(raw: Any) -> Iterator[tuple[str, str]]:
     for part in raw if isinstance(raw, (list, tuple)) else [raw]:
-        words = text(part)
-        if words.startswith("@"):
+        value = text(part)
+        if value.startswith("@"):
             try:
-                words = re.sub("#.*", "", read_text(path(words[1:].strip())))
+                value = re.sub("#.*", "", read_text(path(value[1:].strip())))
             except (OSError, ValueError) as error:
-                raise ValueError(f"cannot read the peers from {words[1:]}: {error}") from None
-        for pair in re.split(r"[,\s]+", re.sub(r"[ \t]*=[ \t]*", "=", words)):
+                raise ValueError(f"cannot read the peers from {value[1:]}: {error}") from None
+        for pair in re.split(r"[,\s]+", re.sub(r"[ \t]*=[ \t]*", "=", value)):
             name, equals, address = pair.partition("=")
             if pair and not equals:
                 raise ValueError(f"{pair!r} is not a peer: write id=host:port")
@@ -67,18 +66,18 @@ def address(raw: Any) -> str:
 
 def listen_address(raw: Any) -> str:
     """Read an address to listen on; ``:PORT`` is all interfaces."""
-    words = text(raw).strip()
-    return parse_address(re.sub("^(?=:[0-9]+$)", ALL_INTERFACES[0], words))
+    value = text(raw).strip()
+    return parse_address(re.sub("^(?=:[0-9]+$)", ALL_INTERFACES[0], value))
 
 
 def scheme_of(raw: Any) -> str:
-    """Return ``http`` or ``https`` if a value is such a URL; else nothing."""
+    """Return a URL's scheme, ``http`` or ``https``; empty for any other value."""
     found = re.match(r"\s*(https?)://", text(raw), re.IGNORECASE)
     return found[1].lower() if found else ""
 
 
 def http_address(raw: Any) -> str:
-    """Read an address to listen on that may be written as a URL; the scheme is checked apart."""
+    """Read a listen address, which may be written as a URL. The caller checks the scheme."""
     if not scheme_of(raw):
         return listen_address(raw)
     address, _, page = text(raw).strip().partition("://")[2].partition("/")
@@ -169,7 +168,7 @@ def mode(raw: Any) -> int:
 
 
 def choice(*allowed: str, **synonyms: str) -> Callable[[Any], str]:
-    """Return a reader of one of these words, in any case."""
+    """Return a case-insensitive parser for one of these words."""
 
     def parse(raw: Any) -> str:
         word = raw.strip().lower().replace("_", "-") if isinstance(raw, str) else ""
@@ -183,19 +182,19 @@ def choice(*allowed: str, **synonyms: str) -> Callable[[Any], str]:
 
 def path(raw: Any) -> Path:
     """Read a path; ``~`` is the home directory."""
-    words = text(raw)
-    if not words:
+    value = text(raw)
+    if not value:
         raise ValueError("the path is empty")
-    if "\0" in words:
+    if "\0" in value:
         raise ValueError("the path has a zero byte")
     try:
-        return Path(words).expanduser()
+        return Path(value).expanduser()
     except RuntimeError:
-        raise ValueError(f"{words!r}: there is no such user, or it has no home directory") from None
+        raise ValueError(f"{value!r}: there is no such user, or it has no home directory") from None
 
 
 def seconds_text(seconds: float) -> str:
-    """Return a duration as `parse_duration` reads it, exactly."""
+    """Format a duration so that `parse_duration` reads it back exactly."""
     if seconds == 0:
         return "0s"
     for unit, factor in (("h", 3600), ("m", 60), ("s", 1)):
@@ -208,12 +207,12 @@ def seconds_text(seconds: float) -> str:
     return f"{seconds * 1e6:.12g}us"
 
 
-def size_text(count_: int) -> str:
-    """Return a size as `parse_size` reads it, exactly."""
+def size_text(size_bytes: int) -> str:
+    """Format a size so that `parse_size` reads it back exactly."""
     for unit, factor in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
-        if count_ and count_ % factor == 0:
-            return f"{count_ // factor}{unit}"
-    return str(count_)
+        if size_bytes and size_bytes % factor == 0:
+            return f"{size_bytes // factor}{unit}"
+    return str(size_bytes)
 
 
 def peers_table(members: dict[int, str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Finds settings that are accepted, but have no effect or not the one that they seem to have."""
+"""Warns about settings that are valid but have no effect, or a surprising one."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -15,7 +15,7 @@ _NEEDS: Final = {
     "insecure_clients": "client_listen",
     "tls_reload": "tls_cert",
 }
-"""Options that do nothing without another."""
+"""Options that have no effect unless another one is set."""
 
 _ELECTION_SECONDS_USUAL_MAX: Final = 60
 
@@ -28,8 +28,8 @@ def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterat
         needed = _NEEDS.get(option.name)
         if needed is not None and value and values[needed] is None:
             yield f"{flag} has no effect without --{needed.replace('_', '-')}"
-        if isinstance(value, (str, Path)) and (kept := _surprising(str(value))):
-            yield f"{flag} is {str(value)!r}: {kept}"
+        if isinstance(value, (str, Path)) and (problem := _literal_shell_syntax(str(value))):
+            yield f"{flag} is {str(value)!r}: {problem}"
     if values["election_timeout"] > _ELECTION_SECONDS_USUAL_MAX:
         yield (
             f"the election timeout is {seconds_text(values['election_timeout'])}: the cluster is "
@@ -42,8 +42,8 @@ def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterat
         )
 
 
-def _surprising(text: str) -> str:
-    """Say what is taken literally in a name or a path that a shell would have removed."""
+def _literal_shell_syntax(text: str) -> str:
+    """Describe shell syntax in a value that raftd takes literally; empty if there is none."""
     if text != text.strip():
         return "the white space at its start or end is part of it"
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":

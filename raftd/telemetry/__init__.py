@@ -1,1 +1,1 @@
-"""What the daemon tells of itself: log lines, named events, durations."""
+"""Telemetry: log lines, named events and timings."""

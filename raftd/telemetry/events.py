@@ -1,8 +1,8 @@
-"""The names of what the daemon logs, and the recent ones kept for those who ask.
+"""The names of all log events, and a buffer of recent events for clients.
 
-A name is a promise: alerts and scripts match on it. `NAMES` is the whole list; a test holds the
-code to it, and the manual is made from it. What is kept (`EventLog`) does not depend on the log
-level.
+Event names are a stable interface, because alerts and scripts match on them. `NAMES` lists them
+all; a test compares it with the code, and the manual is generated from it. `EventLog` keeps events
+regardless of the log level.
 """
 
 import asyncio
@@ -15,31 +15,31 @@ EVENTS_KEPT: Final = 500
 _BY_KIND: Final = {
     "life": {
         "serving": "The data is open, all sockets listen.",
-        "stopping": "Told to stop; leadership is handed over, what was accepted is finished.",
-        "stopping at once": "Told to stop a second time.",
-        "handing leadership over": "This node stops, or cannot take writes.",
-        "the stop was not orderly": "Something failed on the way to stop; nothing is lost.",
-        "stopped": "All is closed.",
-        "raftd stops": "Ends by itself, with this status, because of this.",
-        "the node has failed": "A node inside a program has stopped, because of this.",
-        "where it happened": "The traceback behind the line before.",
-        "the state machine failed at a command": "It is refused on every member.",
+        "stopping": "Shutting down: the node hands over leadership and finishes its requests.",
+        "stopping at once": "A second stop signal ends the graceful shutdown.",
+        "handing leadership over": "This leader is stopping, or cannot accept writes.",
+        "the stop was not orderly": "A shutdown step failed; no data is lost.",
+        "stopped": "The shutdown is complete.",
+        "raftd stops": "The daemon exits because of an error; gives the reason and the status.",
+        "the node has failed": "An embedded node has stopped because of an error.",
+        "where it happened": "The traceback of the preceding error.",
+        "the state machine failed at a command": "The command is refused on every member.",
         "the state machine failed at a query": "The query is refused; logged once for each.",
         "settings reloaded": "These settings have changed.",
-        "settings not reloaded": "They are wrong; nothing has changed.",
+        "settings not reloaded": "The new settings are invalid, or could not be applied.",
         "settings need a restart": "They changed in the file, and take effect after a restart.",
-        "setting adjusted": "A setting is accepted, but does not have the effect it seems to have.",
-        "log level set": "By a client, or back to the settings after the given time.",
-        "admin socket missing": "Its file was removed and cannot be made again.",
-        "admin socket made again": "Its file had been removed.",
+        "setting adjusted": "A setting is valid but has no effect, or a surprising one.",
+        "log level set": "A client changed the level, or its temporary change expired.",
+        "admin socket missing": "The socket file was deleted and cannot be recreated.",
+        "admin socket made again": "The socket file was deleted and has been recreated.",
         "page failed": "A browser or a probe got an error.",
-        "dump": "What every task was doing, asked for with SIGUSR1.",
-        "library": "A message of a library.",
+        "dump": "The stacks of all tasks, requested with SIGUSR1.",
+        "library": "A log message from another library.",
         "cluster created": "This node is one of the first members of a new cluster.",
         "recovered data": "This cluster was recovered from one that had lost its majority.",
         "timeline begun": "Restored or recovered data continues at this index.",
         "waiting to be added": "A new node has found the cluster.",
-        "no member answers here yet": "An address in --join is not one of a member.",
+        "no member answers here yet": "No member answers at an address in --join.",
         "peers differ": "--peers differs from the replicated addresses, which are tried first.",
         "own address is not known yet": "The name in --listen is not resolved to this host.",
         "all first members have answered": "The new cluster starts.",
@@ -49,17 +49,17 @@ _BY_KIND: Final = {
         "started": "The Raft core has loaded its state.",
         "leadership": "This node's role, or the leader it knows, has changed.",
         "candidate": "This node asks for votes.",
-        "pre-candidate": "This node asks whether it would get votes.",
+        "pre-candidate": "This node has started a pre-vote.",
         "ignored: no member": "A node that is no member asked for votes, or claims to lead.",
         "leader": "This node has been elected.",
         "no quorum heard of: stepping down": "A leader does not hear from a majority.",
         "stepping down: no voter any more": "A leader is not a voter any more.",
         "transferring leadership": "A leader asks another voter to take over.",
-        "not campaigning: committed membership changes are to be applied": "It waits.",
-        "not campaigning: a leader may read by its lease": "A node waits for that after its start.",
+        "not campaigning: committed membership changes are to be applied": "The election waits.",
+        "not campaigning: a leader may read by its lease": "A new process waits out that lease.",
     },
     "config": {
-        "configuration": "Another configuration is in force.",
+        "configuration": "A new configuration has taken effect.",
         "joint": "A membership change has begun: two majorities are needed.",
         "left joint": "A membership change has ended, or was undone.",
         "membership": "One member was added, promoted, demoted or removed.",
@@ -73,17 +73,17 @@ _BY_KIND: Final = {
         "cluster settings not changed": "The leader's settings were refused.",
     },
     "snapshot": {
-        "snapshot made": "It contains the applied state.",
-        "snapshot sent": "A member needed it.",
+        "snapshot made": "A snapshot of the applied state was written.",
+        "snapshot sent": "A member has received and installed a snapshot.",
         "snapshot not made": "Its file could not be written; the state is not affected.",
-        "snapshot not sent": "It is tried again.",
+        "snapshot not sent": "A transfer failed and will be retried.",
         "snapshot not installed": "A leader's snapshot was refused; it tries again.",
         "snapshot damaged": "A file has changed since it was written; it is not sent.",
         "sending snapshot": "A member needs entries that were dropped.",
-        "no snapshot came: entries are appended again": "It had been requested.",
+        "no snapshot came: entries are appended again": "A snapshot request timed out.",
         "restoring snapshot": "This node replaces its state by the leader's.",
         "snapshot without this node": "It was refused: this node is not a member in it.",
-        "entries of the log differ from the leader's and are replaced": "None was committed.",
+        "entries of the log differ from the leader's and are replaced": "They were uncommitted.",
     },
     "peer": {
         "peer connected": "The link to a member is up.",
@@ -95,7 +95,7 @@ _BY_KIND: Final = {
     },
     "refused": {
         "client connection refused": "A client's TLS handshake failed; logged once a minute.",
-        "peer connection refused": "The first of each reason, and then every 100th.",
+        "peer connection refused": "Logged once for each reason, then every 100th time.",
         "admin client refused": "A local user lacks a right; logged once a minute for each user.",
     },
     "client": {
@@ -103,7 +103,7 @@ _BY_KIND: Final = {
     },
     "storage": {
         "migrating data": "The data directory has an earlier format, and is being converted.",
-        "migration progress": "So much of it is converted.",
+        "migration progress": "The number of records converted so far.",
         "data migrated": "The data directory has the current format.",
         "torn write dropped": "The WAL ended with a write that was not synced before a crash.",
         "data differs": "Two members that applied as many entries disagree; see raftctl verify.",
@@ -114,10 +114,10 @@ _BY_KIND: Final = {
     "limit": {
         "disk full": "Proposals are refused: the quota or the free space is used up.",
         "disk has room again": "Proposals are accepted again.",
-        "the event loop stood still": "The process was stopped, or got no processor time.",
+        "the event loop stood still": "The process was suspended, or got no CPU time.",
     },
     "security": {
-        "admin request": "A client changed something or took all data: who, and what.",
+        "admin request": "Audit record: a client changed something, or exported all data.",
         "certificates loaded": "The TLS files were read; `days` until they expire.",
         "certificates not loaded": "The new files cannot be used; the old ones stay in use.",
         "certificate expires soon": "In the last quarter of its life, at most 30 days ahead.",
@@ -128,7 +128,7 @@ _BY_KIND: Final = {
 NAMES: Final[Mapping[str, tuple[str, str]]] = {
     name: (kind, text) for kind, group in _BY_KIND.items() for name, text in group.items()
 }
-"""Every name, with its kind and its meaning."""
+"""The kind and the description of every event, by name."""
 
 
 class Event(NamedTuple):
@@ -141,36 +141,38 @@ class Event(NamedTuple):
 
 
 class EventLog:
-    """The last events of each kind, numbered from 1; readers that follow are woken by new ones.
+    """The most recent events of each kind, numbered from 1.
 
-    Each kind has room of its own, so what strangers can cause, such as refused connections, does
-    not push out what an administrator did.
+    Each kind has its own buffer, so events that anyone can cause, such as refused connections,
+    cannot push out the record of an administrator's actions.
     """
 
     def __init__(self, now_ms: Callable[[], int], keep: int = EVENTS_KEPT) -> None:
         self._now_ms = now_ms
-        self._kept: defaultdict[str, deque[Event]] = defaultdict(lambda: deque(maxlen=keep))
+        self._buffers: defaultdict[str, deque[Event]] = defaultdict(lambda: deque(maxlen=keep))
         self._sequence = 0
-        self._news = asyncio.Event()
+        self._added = asyncio.Event()
 
     def take(self, name: str, level: str, values: Mapping[str, Any]) -> None:
         kind = NAMES[name][0] if name in NAMES else "other"
         self._sequence += 1
-        fields = {key: _words(value) for key, value in values.items() if key != "exc_info"}
-        self._kept[kind].append(Event(self._sequence, self._now_ms(), kind, name, level, fields))
-        self._news.set()
-        self._news = asyncio.Event()
+        fields = {key: _truncated(value) for key, value in values.items() if key != "exc_info"}
+        self._buffers[kind].append(Event(self._sequence, self._now_ms(), kind, name, level, fields))
+        self._added.set()
+        self._added = asyncio.Event()
 
     def after(self, sequence: int) -> list[Event]:
-        """Return the kept events with a higher number, oldest first."""
-        return sorted(e for kept in self._kept.values() for e in kept if e.sequence > sequence)
+        """Return the buffered events after ``sequence``, oldest first."""
+        return sorted(
+            e for buffer in self._buffers.values() for e in buffer if e.sequence > sequence
+        )
 
     async def more(self, sequence: int) -> None:
-        """Return when there is an event with a higher number."""
+        """Wait for an event after ``sequence``."""
         while self._sequence <= sequence:
-            await self._news.wait()
+            await self._added.wait()
 
 
-def _words(value: Any) -> str:
-    # A traceback or a task dump is for the log; here it would push out everything else.
+def _truncated(value: Any) -> str:
+    # Truncate long values such as tracebacks; the log has them in full.
     return (value if isinstance(value, str) else str(value))[:500]

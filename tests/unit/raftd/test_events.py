@@ -13,7 +13,7 @@ import pytest
 
 from raftd.service.access import USERS_MAX, AccessLog, User
 from raftd.telemetry.events import NAMES, EventLog
-from raftd.telemetry.logger import _Lines, _Values
+from raftd.telemetry.logger import _LineFormatter, _Values
 from tests.repo.tree import Module, modules, within
 
 SAYING = ("info", "warning", "error", "critical")
@@ -76,7 +76,7 @@ def test_a_value_from_another_host_adds_no_line_and_steers_no_terminal() -> None
     values = _Values(key="a\n\x1b[2Jb", n=1)
     arguments = ("client request", values)
     record = logging.LogRecord("raftd", logging.INFO, "", 0, "%s: %s", arguments, None)
-    text = _Lines(io.StringIO(), "console").format(record)
+    text = _LineFormatter(io.StringIO(), "console").format(record)
     assert text.endswith("key='a\\n\\x1b[2Jb' n=1")
 
 
