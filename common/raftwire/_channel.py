@@ -79,6 +79,12 @@ class Channel:
         self._frames.append(encode_frame(request.SerializeToString()))
         return self._last_id
 
+    def send_call(self, call: Call[Any], seconds: float, no_forward: bool) -> int:
+        """Queue the requests of a call, and return the id whose response completes it."""
+        if call.preceded_by is not None:
+            self.send(call.preceded_by, seconds, no_forward=no_forward)
+        return self.send(call.request, seconds, no_forward=no_forward)
+
     def cancel(self, request_id: int) -> None:
         """Queue the end of a stream."""
         self._cancels += 1

@@ -1,53 +1,59 @@
-"""The protocol of a lock, as steps that either client carries out. Sans-I/O.
+"""The lock protocol, as steps that both clients run. Sans-I/O.
 
 A client that wants the lock NAME puts a *claim*: the key ``NAME/<lease in hex>`` with that lease.
 The claim that was created first holds the lock, and its create revision is the fencing token.
-Waiter and holder do the same in a loop: renew the lease, read one key, and watch that key until the
-next renewal. A waiter's key is the claim before its own, so that a release wakes only one client.
+The holder watches its own claim. A waiter watches its *predecessor*, the claim just before its
+own, so a release wakes only one client. Both renew their leases between watches.
+
+Taking and releasing a lock costs two replication rounds: one for the grant together with the claim,
+and one for the revocation. Reading the queue needs no round; see `Claim._read_queue`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf, isnan
+from math import inf
 from typing import Final
 
 from raftwire import _clock, admin, kv
 from raftwire._attempts import ELSEWHERE, GRACE_S
 from raftwire._kv_calls import read, write
-from raftwire.admin import Pause, Poll, Steps
-from raftwire.errors import AdminError, Code, LocalError, LockLost
+from raftwire.admin import Call, Pause, Poll, Steps
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvents
-from raftwire.kv_methods import new_lease_id, whole_seconds
+from raftwire.kv_methods import new_lease_id
 
 RENEWALS: Final = 3
-"""Renewals within the time of a lease."""
+"""Renewals per TTL."""
 
 _RETRY_S: Final = 0.2
-"""Pause after a failure that the client's own attempts did not mend."""
+"""Pause after a request has failed despite the client's own retries."""
 
 _REQUEST_MIN_S: Final = 1.0
 """A request of ``acquire`` gets this time even if less is left of its timeout."""
 
 _RENEWAL_FIRST_S: Final = 1.5
-"""Time for a renewal before it is tried elsewhere; it doubles with each failure in a row."""
+"""Timeout of a renewal before another node is tried; it doubles with each consecutive timeout."""
 
 _WATCH_DELAY_S: Final = 0.02
-"""A lock that is released sooner is never watched, which saves a connection."""
+"""A holder starts its watch after this delay, so that a briefly held lock needs none."""
 
 _RELEASE_S: Final = 5.0
 
 _RESTARTS_MAX: Final = 2
-"""How often a claim that vanishes is put again although the time to wait is up."""
+"""How often a claim that vanishes is put again although the timeout has passed."""
+
+_NOT_SENT: Final = (Code.CANCELLED, Code.UNSUPPORTED_VERSION)
 
 DELETED: Final = "its key was deleted, or its lease has ended"
 NOT_RENEWED: Final = "its lease could not be renewed in time"
 
 
 class Lease:
-    """Until when a lease is sure to last, by this client's clock.
+    """The time until which a lease is sure to last, by this client's clock.
 
-    The node counts its time from when a renewal arrives, so it ends later than this.
+    The client counts from before it sends a renewal and the node from when it arrives, so the lease
+    never expires earlier.
     """
 
     def __init__(self, ttl: int, renewals: int = RENEWALS) -> None:
@@ -58,7 +64,7 @@ class Lease:
 
     @property
     def left(self) -> float:
-        """Seconds that it surely lasts."""
+        """Seconds for which the lease is sure to last."""
         return self.good_until - _clock.now()
 
     @property
@@ -68,22 +74,22 @@ class Lease:
 
     @property
     def pause(self) -> float:
-        """Seconds until the next attempt: few if the last one failed, none if it may have ended."""
+        """Seconds until the next attempt to renew: short after a failure, 0 once it has expired."""
         return max(0.0, min(max(self.due_in, min(self.ttl / 30, _RETRY_S)), self.left))
 
     @property
     def patience(self) -> float:
-        """Seconds that a request may take now; a call may take `GRACE_S` longer. 0: too late."""
+        """The longest timeout of a request that still ends within the lease; 0: too late."""
         return max(0.0, self.left - GRACE_S)
 
 
 class Claim:
-    """One client's way to a lock and through its tenure.
+    """One client's claim to a lock: waiting for it, holding it and releasing it.
 
     Args:
         name, value, ttl: As ``raftwire.Lock``.
         request_timeout: The client's timeout, seconds.
-        renewals: How often the lease is renewed within its time.
+        renewals: Renewals per TTL.
     """
 
     def __init__(
@@ -98,13 +104,16 @@ class Claim:
         self._value = value
         self._request_timeout = request_timeout
         self._renewals = renewals
-        self._granted = False
+        # The request that grants the lease; None while there is nothing to withdraw.
+        self._grant: Call[KvResult] | None = None
         self._restarts = 0
-        self._ahead: KeyValue | None = None
-        # The watch of the holder begins after this revision; 0: the key must be read first.
+        self._predecessor: KeyValue | None = None
+        # The revision of the latest known change to the queue; 0: it may have changed since.
+        self._changed_at = 0
+        # The holder's watch begins after this revision; 0: the key must be read first.
         self._revision = 0
         self._deadline = inf
-        self._requests_by = inf
+        self._requests_deadline = inf
 
     @property
     def key(self) -> bytes:
@@ -117,25 +126,25 @@ class Claim:
     # ---- waiting ---------------------------------------------------------------------------------
 
     def acquire(self, timeout: float | None, *, reached: bool) -> Steps[bool]:
-        """Wait for the lock, through outages of any length; return False when the time is up.
+        """Wait for the lock, through outages of any length; return False at the timeout.
 
         Args:
             timeout: Seconds; None: without limit; 0: only if it is free.
-            reached: The client has had an answer before. Until it has, an endpoint that cannot be
-                connected to is more likely wrong than restarting, and ends the wait.
+            reached: The client has had a response before. Until it has, an unreachable endpoint is
+                more likely wrong than restarting, and ends the wait.
         """
         self._deadline = inf if timeout is None else _clock.now() + timeout
-        self._requests_by = self._deadline if timeout else inf
+        self._requests_deadline = self._deadline if timeout else inf
         while True:
             try:
                 if (yield from self._advance()):
                     return True
             except AdminError as error:
-                reached = reached or self._granted or not _is_unreachable(error)
+                reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
                 if self._time_left() <= 0 and not self.waited:
-                    raise  # To say that the lock is held would be a guess.
+                    raise  # Reporting the lock as held would be a guess.
                 yield Pause(min(_RETRY_S, self._time_left()))
             if self._time_left() > 0:
                 continue
@@ -153,77 +162,114 @@ class Claim:
         return self._deadline - _clock.now()
 
     def _timeout(self) -> float:
-        """Return the time for one request of a waiter."""
-        return min(self._request_timeout, max(self._requests_by - _clock.now(), _REQUEST_MIN_S))
+        """Return the timeout for one request of a waiter."""
+        left = self._requests_deadline - _clock.now()
+        return min(self._request_timeout, max(left, _REQUEST_MIN_S))
 
     def _advance(self) -> Steps[bool]:
-        """Take the next steps towards the lock; return whether it is held."""
-        if not self._granted:
-            yield from self._grant()
-        elif self.lease.due_in <= 0 and not (yield from self._renew(self._timeout())):
+        """Check the queue once, and wait for it to change; return whether the lock is held."""
+        queued = yield from (self._renew_if_due() if self.token else self._enqueue())
+        revision = (yield from self._find_predecessor()) if queued else 0
+        # Those requests may have taken long, and a new holder should have most of its lease.
+        if not (revision and (yield from self._renew_if_due())):
             self._start_again()
             return False
-        if not self.token and not (yield from self._put_claim()):
-            self._start_again()
-            return False
-        found = None
-        if self._ahead is not None:
-            found = yield read(kv.get(self._ahead.key), timeout=self._timeout())
-        if found is None or not _has(found, self._ahead):
-            found = yield from _claims_up_to(self.name, self.token, self._timeout())
-            if not found.kvs or (found.kvs[0].key, found.kvs[0].create_revision) != self.fence:
-                self._start_again()
-                return False
-            self._ahead = found.kvs[1] if len(found.kvs) > 1 else None
-        if self._ahead is None:
-            return (yield from self._begin_tenure(found.revision))
-        self.waited = True
-        if self._time_left() > 0:
-            yield _changes(
-                self._ahead.key, found.revision, lambda: min(self.lease.due_in, self._time_left())
-            )
-        return False
-
-    def _begin_tenure(self, revision: int) -> Steps[bool]:
-        """Make sure that the holder starts with most of its lease."""
-        if self.lease.due_in <= 0:
-            if not (yield from self._renew(self._timeout())):
-                self._start_again()
-                return False
+        if self._predecessor is None:
             if self.lease.left <= 0:
                 raise AdminError(
                     Code.TIMEOUT,
                     f"renewing the lease takes longer than its ttl of {self.lease.ttl} s",
                     hint="use a longer ttl",
                 )
-        self._revision = revision
-        return True
+            self._revision = revision
+            return True
+        self.waited = True
+        if self._time_left() > 0:
+            changes = yield _changes(
+                self._predecessor.key, revision, lambda: min(self.lease.due_in, self._time_left())
+            )
+            self._changed_at = changes.revision if changes else 0
+        return False
 
     def _start_again(self) -> None:
         """Queue again at the end, because the lease or the key is gone."""
-        self._granted, self.token, self._ahead = False, 0, None
+        self._grant, self.token, self._predecessor = None, 0, None
         self._restarts += 1
 
-    def _grant(self) -> Steps[None]:
-        lease = self.lease = Lease(self.lease.ttl, self._renewals)
-        lease.id = new_lease_id()
-        yield write(kv.lease_grant(lease.id, lease.ttl), admin.new_key(), self._timeout())
-        self._granted = True
-
-    def _put_claim(self) -> Steps[bool]:
-        """Put the key, unless an earlier attempt has; False if the lease has ended."""
-        key = self.key
-        put = [kv.put(key, self._value, lease=self.lease.id), kv.look(key)]
-        command = kv.txn([KvCompare(key=key, version=0)], put, [kv.look(key)])
+    def _enqueue(self) -> Steps[bool]:
+        """Grant the lease and put the claim in one round; False if the lease has expired."""
+        first = self._grant is None
+        if self._grant is None:
+            lease = self.lease = Lease(self.lease.ttl, self._renewals)
+            lease.id = new_lease_id()
+            self._grant = write(kv.lease_grant(lease.id, lease.ttl), admin.new_key())
+        grant = self._grant
         try:
-            mine = kv.current((yield write(command, admin.new_key(), self._timeout())))
+            result = yield self._put_claim()._replace(preceded_by=grant.request)
         except AdminError as error:
-            if error.code != Code.REFUSED or (yield from self._renew(self._timeout())):
+            if error.code != Code.REFUSED:
+                unavailable = _is_transient(error) or error.code in _NOT_SENT
+                if first and unavailable and error.outcome is Outcome.NOT_APPLIED:
+                    self._grant = None  # There is no claim, so `withdraw` need not wait.
                 raise
-            return False
+            # The grant may have failed or come second. Sent alone, each reports its own error.
+            yield grant._replace(timeout=self._timeout())
+            try:
+                result = yield self._put_claim()
+            except AdminError as again:
+                if again.code != Code.REFUSED or (yield from self._renew(self._timeout())):
+                    raise
+                return False
+        mine = kv.current(result)
         assert mine is not None
-        self.token = mine.create_revision
+        self.token, self._changed_at = mine.create_revision, result.revision
         return True
+
+    def _put_claim(self) -> Call[KvResult]:
+        """Return the call that puts the key, unless an earlier attempt has, and reads it."""
+        key = self.key
+        look = kv.look(key)
+        put = kv.put(key, self._value, lease=self.lease.id)
+        command = kv.txn([KvCompare(key=key, version=0)], [put, look], [look])
+        return write(command, admin.new_key(), self._timeout())
+
+    def _find_predecessor(self) -> Steps[int]:
+        """Update `_predecessor`; return the revision that was read, or 0 if the claim is gone."""
+        changed_at, self._changed_at = self._changed_at, 0
+        found: KvQueryResult
+        if self._predecessor is not None and not changed_at:
+            found = yield read(kv.get(self._predecessor.key), timeout=self._timeout())
+            if _has(found, self._predecessor):
+                return found.revision
+        found = yield from self._read_queue(changed_at)
+        if not found.kvs or (found.kvs[0].key, found.kvs[0].create_revision) != self.fence:
+            return 0
+        self._predecessor = found.kvs[1] if len(found.kvs) > 1 else None
+        return found.revision
+
+    def _read_queue(self, changed_at: int) -> Steps[KvQueryResult]:
+        """Return this claim and its predecessor, at revision ``changed_at`` or later.
+
+        That revision is no older than the claim, so any state that includes it was current at some
+        moment of this ``acquire``, which is all that a linearizable read would guarantee. A node
+        that has applied it can therefore answer without asking a quorum.
+        """
+        if changed_at:
+            query = kv.claims(self.name, up_to=self.token, descending=True, limit=2)
+            local = read(query, "stale", self._timeout())._replace(prefers_leader=True)
+            try:
+                found: KvQueryResult = yield local
+            except AdminError as error:
+                if error.code != Code.REFUSED:
+                    raise
+            else:
+                if found.revision >= changed_at:
+                    return found
+        return (yield from _claims(self.name, self.token, 2, self._timeout()))
+
+    def _renew_if_due(self) -> Steps[bool]:
+        """Renew a waiter's lease when it is time; False if it has ended."""
+        return self.lease.due_in > 0 or (yield from self._renew(self._timeout()))
 
     def _renew(self, timeout: float) -> Steps[bool]:
         """Renew the lease; False if it has ended."""
@@ -278,7 +324,7 @@ class Claim:
 
     def withdraw(self) -> Steps[None]:
         """Leave the queue."""
-        if self._granted:
+        if self._grant is not None:
             yield from self._revoke(_REQUEST_MIN_S, otherwise=False)
 
     def _revoke(self, timeout: float, *, otherwise: bool) -> Steps[bool]:
@@ -328,11 +374,6 @@ def holder(name: str, timeout: float | None) -> Steps[KeyValue | None]:
     return found.kvs[0] if found.kvs else None
 
 
-def _claims_up_to(name: str, token: int, timeout: float) -> Steps[KvQueryResult]:
-    """Return the claim that was created at a revision, and the one before it."""
-    return _claims(name, token, 2, timeout)
-
-
 def _claims(name: str, up_to: int, limit: int, timeout: float | None) -> Steps[KvQueryResult]:
     """Return the first claims of a lock; with ``up_to``, the last up to that revision."""
     descending = bool(up_to)
@@ -357,77 +398,3 @@ def _claims(name: str, up_to: int, limit: int, timeout: float | None) -> Steps[K
         best = claims[:limit]
         if not page.more:
             return KvQueryResult(revision=revision, kvs=best)
-
-
-# ---- what both locks share -----------------------------------------------------------------------
-
-
-class BaseLock:
-    """The state of a lock object; see ``raftwire.Lock``."""
-
-    def __init__(self, name: str, value: bytes | str, ttl: float, timeout: float | None) -> None:
-        self.name = name
-        self.ttl = whole_seconds(ttl)
-        if not self.ttl:
-            raise LocalError("a ttl is more than 0 seconds, not 0")
-        #: How often the lease is renewed within its time.
-        self.renewals = RENEWALS
-        self._value = value
-        self._timeout = timeout
-        # Set while this object has acquired the lock and not released it.
-        self._held: Claim | None = None
-        self._reason = ""
-
-    @property
-    def token(self) -> int:
-        """The fencing token: greater than that of every holder before. 0: not acquired."""
-        return self._held.token if self._held else 0
-
-    @property
-    def fence(self) -> Fence:
-        """The holder's key and token, for another process; raises LockLost if not acquired."""
-        if self._held is None:
-            raise LockLost(self.name, "it is not acquired, or was released")
-        return self._held.fence
-
-    @property
-    def waited(self) -> bool:
-        """Whether another client held the lock when this one asked for it."""
-        return self._held is not None and self._held.waited
-
-    @property
-    def remaining(self) -> float:
-        """Seconds for which no other client can get the lock, unless its key is deleted."""
-        claim = self._held
-        return 0.0 if claim is None or self._reason else max(0.0, claim.lease.left)
-
-    def locked(self) -> bool:
-        """Return whether this object holds the lock. ``client.holder()`` says who else does."""
-        return self.remaining > 0
-
-    owned = locked
-
-    def _wait_seconds(self, blocking: bool, timeout: float | None) -> float | None:
-        """Return how long ``acquire`` waits."""
-        if not isinstance(blocking, int):
-            raise LocalError(f"write acquire(timeout={blocking!r}): blocking is True or False")
-        if not blocking:
-            return 0.0
-        if timeout == -1:  # As in threading.
-            return None
-        timeout = self._timeout if timeout is None else timeout
-        if timeout is not None and isnan(timeout):
-            raise LocalError("a timeout is a number of seconds, not nan")
-        return None if timeout is None else max(0.0, timeout)
-
-    def _in_use(self) -> RuntimeError:
-        return RuntimeError(
-            f"this object is in use for the lock {self.name!r} already; every `with` or acquire()"
-            f" at the same time needs its own: client.lock({self.name!r})"
-        )
-
-    def _not_acquired(self) -> RuntimeError:
-        return RuntimeError(f"the lock {self.name!r} cannot be released: it is not acquired")
-
-    def _busy(self) -> TimeoutError:
-        return TimeoutError(f"the lock {self.name!r} is held by another client")

@@ -55,7 +55,8 @@ def scope_of(call: Call[Any]) -> Scope:
         return Scope.LEADER
     request = call.request
     if body == "query":
-        return Scope.MEMBER if request.query.consistency == _STALE else Scope.LEADER
+        anywhere = request.query.consistency == _STALE and not call.prefers_leader
+        return Scope.MEMBER if anywhere else Scope.LEADER
     if request.member_change.campaign or request.log_read.uncommitted:
         return Scope.NODE
     return _SCOPES.get(body, Scope.NODE)

@@ -66,6 +66,11 @@ class Call(NamedTuple, Generic[T]):
     timeout: float | None = None
     #: Makes the result of the answer's body; None: the body is the result.
     convert: Callable[[Any], T] | None = None
+    #: Sent directly before the request in every attempt, so that both are replicated in one round.
+    #: It must be safe to repeat. Its response is dropped, and it may fail or take effect later.
+    preceded_by: Request | None = None
+    #: Send a stale query to the node that gets writes, which is the most up to date.
+    prefers_leader: bool = False
 
     def read(self, response: Response) -> T:
         """Return the result that an answer holds.
@@ -89,7 +94,8 @@ class Call(NamedTuple, Generic[T]):
 
     def returning(self, convert: Callable[[Any], R]) -> Call[R]:
         """Return the same call with another way to make its result."""
-        return Call(self.request, self.body, self.writes, self.repeatable, self.timeout, convert)
+        request, body, writes, repeatable, timeout, _, *routing = self
+        return Call(request, body, writes, repeatable, timeout, convert, *cast(Any, routing))
 
 
 class Stream(ABC, Generic[T]):

@@ -199,7 +199,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                     connect_by = self._connect_by(deadline + GRACE_S, attempts)
                     await link.prepare(call, connect_by, deadline, waits)
                     now = monotonic()
-                request_id = channel.send(call.request, deadline - now, no_forward=self.no_forward)
+                request_id = channel.send_call(call, deadline - now, self.no_forward)
                 link.flush_soon()
                 patience = self._patience(call, scope, timeout, attempts)
                 if waits is self._waits:

@@ -7,7 +7,8 @@ from collections.abc import Callable, Coroutine
 from inspect import isawaitable
 from typing import Any, Protocol, Self, TypeVar, cast
 
-from raftwire._claim import DELETED, BaseLock, Claim
+from raftwire._claim import DELETED, Claim
+from raftwire._lock_base import BaseLock
 from raftwire._waits import Waits
 from raftwire.admin import Response, Steps
 from raftwire.errors import LockLost

@@ -195,7 +195,7 @@ class Client(BaseClient, Requests, Blocking):
         connection = self._take(endpoint, call, waits, deadline + GRACE_S, attempts)
         channel, now = connection.channel, monotonic()
         try:
-            request_id = channel.send(call.request, deadline - now, no_forward=self.no_forward)
+            request_id = channel.send_call(call, deadline - now, self.no_forward)
             sent = connection.flush(deadline + GRACE_S)
             response = connection.receive(
                 call, request_id, deadline + GRACE_S, patience, now, sent=sent

@@ -16,7 +16,8 @@ from contextlib import suppress
 from os import getpid
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
-from raftwire._claim import DELETED, RENEWALS, BaseLock, Claim, Lease
+from raftwire._claim import DELETED, RENEWALS, Claim, Lease
+from raftwire._lock_base import BaseLock
 from raftwire._waits import Waits
 from raftwire.admin import Response, Steps
 from raftwire.errors import LockLost
