@@ -39,6 +39,7 @@ from raftd.state_machine.interface import (
     Reader,
     StateMachine,
 )
+from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.lease_deadlines import LeaseDeadlines
 from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 from raftd.state_machine.sessions import (
@@ -68,8 +69,9 @@ _LINK: Final = Struct(">16sQQBBII")
 _pack_link = _LINK.pack
 _new_hasher = blake2b(digest_size=16).copy  # Quicker than the constructor.
 
-_unpack_origin = Struct(">BQQQ").unpack_from
-"""Reads the start of an entry's context; see ``raftwire.envelope``."""
+# Parts of the origin at the start of an entry's context; see `raftwire.envelope`.
+_unpack_proposer = Struct(">xQQQ").unpack_from
+_INCARNATION: Final = slice(9, 17)
 
 
 class EntryKind(enum.IntEnum):
@@ -84,6 +86,10 @@ class EntryKind(enum.IntEnum):
 # Looking a member up on its Enum class costs a tenth of a microsecond; applying does so per entry.
 _NOOP, _PROPOSAL, _CONTROL, _CONF = EntryKind
 _APPLIED: Final = ApplyOutcome.APPLIED
+
+_Effect = tuple[EntryKind, bytes, ApplyOutcome, bytes, SessionRecord | None]
+"""An entry's kind, origin, outcome and result as they go into the digest; and, for a repeated
+proposal, the record of the first one with its idempotency key."""
 
 
 @dataclass(slots=True)
@@ -121,6 +127,11 @@ class Applier:
             entries of kind CONF); None: return all entries.
         on_machine_failure: Called with the index of a command that the machine failed at, and the
             exception; the command is refused.
+
+    Attributes:
+        due: Whether `save` must be called for the batch that was staged last: members, addresses
+            or settings have changed, or the unsaved changes have reached a limit.
+        save_entries: The limit on applied entries that are not saved.
     """
 
     def __init__(
@@ -135,7 +146,8 @@ class Applier:
         self._log_store = log_store
         self._on_conf_entry = on_conf_entry
         self.machine = machine
-        self.own_incarnation = own_incarnation
+        self._own = None if own_incarnation is None else keys.pack_u64(own_incarnation)
+        self.save_entries = SAVE_ENTRIES
         self._on_machine_failure = on_machine_failure
         self.hosted: dict[str, HostedMachine] = {}
         self.default = self._host(log_store.identity.state_machine, machine)
@@ -143,8 +155,9 @@ class Applier:
             if name not in self.hosted:
                 self._host(name, named)
         holder = self.hosted["kv"].machine
-        # A test may give the name to another machine, which then has no leases.
-        self.lease_holder = holder if isinstance(holder, LeaseHolder) else _no_leases()
+        # An embedding program may have named its own machine "kv"; its cluster has no leases.
+        self.lease_holder = holder if isinstance(holder, LeaseHolder) else KvMachine()
+        self._changed_leases = self.lease_holder.changed_leases
         self.clock = ClusterClock(log_store.kv)
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
@@ -168,11 +181,13 @@ class Applier:
         # Of the members, as replicated; replaced, never changed in place.
         self.addresses: Mapping[int, str] = store.load_addresses()
         self.clock.open(epoch)
-        self._context = WriteBuffer(store.kv, epoch, store.load_settings(), self.clock)
+        self.settings = store.load_settings()
+        self._context = WriteBuffer(store.kv, epoch, self.settings, self.clock)
         self.reader: Reader = self._context  # The machine's records as of ``index``, saved or not.
         self._saved_in: Batch | None = None
         self.unsaved_bytes = 0  # Of applied entries: what ``save`` writes at most.
-        self._due = False
+        self._saved_index = self.index
+        self.due = False
         counters = applied.sessions_next, applied.sessions_oldest, applied.sessions_floor
         self.sessions = Sessions(store.kv, epoch, counters)
         self.sessions.settled = self.clock.index_older_than(KEPT_MS)
@@ -180,18 +195,10 @@ class Applier:
         self.inherited = self.sessions.get(keys.INHERITED) is not None
         self.catalog = Catalog(store.kv, epoch)
         self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)
-        # Named machines that the present batch has called, and their deletes since the last save.
-        self._entered: dict[str, HostedMachine] = {}
-        self._named_deletes = 0
         self.default.open(self._context)
         for hosted in self.hosted.values():
             if hosted is not self.default:
                 self._open(hosted)
-
-    @property
-    def settings(self) -> ClusterSettings:
-        """The cluster's settings."""
-        return self._context.settings
 
     def named(self, name: str) -> HostedMachine:
         """Return the state machine of this name; the default one for the empty name."""
@@ -205,19 +212,6 @@ class Applier:
     def unsaved(self) -> bool:
         """Whether something was applied and not put into a batch yet."""
         return self.index != self._log_store.applied.index
-
-    @property
-    def due(self) -> bool:
-        """Whether ``save`` must be called for the batch that was staged last.
-
-        That is so when members, addresses or settings are in it, and when enough has come together.
-        """
-        return (
-            self._due
-            or self.unsaved_bytes > SAVE_BYTES
-            or self._context.deletes + self._named_deletes > SAVE_DELETES
-            or self.index - self._log_store.applied.index > SAVE_ENTRIES
-        )
 
     def apply(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
         """Apply ``entries`` and put all that changes into ``batch``: ``stage`` and ``save``."""
@@ -239,96 +233,69 @@ class Applier:
             ApplyError: An entry is of a kind this version does not know, or is malformed.
             MachineError: The state machine failed in a way it may not.
         """
-        context, run, apply = self._context, self.default.run, self.machine.apply
-        changed_leases = self.lease_holder.changed_leases
         if self._saved_in is not None and self._saved_in is not batch:
-            for records in self._records():
-                records.settle()
-            self._saved_in = None
+            self._settle()
+        context = self._context
         results: list[Applied] = []
-        own = self.own_incarnation
-        digest = self.digest
-        expected = self.index + 1
-        term = self.term
-        unsaved_bytes = self.unsaved_bytes
+        last, term, digest = self.index, self.term, self.digest
         for entry in entries:
             index = entry.index
-            if index != expected:
-                if index < expected:
+            if index != last + 1:
+                if index <= last:
                     continue
                 raise InvariantViolation(
-                    "an entry to apply is missing", {"expected": expected, "index": index}
+                    "an entry to apply is missing", {"expected": last + 1, "index": index}
                 )
-            expected += 1
-            term = entry.term
+            context.index = last = index
+            context.term = term = entry.term
             data = entry.data
             origin = entry.context
-            context.index = index
-            context.term = term
-            outcome = _APPLIED
-            node = incarnation = sequence = 0
-            deduplicated = False
-            at_index, at_term = index, term
-            result: bytes | None
-            if entry.entry_type:
-                kind = _CONF
-                outcome, result, origin = self._apply_conf(batch, entry)
-                if len(origin) >= ORIGIN_BYTES:
-                    _, node, incarnation, sequence = _unpack_origin(origin)
-            elif not origin:
-                kind = _NOOP
-                result = b""
+            if len(origin) == ORIGIN_BYTES and origin[0] == PROPOSAL and not entry.entry_type:
+                kind, first = _PROPOSAL, None
+                outcome, result = self.default.run(self.default.apply, data)
             else:
-                if len(origin) < ORIGIN_BYTES:
-                    raise _unknown_entry(index, f"its context has {len(origin)} bytes")
-                tag, node, incarnation, sequence = _unpack_origin(origin)
-                if tag == PROPOSAL and len(origin) == ORIGIN_BYTES:
-                    kind = _PROPOSAL
-                    outcome, result = run(apply, data)
-                elif tag in (PROPOSAL, NAMED):
-                    kind = _PROPOSAL
-                    if tag == NAMED:
-                        record, deduplicated = self._apply_named(origin, data)
-                    else:
-                        key = origin[ORIGIN_BYTES:]
-                        record, deduplicated = self._apply_keyed(self.default, key, data)
-                    at_index, at_term, result = record.index, record.term, record.result
-                    outcome = ApplyOutcome(record.outcome)
-                elif tag == CONTROL:
-                    kind = _CONTROL
-                    outcome, result = self._apply_control(batch, index, data, digest)
-                else:
-                    raise _unknown_entry(index, f"its kind is {tag}")
-                if changed_leases:
-                    self.lease_deadlines.note_changes(index, context.settings.cluster_version)
-            answer = result or b""
+                kind, origin, outcome, result, first = self._apply_other(
+                    batch, entry, origin, data, digest
+                )
+            if self._changed_leases:
+                self.lease_deadlines.note_changes(index, self.settings.cluster_version)
             size = len(data)
-            unsaved_bytes += size
+            self.unsaved_bytes += size
             link = _pack_link(digest, index, term, kind, outcome, len(origin), size)
             hasher = _new_hasher()
-            hasher.update(b"".join((link, origin, data, answer)))
+            hasher.update(b"".join((link, origin, data, result)))
             digest = hasher.digest()
-            if own is None or incarnation == own or kind is _CONF:
-                results.append(
-                    Applied(
-                        at_index,
-                        at_term,
-                        kind,
-                        node,
-                        incarnation,
-                        sequence,
-                        outcome,
-                        result,
-                        deduplicated,
-                        index,
-                    )
-                )
-        if expected - 1 == self.index:
-            return results
-        self._finish()
-        self.index, self.term, self.digest = expected - 1, term, digest
-        self.unsaved_bytes = unsaved_bytes
+            if origin[_INCARNATION] == self._own or kind is _CONF or self._own is None:
+                results.append(_applied(index, term, kind, origin, outcome, result, first))
+        self.index, self.term, self.digest = last, term, digest
+        if (
+            last - self._saved_index > self.save_entries
+            or self.unsaved_bytes > SAVE_BYTES
+            or context.deletes > SAVE_DELETES
+        ):
+            self.due = True
         return results
+
+    def _apply_other(
+        self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes, digest: bytes
+    ) -> _Effect:
+        """Apply any entry but a command for the default machine without an idempotency key."""
+        if entry.entry_type:
+            outcome, result, origin = self._apply_conf(batch, entry)
+            return _CONF, origin, outcome, result, None
+        if not origin:
+            return _NOOP, origin, _APPLIED, b"", None
+        if len(origin) < ORIGIN_BYTES:
+            raise _unknown_entry(entry.index, f"its context has {len(origin)} bytes")
+        tag = origin[0]
+        if tag == PROPOSAL:
+            return self._apply_keyed(self.default, origin, origin[ORIGIN_BYTES:], data)
+        if tag == NAMED:
+            return self._apply_named(origin, data)
+        if tag != CONTROL:
+            raise _unknown_entry(entry.index, f"its kind is {tag}")
+        outcome, result = self._apply_control(batch, entry.index, data, digest)
+        return _CONTROL, origin, outcome, result, None
 
     def skip_positions(self, index: int) -> None:
         """Continue at ``index``, far beyond data of which some may be lost; then save.
@@ -340,18 +307,17 @@ class Applier:
         self.index = self._context.index = index
         self._run_hooks("restored")
         self.lease_deadlines.clear()
-        self._finish()
 
     def _finish(self) -> None:
-        """Have the state machines write what they have held back."""
-        self.default.finish()
-        if self._entered:
-            for hosted in self._entered.values():
-                if hosted is not self.default:
-                    hosted.finish()
-                    self._named_deletes += hosted.context.deletes
-                    hosted.context.deletes = 0
-            self._entered.clear()
+        """Have the built-in state machines write what they have buffered."""
+        for hosted in self.hosted.values():
+            hosted.finish()
+
+    def _settle(self) -> None:
+        """Empty the write buffers: the batch of the last `save` has been written."""
+        for records in self._records():
+            records.settle()
+        self._saved_in = None
 
     def _records(self) -> list[Records]:
         contexts = [hosted.context for hosted in self.hosted.values()]
@@ -362,16 +328,15 @@ class Applier:
 
         The caller writes the batch before it stages more.
         """
-        sessions = self.sessions
+        self._finish()
         for records in self._records():
             records.flush(batch)
-        self._named_deletes = 0
         self.clock.flush(batch)
-        applied = AppliedState(self.index, self.term, self.digest, *sessions.counters)
+        applied = AppliedState(self.index, self.term, self.digest, *self.sessions.counters)
         self._log_store.set_applied(batch, applied)
-        self._saved_in = batch
+        self._saved_in, self._saved_index = batch, self.index
         self.unsaved_bytes = 0
-        self._due = False
+        self.due = False
 
     def _run_hooks(self, hook: str) -> None:
         """Call a method of every state machine that may have state, in a fixed order."""
@@ -382,7 +347,7 @@ class Applier:
             names |= BUILT_IN
         for name in sorted(names):
             hosted = self._enter(name)
-            hosted.run(getattr(hosted.machine, hook))
+            hosted.run_hook(hook)
 
     def _enter(self, name: str) -> HostedMachine:
         """Return a state machine, at the position of the entry that is being applied."""
@@ -399,21 +364,23 @@ class Applier:
             self._open(hosted)
         context = hosted.context
         context.index, context.term = position.index, position.term
-        self._entered[name] = hosted
         return hosted
 
-    def _apply_named(self, origin: bytes, command: bytes) -> tuple[SessionRecord, bool]:
-        context = self._context
+    def _apply_named(self, origin: bytes, command: bytes) -> _Effect:
         try:
             name, key = split_named(origin)
             hosted = self._enter(name.decode())
         except (MessageError, UnicodeDecodeError) as error:
-            raise _unknown_entry(context.index, str(error)) from None
+            raise _unknown_entry(self._context.index, str(error)) from None
         self.catalog.use(hosted.name, hosted.has_hooks)
         if key:
-            return self._apply_keyed(hosted, key, command)
-        outcome, result = hosted.run(hosted.machine.apply, command)
-        return SessionRecord(context.index, context.term, outcome, b"", result), False
+            effect = self._apply_keyed(hosted, origin, key, command)
+        else:
+            outcome, result = hosted.run(hosted.apply, command)
+            effect = _PROPOSAL, origin, outcome, result, None
+        if hosted.context.deletes > SAVE_DELETES:
+            self.due = True
+        return effect
 
     def repeated(self, name: str, key: bytes, command: bytes) -> SessionRecord | None:
         """Return the result of this command if it was applied with this idempotency key."""
@@ -424,28 +391,27 @@ class Applier:
         return command_hash(command, "" if hosted is self.default else hosted.name)
 
     def _apply_keyed(
-        self, hosted: HostedMachine, key: bytes, command: bytes
-    ) -> tuple[SessionRecord, bool]:
+        self, hosted: HostedMachine, origin: bytes, key: bytes, command: bytes
+    ) -> _Effect:
         context, sessions = self._context, self.sessions
         known = sessions.lookup(key)
         used_for = self._hash(hosted, command)
         if known is None:
-            outcome, result = hosted.run(hosted.machine.apply, command)
+            outcome, result = hosted.run(hosted.apply, command)
             record = SessionRecord(context.index, context.term, outcome, used_for, result)
             sessions.record(key, record, context.settings.sessions_max)
-            return record, False
+            return _PROPOSAL, origin, outcome, result, None
         if known.command in (used_for, UNKNOWN_COMMAND):
-            return known, True
-        words = (
+            return _PROPOSAL, origin, ApplyOutcome(known.outcome), known.result or b"", known
+        text = (
             f"the idempotency key was used for another command, at index {known.index}; nothing was"
             " changed; use a new key for each command"
         )
-        refused = ApplyOutcome.REFUSED
-        return SessionRecord(context.index, context.term, refused, used_for, words.encode()), False
+        return _PROPOSAL, origin, ApplyOutcome.REFUSED, text.encode(), None
 
     def _apply_conf(self, batch: Batch, entry: eraftpb.Entry) -> tuple[ApplyOutcome, bytes, bytes]:
         context = _conf_context(entry)
-        self._due = True
+        self.due = True
         try:
             conf_state = self._on_conf_entry(entry)
         except CommandRefused as refusal:
@@ -480,7 +446,7 @@ class Applier:
             command = ControlCommand.FromString(data)
         except DecodeError:
             raise _unknown_entry(index, "its control command cannot be read") from None
-        self._due = True
+        self.due = True
         which = command.WhichOneof("command")
         if which == "set_addr":
             node = command.set_addr.id
@@ -535,6 +501,7 @@ class Applier:
         self._set_settings(batch, replace(self.settings, planned_change=plan))
 
     def _set_settings(self, batch: Batch, settings: ClusterSettings) -> None:
+        self.settings = settings
         for hosted in self.hosted.values():
             hosted.context.settings = settings
         self._log_store.set_settings(batch, settings)
@@ -555,8 +522,7 @@ class Applier:
         self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
         if context.index > POSITIONS_SKIPPED and self.default.name != "kv":
             # This data was restored. The history that it replaced may have used ``kv`` already.
-            store = self._enter("kv")
-            store.run(store.machine.restored)
+            self._enter("kv").run_hook("restored")
         self._run_hooks("advance")
         return ApplyOutcome.APPLIED, b""
 
@@ -566,10 +532,24 @@ class Applier:
         return any(node in members for members in groups)
 
 
-def _no_leases() -> LeaseHolder:
-    holder = create("kv")
-    assert isinstance(holder, LeaseHolder)
-    return holder
+def _applied(
+    index: int,
+    term: int,
+    kind: EntryKind,
+    origin: bytes,
+    outcome: ApplyOutcome,
+    result: bytes,
+    first: SessionRecord | None,
+) -> Applied:
+    """Describe an applied entry to its proposer; see `_Effect`."""
+    node, incarnation, sequence = (
+        _unpack_proposer(origin) if len(origin) >= ORIGIN_BYTES else (0, 0, 0)
+    )
+    applied = Applied(index, term, kind, node, incarnation, sequence, outcome, result, False, index)
+    if first is not None:
+        applied.index, applied.term, applied.result = first.index, first.term, first.result
+        applied.deduplicated = True
+    return applied
 
 
 def _conf_context(entry: eraftpb.Entry) -> bytes:

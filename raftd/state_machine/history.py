@@ -2,13 +2,14 @@
 
 ``log`` keeps its applied entries in one, ``kv`` its changes for watchers. Records are forgotten in
 blocks. Where a block ends, and when it is forgotten, follows from the records and the cluster's
-settings alone, so every member keeps the same ones. Records that were applied together are stored
-as one chunk; how they are divided into chunks differs between members.
+settings alone, so every member keeps the same ones. Records are stored in chunks, each
+time the state is saved; how they are divided into chunks differs between members.
 """
 
 import hashlib
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, takewhile
 from struct import Struct
 from typing import Final, NamedTuple
@@ -102,34 +103,31 @@ class History:
         # The block that records are added to: how many it has, their bytes, the newest one's entry.
         self.first, self.last, self._open_count, self._open_bytes, self._entry_index = state
         self._blocks = deque(blocks)
-        self.count = self._open_count + sum(block.records for block in self._blocks)
-        self.bytes = self._open_bytes + sum(block.size for block in self._blocks)
-        # Of the chunk that is not stored yet.
+        # Of the blocks that have ended.
+        self._closed_count = sum(block.records for block in self._blocks)
+        self._closed_bytes = sum(block.size for block in self._blocks)
+        # The records that are not stored yet, each with its header.
         self._pending: list[bytes] = []
-        self._pending_bytes = 0
+        self._begin_chunk()
         # The newest stored chunks: the last number in each, and its records.
         self._recent: deque[tuple[int, bytes]] = deque()
         self._recent_first = self.last + 1
         self._recent_bytes = 0
-        self._changed = False
+        self._stored_state = state
 
     def append(self, context: ApplyContext, number: int, payload: bytes) -> None:
-        """Add a record, numbered above all before it. ``flush`` must follow."""
+        """Add a record, numbered above all before it. Reads see it at once; `flush` stores it."""
         size = len(payload)
-        entry_index = self._entry_index = context.index
-        self._pending += _pack_header(number, entry_index, size), payload
-        self._pending_bytes += size
+        self._entry_index = entry_index = context.index
+        self._pending.append(_pack_header(number, entry_index, size) + payload)
         self.last = number
-        self.count += 1
-        self.bytes += size
-        self._open_count += 1
-        self._open_bytes += size
-        self._changed = True
-        if self._open_count >= BLOCK_RECORDS or self._open_bytes >= BLOCK_BYTES:
-            self._end_block(context)
-            self.trim(context)
-        elif self._pending_bytes >= CHUNK_BYTES:
+        self._open_count = count = self._open_count + 1
+        self._open_bytes = size = self._open_bytes + size
+        if count >= BLOCK_RECORDS or size >= self._chunk_limit:
             self._store_chunk(context)
+            if count >= BLOCK_RECORDS or size >= BLOCK_BYTES:
+                self._end_block(context)
+                self.trim(context)
 
     def skip(self, context: ApplyContext, known: int) -> None:
         """Leave out the numbers after ``known``: they may have been given to changes now lost.
@@ -143,7 +141,6 @@ class History:
         self._recent_first = self.last + 1
         self._recent.clear()
         self._recent_bytes = 0
-        self._changed = True
 
     def trim(self, context: ApplyContext) -> None:
         """Forget what the settings no longer ask for; also called when they or the time change."""
@@ -173,11 +170,10 @@ class History:
         if first <= self.first:
             return
         self.first = min(first, self.last + 1)
-        self._changed = True
         while self._blocks and self._blocks[0].last < first:
             block = self._blocks.popleft()
-            self.count -= block.records
-            self.bytes -= block.size
+            self._closed_count -= block.records
+            self._closed_bytes -= block.size
             context.delete(self._block_prefix + _NUMBER.pack(block.last))
             end = self._chunk_prefix + _NUMBER.pack(block.last + 1)
             context.delete_range(self._chunk_prefix, end)
@@ -186,7 +182,10 @@ class History:
         self._store_chunk(context)
         block = _Block(self.last, self._open_count, self._open_bytes, self._entry_index)
         self._blocks.append(block)
+        self._closed_count += block.records
+        self._closed_bytes += block.size
         self._open_count = self._open_bytes = 0
+        self._begin_chunk()
         context.put(self._block_prefix + _NUMBER.pack(block.last), _BLOCK.pack(*block))
 
     def _store_chunk(self, context: ApplyContext) -> None:
@@ -202,14 +201,18 @@ class History:
             self._recent_bytes -= len(old)
             self._recent_first = last + 1
         self._pending = []
-        self._pending_bytes = 0
+        self._begin_chunk()
+
+    def _begin_chunk(self) -> None:
+        # The size of the open block at which the chunk, or the block itself, is full.
+        self._chunk_limit = min(self._open_bytes + CHUNK_BYTES, BLOCK_BYTES)
 
     def flush(self, context: ApplyContext) -> None:
         """Store the records added since the last flush, and the counters."""
-        if self._changed:
-            self._changed = False
-            self._store_chunk(context)
-            state = (self.first, self.last, self._open_count, self._open_bytes, self._entry_index)
+        self._store_chunk(context)
+        state = (self.first, self.last, self._open_count, self._open_bytes, self._entry_index)
+        if state != self._stored_state:
+            self._stored_state = state
             context.put(self._state_key, _STATE.pack(*state))
 
     def read(
@@ -246,15 +249,19 @@ class History:
             width *= 4
 
     def _from(self, reader: Reader, start: int) -> Iterator[Record]:
+        if start > self.last:
+            return
+        # A header starts with the number, so pending records are sorted as bytes.
+        pending = self._pending[bisect_left(self._pending, _NUMBER.pack(start)) :]
+        chunks: Iterable[bytes]
         if start >= self._recent_first:
             # From the newest on: nearly every reader wants the last few of thousands.
             newest = takewhile(lambda recent: recent[0] >= start, reversed(self._recent))
-            chunks = iter([chunk for _, chunk in newest][::-1])
+            chunks = [chunk for _, chunk in newest][::-1]
         else:
             begin = self._chunk_prefix + _NUMBER.pack(start)
             chunks = (chunk for _, chunk in reader.scan(begin, self._chunk_end))
-        # Records are pending only while commands are applied, and a command may read them.
-        for chunk in chain(chunks, [b"".join(self._pending)]):
+        for chunk in chain(chunks, pending):
             yield from _records(chunk, start)
 
     def digest(self, reader: Reader) -> bytes:
@@ -265,6 +272,16 @@ class History:
             total.update(_pack_header(record.number, record.entry_index, len(record.payload)))
             total.update(record.payload)
         return total.digest()
+
+    @property
+    def count(self) -> int:
+        """The number of records that take space."""
+        return self._closed_count + self._open_count
+
+    @property
+    def bytes(self) -> int:
+        """The bytes of their payloads."""
+        return self._closed_bytes + self._open_bytes
 
 
 def _records(chunk: bytes, first: int) -> Iterator[Record]:

@@ -26,6 +26,9 @@ _MARK: Final = b"\xff"
 
 _HOOKS: Final = ("advance", "make_room", "restored")
 
+Step = Callable[[ApplyContext, bytes], bytes]
+"""Applies a command and returns its result."""
+
 
 class ApplyOutcome(enum.IntEnum):
     """What applying came to. Both are final and the same on every member."""
@@ -55,6 +58,10 @@ class HostedMachine:
     Attributes:
         name: Its name in the cluster.
         reader: Its records as of the last applied entry; replaced when a snapshot is installed.
+        apply: The `Step` for its commands, to be passed to `run`.
+        has_hooks: Whether the machine may write at entries that are not its own commands.
+
+    Args:
         on_failure: Called with the index of a command that it failed at, and the exception.
     """
 
@@ -68,43 +75,52 @@ class HostedMachine:
         self.machine = machine
         self._on_failure = on_failure
         self._buffered = isinstance(machine, BufferedStateMachine)
-        # A plug-in that holds writes back is made to write after each command. Otherwise the
-        # failure of one command, which reopens the machine, would lose the writes of earlier ones.
+        # A plug-in that buffers writes must write them after each command. Otherwise the failure
+        # of one command, which reopens the machine, would lose the writes of earlier ones.
         self._finish_command = None if self._buffered else _finish_of(machine)
+        self.apply: Step = machine.apply if self._buffered else self._apply_plug_in
+        self.has_hooks = any(
+            getattr(type(machine), hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS
+        )
 
     def open(self, context: WriteBuffer) -> None:
         """Load the machine from these records."""
         self.context = self.reader = context
         self.machine.open(context)
 
-    @property
-    def has_hooks(self) -> bool:
-        """Whether the machine may write at entries that are not its own commands."""
-        kind = type(self.machine)
-        return any(getattr(kind, hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS)
-
     def query(self, request: bytes) -> bytes:
         """Answer a read from the applied state; CommandRefused if it is not understood."""
         return self.machine.query(self.context, request)
 
     def finish(self) -> None:
-        """Have the machine write what it has held back during a batch of entries."""
+        """Have a built-in machine write what it has buffered since the last save."""
         if self._buffered:
             self.machine.finish(self.context)
 
-    def run(
-        self, method: Callable[..., bytes | None], *command: bytes, deep: bool = False
-    ) -> tuple[ApplyOutcome, bytes]:
-        """Call a method of the state machine; a refusal, and most failures, change nothing."""
-        context, machine = self.context, self.machine
+    def run_hook(self, name: str) -> None:
+        """Call ``advance``, ``make_room`` or ``restored``; a failure changes nothing."""
+        hook = getattr(self.machine, name)
+        self.run(lambda context, _: self._complete(name, hook(context)), b"")
+
+    def _apply_plug_in(self, context: ApplyContext, command: bytes) -> bytes:
+        return self._complete("apply", self.machine.apply(context, command))
+
+    def _complete(self, method: str, result: object) -> bytes:
+        """Check the result of a method, and have a plug-in write what it has buffered."""
+        if result is None:
+            result = b""
+        if not isinstance(result, bytes):
+            raise TypeError(f"{method} returned {type(result).__name__}, not bytes")
+        if self._finish_command is not None:
+            self._finish_command(self.context)
+        return result
+
+    def run(self, step: Step, command: bytes, deep: bool = False) -> tuple[ApplyOutcome, bytes]:
+        """Run `apply` or a hook; a refusal, and most failures, change nothing."""
+        context = self.context
         context.begin()
         try:
-            answer = method(context, *command)
-            if answer is not None and not isinstance(answer, bytes):
-                raise TypeError(f"{method.__name__} returned {type(answer).__name__}, not bytes")
-            if self._finish_command is not None:
-                self._finish_command(context)
-            return _APPLIED, answer or b""
+            return _APPLIED, step(context, command)
         except CommandRefused as refusal:
             outcome = ApplyOutcome.REFUSED, self._encode(refusal)
             if not context.undo():
@@ -123,17 +139,17 @@ class HostedMachine:
         except Exception as error:
             context.undo()
             if isinstance(error, RecursionError) and not deep:
-                machine.open(context)
-                return self._run_deep(method, *command)
+                self.machine.open(context)
+                return self._run_deep(step, command)
             self._on_failure(context.index, error)
             outcome = ApplyOutcome.REFUSED, _failed(error)
         if self._buffered:
             raise MachineError(
-                f"the state machine {machine.name!r} failed at entry {context.index}:"
+                f"the state machine {self.machine.name!r} failed at entry {context.index}:"
                 f" {read_refusal(outcome[1])[0]}; this is a fault of raftd; report it"
             )
         # What the machine keeps in memory may be half changed.
-        machine.open(context)
+        self.machine.open(context)
         return outcome
 
     def _encode(self, refusal: CommandRefused) -> bytes:
@@ -143,9 +159,7 @@ class HostedMachine:
             return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
         return text
 
-    def _run_deep(
-        self, method: Callable[..., bytes | None], *command: bytes
-    ) -> tuple[ApplyOutcome, bytes]:
+    def _run_deep(self, step: Step, command: bytes) -> tuple[ApplyOutcome, bytes]:
         """Call a method again that ran out of stack.
 
         How much stack was left depends on the caller. Now it is the same, and more, on every
@@ -154,7 +168,7 @@ class HostedMachine:
         limit = sys.getrecursionlimit()
         sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
         try:
-            return self.run(method, *command, deep=True)
+            return self.run(step, command, deep=True)
         finally:
             sys.setrecursionlimit(limit)
 

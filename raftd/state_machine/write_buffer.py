@@ -164,7 +164,7 @@ class WriteBuffer(Records):
         before = self.unsaved.get(key, _ABSENT)
         self._undo.append((key, before))
         self.unsaved[key] = value
-        if before is _ABSENT and self._order:
+        if self._order and before is _ABSENT:
             insort(self._order, key)
 
     def put_once(self, key: bytes, value: bytes) -> None:

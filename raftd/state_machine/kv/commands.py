@@ -12,6 +12,14 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftwire.proto import kv_pb2 as pb
 
+Parsed = tuple[pb.KvCommand, str | None, str]
+"""A command in the current form, the form that it was translated from (empty: none), and its kind."""
+
+# Looking a method up on a message class takes longer than parsing a small message.
+_parse = pb.KvCommand.FromString
+_parse_version_1 = pb.KvCommandV1.FromString
+_parse_first_release = pb.KvCommandV0.FromString
+
 _FLAGS: Final = ("absent", "present", "delete")
 _BOUNDS: Final = (
     "min_mod_revision",
@@ -29,47 +37,48 @@ def unknown_command() -> CommandRefused:
     return refused(Reason.INVALID, "this is not a command that this version of 'kv' knows")
 
 
-def parse_version_1(data: bytes) -> pb.KvCommand:
-    """Return a command as cluster version 1 reads it: a KvCommand without the newer fields."""
+def parse_version_1(data: bytes) -> Parsed:
+    """Read a command as cluster version 1 does: a KvCommand without the newer fields."""
     try:
-        return cast(pb.KvCommand, pb.KvCommandV1.FromString(data))
+        command = cast(pb.KvCommand, _parse_version_1(data))
     except DecodeError:
         raise not_a_command() from None
+    return command, "", command.WhichOneof("command")
 
 
 def parse_command(data: bytes) -> pb.KvCommand:
-    """Return a command in today's form: short forms and old encodings are translated."""
+    """Return a command in the current form: short forms and old encodings are translated."""
     return translate(data)[0]
 
 
-def translate(data: bytes) -> tuple[pb.KvCommand, str]:
-    """Return what `parse_command` does, and the form that it had; empty: today's."""
+def translate(data: bytes) -> Parsed:
+    """Read a command of any release."""
     try:
-        command = pb.KvCommand.FromString(data)
+        command = _parse(data)
     except DecodeError:
         old = _first_release(data)
         if not old.HasField("delete_range") or old.SerializeToString() != data:
             raise not_a_command() from None
-        return _delete_range(old.delete_range), "old_delete_range"
+        return _delete_range(old.delete_range), "old_delete_range", "delete_range"
     kind = command.WhichOneof("command")
     if kind == "put":
-        return command, ""
+        return command, "", kind
     if kind == "cas":
-        return _compare_and_swap(command.cas, command.scope), "cas"
+        return _compare_and_swap(command.cas, command.scope), "cas", "txn"
     if kind == "delete":
-        return _delete(command.delete, command.scope), "delete"
+        return _delete(command.delete, command.scope), "delete", "delete_range"
     if kind == "range":  # Never valid outside a transaction.
-        return _compare_and_swap(_first_release(data).cas, command.scope), "old_cas"
+        return _compare_and_swap(_first_release(data).cas, command.scope), "old_cas", "txn"
     if kind == "delete_range" and (old := _first_release(data)).delete.prev_kv:
-        return _delete(old.delete, command.scope), "old_delete"
+        return _delete(old.delete, command.scope), "old_delete", "delete_range"
     if kind == "txn" and _is_old_range(wanted := _first_release(data).delete_range, command.txn):
-        return _delete_range(wanted, command.scope), "old_delete_range"
-    return command, ""
+        return _delete_range(wanted, command.scope), "old_delete_range", "delete_range"
+    return command, "", kind
 
 
 def _first_release(data: bytes) -> pb.KvCommandV0:
     try:
-        return pb.KvCommandV0.FromString(data)
+        return _parse_first_release(data)
     except DecodeError:
         raise not_a_command() from None
 
@@ -132,7 +141,7 @@ def old_cas_result(result: pb.KvResult) -> bytes:
 def needs_version_2(data: bytes) -> bool:
     """Return whether cluster version 1 would misread a command, or not know it."""
     try:
-        command, form = translate(data)
+        command, form, _ = translate(data)
     except CommandRefused:
         return False
     ranges = (each.range for each in commands_in(command) if each.HasField("range"))

@@ -25,6 +25,7 @@ from raftd.state_machine.interface import (
 )
 from raftd.state_machine.kv import commands
 from raftd.state_machine.kv.claims import Claims
+from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftd.state_machine.kv.paging import Pager
 from raftd.state_machine.kv.ranges import (
     KEY_BYTES_MAX,
@@ -43,12 +44,10 @@ from raftd.state_machine.kv.records import (
     KEY,
     LEASE,
     LEASE_END,
-    PUT,
     REVISION,
     U64,
     fill,
     keys_of,
-    pack_change,
     store,
     unpack_changes,
 )
@@ -71,6 +70,8 @@ LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
 """Longest time of a lease, seconds."""
+
+_parse_query = pb.KvQuery.FromString
 
 
 class KvMachine(BufferedStateMachine, LeaseHolder):
@@ -117,25 +118,20 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Carry out a ``KvCommand``; return a ``KvResult``."""
         current = context.settings.cluster_version > 1
-        parsed, form = (
-            commands.translate(command) if current else (commands.parse_version_1(command), "")
-        )
-        kind = parsed.WhichOneof("command")
+        parsed, form, kind = translate(command) if current else parse_version_1(command)
         if kind == "put":
             put = parsed.put
             if not (put.prev_kv or put.ignore_value or put.ignore_lease):
                 # Most commands are such a put: a transaction does the same in twice the time.
-                key, lease, result = put.key, put.lease, self._was_put
-                if not 0 < len(key) <= KEY_BYTES_MAX:
+                key, lease = put.key, put.lease
+                if not key or len(key) > KEY_BYTES_MAX:
                     check_key(key)
                 if lease:
                     self.check_lease(lease, parsed.scope if current else b"")
-                result.revision = revision = self.revision = self.revision + 1
-                record, before = store(context, key, put.value, lease, revision)
-                if lease or key in self.claims.names:
-                    self.claims.note(key, record)
-                self.history.append(context, revision, pack_change(PUT, key, record, before))
-                return result.SerializeToString()
+                self._was_put.revision = self.revision = revision = self.revision + 1
+                change = store(context, self.claims.note, key, put.value, lease, revision)
+                self.history.append(context, revision, change)
+                return self._was_put.SerializeToString()
         scope = parsed.scope if current else b""
         if kind == "lease_grant":
             result = self._grant(context, parsed.lease_grant, scope)
@@ -246,10 +242,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def recorded(self, command: bytes) -> str:
         """Name the commands that delete many keys, forget changes, or refuse clients."""
         try:
-            parsed = commands.parse_command(command)
+            parsed, _, kind = translate(command)
         except CommandRefused:
             return ""
-        return "" if parsed.HasField("put") else commands.audit_name(parsed)
+        return "" if kind == "put" else commands.audit_name(parsed)
 
     def cluster_version_needed(self, command: bytes) -> int:
         """Return the lowest cluster version that reads ``command`` as its client means it."""
@@ -281,7 +277,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def query(self, reader: Reader, request: bytes) -> bytes:
         """Answer a ``KvQuery`` with a ``KvQueryResult``."""
         try:
-            parsed = pb.KvQuery.FromString(request)
+            parsed = _parse_query(request)
         except DecodeError:
             raise refused(Reason.INVALID, "this is not a query of the state machine 'kv'") from None
         kind = parsed.WhichOneof("query")

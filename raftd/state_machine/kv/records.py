@@ -11,7 +11,7 @@ Records, by their first byte:
 ``s``                the last revision up to which keys were only deleted since the disks were full
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import takewhile
 from struct import Struct
 from typing import Final
@@ -47,20 +47,28 @@ _pack_event = _EVENT.pack
 
 
 def store(
-    context: ApplyContext, key: bytes, value: bytes, lease: int, revision: int
-) -> tuple[bytes, bytes]:
-    """Set a key; return its record, and the one before, which is empty if there was none."""
+    context: ApplyContext,
+    on_lease_change: Callable[[bytes, bytes], None],
+    key: bytes,
+    value: bytes,
+    lease: int,
+    revision: int,
+) -> bytes:
+    """Set a key, and return the change for the history.
+
+    Calls ``on_lease_change`` with the key and its new record if it gets or loses a lease.
+    """
     stored = KEY + key
-    before = context.get(stored)
-    if before is None:
-        created, version, old_lease = revision, 0, 0
-    else:
+    if before := context.get(stored) or b"":
         created, _, version, old_lease = unpack_meta(before)
-    if lease != old_lease:
-        attach(context, key, old_lease, lease)
+    else:
+        created, version, old_lease = revision, 0, 0
     record = pack_meta(created, revision, version + 1, lease) + value
     context.put(stored, record)
-    return record, before or b""
+    if lease != old_lease:
+        attach(context, key, old_lease, lease)
+        on_lease_change(key, record)
+    return pack_change(PUT, key, record, before)
 
 
 def attach(context: ApplyContext, key: bytes, old_lease: int, lease: int) -> None:

@@ -128,7 +128,7 @@ def test_entries_are_applied_in_order_and_answered() -> None:
 
 def test_only_proposals_of_this_process_are_returned_if_it_is_set() -> None:
     store, by = adder()
-    by.own_incarnation = 8
+    by = Applier(store, by.machine, no_conf, own_incarnation=8)
     found = run(
         store, by, entry(2), proposal(3, b"1"), proposal(4, b"1", incarnation=8), proposal(5, b"1")
     )
