@@ -19,6 +19,7 @@ from raftd.service.service import Service
 from raftd.service.status import StatusService
 from raftd.service.unix_socket import AdminServer
 from raftd.state_machine.interface import StateMachine
+from raftd.state_machine.preload import preloaded
 from raftd.state_machine.registry import create
 from raftd.storage.data_dir import is_initialized
 from raftd.storage.identity import Identity, KnownData, check_token, expect
@@ -244,16 +245,18 @@ async def open_member(
     incarnation = (int.from_bytes(os.urandom(8)) >> 11) or 1  # 53 bits: exact in JSON.
     store = await _open_data(config, incarnation, security, log, machine_named)
     try:
-        member = Member(
-            config,
-            store,
-            machine_named(store.identity.state_machine),
-            incarnation=incarnation,
-            security=security,
-            log=log,
-            on_failure=on_failure,
-            machines=machines,
-        )
+        machine = machine_named(store.identity.state_machine)
+        async with preloaded(store.kv, store.load_epoch(), {"": machine, **(machines or {})}):
+            member = Member(
+                config,
+                store,
+                machine,
+                incarnation=incarnation,
+                security=security,
+                log=log,
+                on_failure=on_failure,
+                machines=machines,
+            )
     except BaseException:
         store.close()
         raise

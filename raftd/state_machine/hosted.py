@@ -3,7 +3,8 @@
 import enum
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from raftd.state_machine.interface import (
@@ -140,7 +141,8 @@ class HostedMachine:
             context.undo()
             if isinstance(error, RecursionError) and not deep:
                 self.machine.open(context)
-                return self._run_deep(step, command)
+                with deep_stack():
+                    return self.run(step, command, deep=True)
             self._on_failure(context.index, error)
             outcome = ApplyOutcome.REFUSED, _failed(error)
         if self._buffered:
@@ -159,18 +161,20 @@ class HostedMachine:
             return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
         return text
 
-    def _run_deep(self, step: Step, command: bytes) -> tuple[ApplyOutcome, bytes]:
-        """Call a method again that ran out of stack.
 
-        How much stack was left depends on the caller. Now it is the same, and more, on every
-        member, so all come to the same result.
-        """
-        limit = sys.getrecursionlimit()
-        sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
-        try:
-            return self.run(step, command, deep=True)
-        finally:
-            sys.setrecursionlimit(limit)
+@contextmanager
+def deep_stack() -> Iterator[None]:
+    """Give the second attempt at a command that ran out of stack a fixed, large number of frames.
+
+    How much stack was left depends on the caller. Now it is the same on every member, so all come
+    to the same result.
+    """
+    limit = sys.getrecursionlimit()
+    sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
+    try:
+        yield
+    finally:
+        sys.setrecursionlimit(limit)
 
 
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:

@@ -36,6 +36,7 @@ class Records:
     def __init__(self, kv: KeyValueStore, family: ColumnFamily, epoch: int) -> None:
         self._kv = kv
         self._family = family
+        self.epoch = epoch
         self._prefix = keys.epoch_prefix(epoch)
         self.unsaved: dict[bytes, bytes | None] = {}  # Those writes; None: the record is deleted.
 
