@@ -266,6 +266,10 @@ class LeaseHolder(StateMachine):
         """
         raise NotImplementedError
 
+    def count_keys(self, reader: Reader, lease: int, limit: int) -> int:
+        """Return the number of keys that end with a lease, up to ``limit``."""
+        raise NotImplementedError
+
 
 class BufferedStateMachine(StateMachine):
     """A built-in state machine, whose `finish` is called only once for a batch of entries.

@@ -35,9 +35,12 @@ UNKNOWN_COMMAND: Final = bytes(16)
 _RECORD: Final = Struct(">QQB16s")
 _TOO_LONG: Final = 0x80
 _pack_u64 = keys.pack_u64
+# Copying a hasher is faster than constructing one.
+_new_hasher = blake2b(digest_size=16).copy
+_new_named_hasher = blake2b(digest_size=16, person=b"named").copy
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SessionRecord:
     """What became of the first proposal with a key."""
 
@@ -53,10 +56,12 @@ class SessionRecord:
 def command_hash(command: bytes, machine: str = "") -> bytes:
     """Return the 16 bytes by which a command is recognized when its key is used again."""
     if machine:
-        return blake2b(
-            machine.encode() + b"\x00" + command, digest_size=16, person=b"named"
-        ).digest()
-    return blake2b(command, digest_size=16).digest()
+        hasher = _new_named_hasher()
+        hasher.update(machine.encode() + b"\x00")
+    else:
+        hasher = _new_hasher()
+    hasher.update(command)
+    return hasher.digest()
 
 
 class Sessions(Records):
@@ -67,8 +72,8 @@ class Sessions(Records):
         # Only keys first used up to this index may be removed because there are too many.
         self.settled = 0
         self._next, self._oldest, self._floor = counters
-        # Index of the oldest key's first use; 0: not looked up.
-        self._oldest_index = 0
+        # The index of the oldest key's first use, and that key; None: not looked up.
+        self._oldest_key: tuple[int, bytes] | None = None
 
     def __len__(self) -> int:
         """Return the number of keys remembered, those about to be removed included."""
@@ -118,22 +123,20 @@ class Sessions(Records):
 
     def sweep(self, sessions_max: int, limit: int = SWEEP_KEYS) -> None:
         """Remove up to ``limit`` of the keys that count as unknown, or are too many."""
-        for _ in range(limit):
-            if self._oldest >= self._next:
-                return
-            index = self._oldest_index
-            if not index:
-                index = self._oldest_index = self._aged(self._oldest)[0]
-            too_many = len(self) > sessions_max and index <= self.settled
+        while limit and self._oldest < self._next:
+            limit -= 1
+            self._oldest_key = self._oldest_key or self._aged(self._oldest)
+            index, key = self._oldest_key
+            too_many = index <= self.settled and len(self) > sessions_max
             if not too_many and index > self._floor:
                 return
-            by_key = keys.SESSION_BY_KEY + self._aged(self._oldest)[1]
+            by_key = keys.SESSION_BY_KEY + key
             data = self.get(by_key)
             if data is not None and _decode(data).index == index:
                 self.unsaved[by_key] = None
             self.unsaved[keys.SESSION_BY_AGE + _pack_u64(self._oldest)] = None
             self._oldest += 1
-            self._oldest_index = 0
+            self._oldest_key = None
 
     def _aged(self, number: int) -> tuple[int, bytes]:
         """Return where key ``number`` was first used, and the key."""

@@ -3,8 +3,9 @@
 Taking a lock reads its claims. Without the index it would read every other key below its name too.
 """
 
-from raftd.state_machine.interface import Reader
-from raftd.state_machine.kv.records import ATTACHED, ATTACHED_END, KEY, U64, unpack_meta
+from bisect import bisect_left, insort
+
+from raftd.state_machine.kv.records import unpack_meta
 
 
 def claim_key(name: bytes, lease: int) -> bytes:
@@ -13,38 +14,42 @@ def claim_key(name: bytes, lease: int) -> bytes:
 
 
 class Claims:
-    """The claims that exist now.
-
-    Attributes:
-        names: The name of the lock, by the key of each claim.
-    """
+    """The claims that exist now."""
 
     def __init__(self) -> None:
-        self.names: dict[bytes, bytes] = {}
-        self._created: dict[bytes, dict[bytes, int]] = {}  # By name, then by key.
+        # By key: the name of the lock, and the revision that created the claim.
+        self._claims: dict[bytes, tuple[bytes, int]] = {}
+        # By name: the revisions and keys of its claims, sorted.
+        self._queues: dict[bytes, list[tuple[int, bytes]]] = {}
 
-    def open(self, reader: Reader) -> None:
-        """Find the claims among the keys that have a lease."""
-        self.names.clear()
-        self._created.clear()
-        for attached, _ in reader.scan(ATTACHED, ATTACHED_END):
-            key, (lease,) = attached[1 + U64.size :], U64.unpack_from(attached, 1)
-            if key.endswith(claim_key(b"", lease)) and (record := reader.get(KEY + key)):
-                self.note(key, record)
+    def clear(self) -> None:
+        """Remove all claims."""
+        self._claims.clear()
+        self._queues.clear()
 
-    def note(self, key: bytes, record: bytes) -> None:
-        """Note the new record of a key; that of a deleted one has no lease."""
-        created, _, _, lease = unpack_meta(record)
-        if lease and key.endswith(ending := claim_key(b"", lease)):
-            name = self.names[key] = key.removesuffix(ending)
-            self._created.setdefault(name, {})[key] = created
-        elif key in self.names:
-            name = self.names.pop(key)
-            del self._created[name][key]
-            if not self._created[name]:
-                del self._created[name]
+    def add(self, key: bytes, lease: int, record: bytes) -> None:
+        """Add a key that has just got this lease, if it has the form of a claim."""
+        if key.endswith(ending := claim_key(b"", lease)):
+            name, created = self._claims[key] = key.removesuffix(ending), unpack_meta(record)[0]
+            insort(self._queues.setdefault(name, []), (created, key))
 
-    def of(self, name: bytes, max_created: int = 0) -> list[bytes]:
-        """Return the keys that claim a lock, the holder's first; ``max_created`` 0: all."""
-        claims = sorted((created, key) for key, created in self._created.get(name, {}).items())
-        return [key for created, key in claims if created <= (max_created or created)]
+    def discard(self, key: bytes) -> None:
+        """Remove a key that has lost its lease, if it was a claim."""
+        if key in self._claims:
+            name, created = self._claims.pop(key)
+            queue = self._queues[name]
+            del queue[bisect_left(queue, (created, key))]
+            if not queue:
+                del self._queues[name]
+
+    def count(self, name: bytes, max_created: int = 0) -> int:
+        """Return the number of claims to a lock, created up to ``max_created``; 0: all."""
+        queue = self._queues.get(name, ())
+        return bisect_left(queue, (max_created + 1, b"")) if max_created else len(queue)
+
+    def of(
+        self, name: bytes, max_created: int = 0, *, limit: int = 0, descending: bool = False
+    ) -> list[bytes]:
+        """Return the keys that `count` counts: the holder's first, unless ``descending``."""
+        queue, places = self._queues.get(name, ()), range(self.count(name, max_created))
+        return [queue[at][1] for at in (places[::-1] if descending else places)[: limit or None]]

@@ -13,7 +13,7 @@ from raftd.state_machine.kv.refusals import Reason, refused
 from raftwire.proto import kv_pb2 as pb
 
 Parsed = tuple[pb.KvCommand, str | None, str]
-"""A command in the current form, the form that it was translated from (empty: none), and its kind."""
+"""A command in the current form, the form it was translated from (empty: none), and its kind."""
 
 # Looking a method up on a message class takes longer than parsing a small message.
 _parse = pb.KvCommand.FromString
@@ -87,7 +87,9 @@ def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
     """Return whether bytes that parse as both are a range to delete rather than a transaction."""
     if wanted.prefix:  # A number, where a transaction has a message.
         return True
-    parts = (*txn.compare, *txn.success, *txn.failure)
+    if (compares := txn.compare) and compares[0].key:  # Decides most transactions at once.
+        return False
+    parts = (*compares, *txn.success, *txn.failure)
     return bool(wanted.key and wanted.range_end) and not any(part.ListFields() for part in parts)
 
 
@@ -157,8 +159,9 @@ def commands_in(command: pb.KvCommand) -> list[pb.KvCommand]:
     """Return the command, or all that a transaction holds in any branch, at any depth."""
     if not command.HasField("txn"):
         return [command]
-    steps = (*command.txn.success, *command.txn.failure)
-    return [each for step in steps for each in commands_in(step)]
+    txn = command.txn
+    # Slicing a repeated field is faster than iterating over it.
+    return [each for step in txn.success[:] + txn.failure[:] for each in commands_in(step)]
 
 
 def needs_no_space(command: pb.KvCommand) -> bool:
@@ -173,7 +176,9 @@ def needs_no_space(command: pb.KvCommand) -> bool:
 def audit_name(command: pb.KvCommand) -> str:
     """Name the commands that delete many keys, forget changes, or deny clients; else empty."""
     for each in commands_in(command):
-        kind, keys = each.WhichOneof("command"), each.delete_range
-        if kind in ("compact", "deny") or keys.prefix or keys.range_end:
+        kind = each.WhichOneof("command")
+        if kind in ("compact", "deny"):
             return f"kv_{kind}"
+        if kind == "delete_range" and (each.delete_range.prefix or each.delete_range.range_end):
+            return "kv_delete_range"
     return ""

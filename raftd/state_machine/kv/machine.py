@@ -24,8 +24,8 @@ from raftd.state_machine.interface import (
     Reader,
 )
 from raftd.state_machine.kv import commands
-from raftd.state_machine.kv.claims import Claims
 from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.paging import Pager
 from raftd.state_machine.kv.ranges import (
     KEY_BYTES_MAX,
@@ -44,12 +44,15 @@ from raftd.state_machine.kv.records import (
     KEY,
     LEASE,
     LEASE_END,
+    PUT,
     REVISION,
     U64,
     fill,
     keys_of,
-    store,
+    pack_change,
+    pack_meta,
     unpack_changes,
+    unpack_meta,
 )
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.txn import DELETE_KEYS_MAX, Transaction, Version1Transaction
@@ -93,10 +96,11 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.changed_leases: set[int] = set()
         self.denied: set[str] = set()
         self.history = History(b"h")
-        self.claims = Claims()
+        self.leased_keys = LeasedKeys()
+        self.claims = self.leased_keys.claims
         self.pager = Pager(self.history)
         self._stored_revision = 1
-        self._was_put = pb.KvResult(succeeded=True)  # The answer to most puts.
+        self._put_result = pb.KvResult(succeeded=True)  # Reused: only the revision differs.
 
     def open(self, reader: Reader) -> None:
         """Load the revision and the leases."""
@@ -110,7 +114,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
                 self.lease_owners[lease] = owner
         self.denied = {key[1:].decode() for key, _ in reader.scan(DENIED, DENIED_END)}
         self.history.open(reader)
-        self.claims.open(reader)
+        self.leased_keys.open(reader)
         self.pager = Pager(self.history)
 
     # -- commands --------------------------------------------------------------------------------
@@ -122,35 +126,48 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         if kind == "put":
             put = parsed.put
             if not (put.prev_kv or put.ignore_value or put.ignore_lease):
-                # Most commands are such a put: a transaction does the same in twice the time.
-                key, lease = put.key, put.lease
-                if not key or len(key) > KEY_BYTES_MAX:
-                    check_key(key)
-                if lease:
+                if lease := put.lease:
+                    check_key(put.key)
                     self.check_lease(lease, parsed.scope if current else b"")
-                self._was_put.revision = self.revision = revision = self.revision + 1
-                change = store(context, self.claims.note, key, put.value, lease, revision)
-                self.history.append(context, revision, change)
-                return self._was_put.SerializeToString()
+                return self._put(context, put.key, put.value, lease)
         scope = parsed.scope if current else b""
-        if kind == "lease_grant":
-            result = self._grant(context, parsed.lease_grant, scope)
-        elif kind == "lease_revoke":
-            result = self._revoke(context, parsed.lease_revoke, scope)
-        elif kind == "compact":
-            result = self._compact(context, parsed.compact)
-        elif kind == "deny":
-            result = self._deny(context, parsed.deny)
-        elif kind is None or kind == "range":
-            raise commands.unknown_command()
-        else:
+        result = pb.KvResult(succeeded=True)
+        if kind in ("txn", "delete_range", "put"):
             txn = (
                 Transaction(self, context, scope) if current else Version1Transaction(self, context)
             )
-            result = txn.run(parsed)
+            txn.run(parsed, result)
             txn.commit()
+        elif kind == "lease_grant":
+            self._grant(context, parsed.lease_grant, scope)
+        elif kind == "lease_revoke":
+            self._revoke(context, parsed.lease_revoke, scope, result)
+        elif kind == "compact":
+            self._compact(context, parsed.compact)
+        elif kind == "deny":
+            self._deny(context, parsed.deny)
+            result.denied.extend(sorted(self.denied))
+        else:
+            raise commands.unknown_command()
         result.revision = self.revision
         return commands.old_cas_result(result) if form == "old_cas" else result.SerializeToString()
+
+    def _put(self, context: ApplyContext, key: bytes, value: bytes, lease: int) -> bytes:
+        """Apply a put without options, the most common command, at half a transaction's cost."""
+        if not key or len(key) > KEY_BYTES_MAX:
+            check_key(key)
+        self._put_result.revision = self.revision = revision = self.revision + 1
+        stored = KEY + key
+        if before := context.get(stored) or b"":
+            created, _, version, old_lease = unpack_meta(before)
+        else:
+            created, version, old_lease = revision, 0, 0
+        record = pack_meta(created, revision, version + 1, lease) + value
+        context.put(stored, record)
+        if lease != old_lease:
+            self.leased_keys.move(context, key, record, old_lease, lease)
+        self.history.append(context, revision, pack_change(PUT, key, record, before))
+        return self._put_result.SerializeToString()
 
     def sees_lease(self, lease: int, scope: bytes) -> bool:
         """Return whether a lease exists for a client with this ``scope``; empty: any client."""
@@ -163,50 +180,53 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
                 Reason.LEASE_NOT_FOUND, f"there is no lease {lease}: it has ended, or never was"
             )
 
-    def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant, scope: bytes) -> pb.KvResult:
-        if not 0 < grant.id < 1 << 63:
+    def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant, scope: bytes) -> None:
+        lease, ttl = grant.id, grant.ttl
+        if not 0 < lease < 1 << 63:
             raise refused(Reason.INVALID, "the id of a lease is a random number from 1 to 2^63-1")
-        if not 0 < grant.ttl <= TTL_MAX:
-            raise refused(
-                Reason.LEASE_TTL, f"a lease lasts 1 to {TTL_MAX} seconds, not {grant.ttl}"
-            )
-        if grant.id in self.leases:
-            raise refused(Reason.LEASE_EXISTS, f"lease {grant.id} exists already")
+        if not 0 < ttl <= TTL_MAX:
+            raise refused(Reason.LEASE_TTL, f"a lease lasts 1 to {TTL_MAX} seconds, not {ttl}")
+        if lease in self.leases:
+            raise refused(Reason.LEASE_EXISTS, f"lease {lease} exists already")
         if len(self.leases) >= LEASES_MAX:
             raise refused(
                 Reason.TOO_MANY_LEASES,
                 f"there are {LEASES_MAX} leases already, and no more are allowed",
             )
-        self.leases[grant.id] = grant.ttl
+        self.leases[lease] = ttl
         if scope:
-            self.lease_owners[grant.id] = scope
-        self.changed_leases.add(grant.id)
-        context.put(LEASE + U64.pack(grant.id), U64.pack(grant.ttl) + scope)
-        return pb.KvResult(succeeded=True)
+            self.lease_owners[lease] = scope
+        self.changed_leases.add(lease)
+        context.put(LEASE + U64.pack(lease), U64.pack(ttl) + scope)
 
-    def _revoke(self, context: ApplyContext, revoke: pb.KvLeaseRevoke, scope: bytes) -> pb.KvResult:
-        self.check_lease(revoke.id, scope)
+    def _revoke(
+        self, context: ApplyContext, revoke: pb.KvLeaseRevoke, scope: bytes, result: pb.KvResult
+    ) -> None:
+        lease = revoke.id
+        self.check_lease(lease, scope)
         if revoke.term not in (0, context.term):
             raise refused(
-                Reason.LEASE_RENEWED, f"lease {revoke.id} was given new time by a later leader"
+                Reason.LEASE_RENEWED, f"lease {lease} was given new time by a later leader"
             )
-        keys = list(islice(keys_of(context, revoke.id), DELETE_KEYS_MAX + 1))
-        more = len(keys) > DELETE_KEYS_MAX
+        keys = self.leased_keys.of(context, lease, DELETE_KEYS_MAX + 1)
         txn = Transaction(self, context)
         for key in keys[:DELETE_KEYS_MAX]:
             record = context.get(KEY + key)
             if record is None:
-                raise CorruptionError(f"lease {revoke.id} of 'kv' has a key that does not exist")
+                raise CorruptionError(f"lease {lease} of 'kv' has a key that does not exist")
             txn.delete(KEY + key, record)
         txn.commit()
-        if not more:
-            del self.leases[revoke.id]
-            self.lease_owners.pop(revoke.id, None)
-            self.changed_leases.add(revoke.id)
-            context.delete(LEASE + U64.pack(revoke.id))
-        return pb.KvResult(succeeded=True, deleted=len(keys) - more, more=more)
+        if len(keys) > DELETE_KEYS_MAX:
+            result.deleted, result.more = DELETE_KEYS_MAX, True
+            return
+        result.deleted = len(keys)
+        del self.leases[lease]
+        self.lease_owners.pop(lease, None)
+        self.leased_keys.forget(lease)
+        self.changed_leases.add(lease)
+        context.delete(LEASE + U64.pack(lease))
 
-    def _compact(self, context: ApplyContext, compact: pb.KvCompact) -> pb.KvResult:
+    def _compact(self, context: ApplyContext, compact: pb.KvCompact) -> None:
         if compact.revision > self.revision:
             raise refused(Reason.FUTURE_REVISION, f"the newest revision is {self.revision}")
         if compact.revision < self.history.first:
@@ -214,9 +234,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
                 Reason.COMPACTED, f"changes before revision {self.history.first} are forgotten"
             )
         self.history.forget(context, compact.revision)
-        return pb.KvResult(succeeded=True)
 
-    def _deny(self, context: ApplyContext, deny: pb.KvDeny) -> pb.KvResult:
+    def _deny(self, context: ApplyContext, deny: pb.KvDeny) -> None:
         if len(self.denied) + len(deny.names) > DENIED_MAX and not deny.allow:
             raise refused(Reason.TOO_MANY_DENIED, f"at most {DENIED_MAX} clients can be refused")
         for name in deny.names:
@@ -226,11 +245,17 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             else:
                 self.denied.add(name)
                 context.put(DENIED + name.encode(), b"")
-        return pb.KvResult(succeeded=True, denied=sorted(self.denied))
 
     def end_lease(self, lease: int, term: int) -> bytes:
         """Return the command that ends a lease."""
-        return pb.KvCommand(lease_revoke=pb.KvLeaseRevoke(id=lease, term=term)).SerializeToString()
+        command = pb.KvCommand()
+        revoke = command.lease_revoke
+        revoke.id, revoke.term = lease, term
+        return command.SerializeToString()
+
+    def count_keys(self, reader: Reader, lease: int, limit: int) -> int:
+        """Return the number of keys that end with a lease, up to ``limit``."""
+        return len(self.leased_keys.of(reader, lease, limit))
 
     def frees_space(self, command: bytes) -> bool:
         """Return whether ``command`` sets no key: it is accepted while the disks are full."""
@@ -281,17 +306,16 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         except DecodeError:
             raise refused(Reason.INVALID, "this is not a query of the state machine 'kv'") from None
         kind = parsed.WhichOneof("query")
-        if kind == "get" and parsed.get.revision:
-            result = self._page(
-                reader, pb.KvRange(key=parsed.get.key, revision=parsed.get.revision)
-            )
-        elif kind == "get":
-            key = parsed.get.key
-            check_key(key)
-            record = reader.get(KEY + key)
-            result = pb.KvQueryResult()
-            if record is not None:
-                fill(result.kvs.add(), key, record)
+        if kind == "get":
+            get = parsed.get
+            key = get.key
+            if get.revision:
+                result = self._page(reader, pb.KvRange(key=key, revision=get.revision))
+            else:
+                check_key(key)
+                result = pb.KvQueryResult()
+                if (record := reader.get(KEY + key)) is not None:
+                    fill(result.kvs.add(), key, record)
         elif kind == "range" and not (is_sorted(parsed.range) or commands.is_bounded(parsed.range)):
             result = self._page(reader, parsed.range)
         elif kind == "leases":
@@ -332,10 +356,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         return [lease for lease, owner in self.lease_owners.items() if owner == scope]
 
     def _claims(self, reader: Reader, wanted: pb.KvClaims) -> pb.KvQueryResult:
-        keys = self.claims.of(wanted.name, wanted.max_create_revision)
-        result, left = pb.KvQueryResult(count=len(keys)), PAGE_BYTES_MAX
+        name, max_created = wanted.name, wanted.max_create_revision
+        result, left = pb.KvQueryResult(count=self.claims.count(name, max_created)), PAGE_BYTES_MAX
         limit = min(wanted.limit or PAGE_PAIRS_MAX, PAGE_PAIRS_MAX)
-        for key in islice(reversed(keys) if wanted.descending else keys, limit):
+        for key in self.claims.of(name, max_created, limit=limit, descending=wanted.descending):
             record = reader.get(KEY + key)
             if record is None:
                 raise CorruptionError("a lease of 'kv' has a key that does not exist")
@@ -343,7 +367,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             if result.kvs and left < 0:
                 break
             fill(result.kvs.add(), key, record)
-        result.more = len(result.kvs) < len(keys)
+        result.more = len(result.kvs) < result.count
         return result
 
     def changes(self, reader: Reader, request: bytes, start: int) -> ChangePage:

@@ -11,12 +11,12 @@ Records, by their first byte:
 ``s``                the last revision up to which keys were only deleted since the disks were full
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from struct import Struct
 from typing import Final
 
-from raftd.state_machine.interface import ApplyContext, Reader
+from raftd.state_machine.interface import Reader
 from raftd.storage.kvstore import CorruptionError
 from raftwire.proto import kv_pb2 as pb
 
@@ -44,39 +44,6 @@ ABSENT: Final = pack_meta(0, 0, 0, 0)
 # Type, lengths of the key, its record, and its record before (0: none, or not kept).
 _EVENT: Final = Struct(">BIII")
 _pack_event = _EVENT.pack
-
-
-def store(
-    context: ApplyContext,
-    on_lease_change: Callable[[bytes, bytes], None],
-    key: bytes,
-    value: bytes,
-    lease: int,
-    revision: int,
-) -> bytes:
-    """Set a key, and return the change for the history.
-
-    Calls ``on_lease_change`` with the key and its new record if it gets or loses a lease.
-    """
-    stored = KEY + key
-    if before := context.get(stored) or b"":
-        created, _, version, old_lease = unpack_meta(before)
-    else:
-        created, version, old_lease = revision, 0, 0
-    record = pack_meta(created, revision, version + 1, lease) + value
-    context.put(stored, record)
-    if lease != old_lease:
-        attach(context, key, old_lease, lease)
-        on_lease_change(key, record)
-    return pack_change(PUT, key, record, before)
-
-
-def attach(context: ApplyContext, key: bytes, old_lease: int, lease: int) -> None:
-    """Move a key from one lease to another; 0: none."""
-    if old_lease:
-        context.delete(ATTACHED + U64.pack(old_lease) + key)
-    if lease:
-        context.put(ATTACHED + U64.pack(lease) + key, b"")
 
 
 def lease_of(record: bytes) -> int:

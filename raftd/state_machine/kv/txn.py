@@ -7,12 +7,12 @@ any step has changed nothing. A put or a delete by itself is a transaction of on
 import operator
 from collections.abc import Callable, Generator, Iterator
 from itertools import islice
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import ApplyContext, CommandRefused, Reader
-from raftd.state_machine.kv.claims import Claims
 from raftd.state_machine.kv.commands import is_bounded
+from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.ranges import (
     PAGE_BYTES_MAX,
     PAGE_PAIRS_MAX,
@@ -36,12 +36,10 @@ from raftd.state_machine.kv.records import (
     META_BYTES,
     PUT,
     U64,
-    attach,
     fill,
     lease_of,
     pack_change,
     pack_meta,
-    pair_of,
     unpack_meta,
 )
 from raftd.state_machine.kv.refusals import Reason, refused
@@ -93,7 +91,7 @@ class Store(Protocol):
 
     revision: int
     history: History
-    claims: Claims
+    leased_keys: LeasedKeys
 
     def check_lease(self, lease: int, scope: bytes) -> None:
         """Refuse a lease that does not exist, or is not of this scope."""
@@ -101,20 +99,14 @@ class Store(Protocol):
 
 def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
     """Return the test of a comparison for a record; None stands for a range without keys."""
-    target = compare.WhichOneof("target")
-    if target is None or compare.relation not in _RELATIONS:
+    target, relation = compare.WhichOneof("target"), _RELATIONS.get(compare.relation)
+    if target is None or relation is None:
         raise refused(Reason.INVALID, "a comparison must say what it compares, and how")
-    relation, wanted = _RELATIONS[compare.relation], getattr(compare, target)
+    wanted = getattr(compare, target)
     if target == "value":
         return lambda record: record is not None and relation(record[META_BYTES:], wanted)
     number = _TARGETS.index(target)
     return lambda record: bool(relation(unpack_meta(record or ABSENT)[number], wanted))
-
-
-class _Change(NamedTuple):
-    kind: int
-    record: bytes
-    old_lease: int
 
 
 class Transaction:
@@ -123,7 +115,8 @@ class Transaction:
     def __init__(self, store: Store, context: ApplyContext, scope: bytes = b"") -> None:
         self._store, self._context, self._scope = store, context, scope
         self._revision = store.revision + 1
-        self._changes: dict[bytes, _Change] = {}  # By stored key, in the order of the commands.
+        # By stored key, in the order of the commands: kind, record, lease before and lease after.
+        self._changes: dict[bytes, tuple[int, bytes, int, int]] = {}
         self._previous: dict[bytes, bytes] = {}
         self._previous_bytes = 0
         self._puts: list[bytes] = []
@@ -135,87 +128,110 @@ class Transaction:
 
     # -- commands --------------------------------------------------------------------------------
 
-    def run(self, command: pb.KvCommand) -> pb.KvResult:
-        """Carry out a command in memory."""
+    def run(self, command: pb.KvCommand, result: pb.KvResult) -> int:
+        """Carry out a command in memory and fill in its result; return the keys deleted."""
         kind = command.WhichOneof("command")
         self._count_command()
+        succeeded, deleted = True, 0
         if kind == "put":
-            return self._put(command.put)
-        if kind == "delete_range":
-            return self._delete_range(command.delete_range)
-        if kind == "range":
-            wanted = command.range
-            bounds = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-            if wanted.sort_target not in SORT_KEYS:
-                raise refused(Reason.INVALID, "this version of 'kv' cannot sort a range like that")
-            return pb.KvResult(succeeded=True, range=self._range(wanted, bounds))
-        if kind == "txn":
+            self._put(command.put, result)
+        elif kind == "range":
+            self._range(command.range, result.range)
+        elif kind == "txn":
             txn = command.txn
-            holds = all(map(self._holds, txn.compare))
-            parts = [self.run(each) for each in (txn.success if holds else txn.failure)]
-            return pb.KvResult(succeeded=holds, parts=parts, deleted=sum(p.deleted for p in parts))
-        raise refused(
-            Reason.INVALID, "a transaction holds puts, deletes, ranges and transactions only"
-        )
+            # Slicing a repeated field is faster than iterating over it.
+            succeeded, add_part = all(map(self._holds, txn.compare[:])), result.parts.add
+            for each in (txn.success if succeeded else txn.failure)[:]:
+                deleted += self.run(each, add_part())
+        elif kind == "delete_range":
+            deleted = self._delete_range(command.delete_range, result)
+        else:
+            raise refused(
+                Reason.INVALID, "a transaction holds puts, deletes, ranges and transactions only"
+            )
+        result.succeeded = succeeded
+        if deleted:
+            result.deleted = deleted
+        return deleted
 
     def _holds(self, compare: pb.KvCompare) -> bool:
         """Compare with the state before the transaction."""
         self._count_command()
         start, end = span(compare.key, compare.range_end, prefix=compare.prefix)
         test = satisfies(compare)
+        if end == start + b"\x00":
+            return test(self._get_stored(start) or None)
         results = [test(record) for _, record in self._scan_stored(start, end, "compared")]
         return all(results) if results else test(None)
 
-    def _put(self, put: pb.KvPut) -> pb.KvResult:
-        key, value, lease = put.key, put.value, put.lease
+    def _put(self, put: pb.KvPut, result: pb.KvResult) -> None:
+        key, lease = put.key, put.lease
+        prev_kv, ignore_value, ignore_lease = put.prev_kv, put.ignore_value, put.ignore_lease
         check_key(key)
         if lease:
             self._store.check_lease(lease, self._scope)
         stored = KEY + key
-        before = self._charge_read(self._context.get(stored) or b"")
-        if (put.ignore_value or put.ignore_lease) and not before:
+        before = self._get_stored(stored)
+        if (ignore_value or ignore_lease) and not before:
             raise refused(
                 Reason.KEY_NOT_FOUND, "there is no such key, whose value or lease could be kept"
             )
-        if stored in self._changes or any(low <= stored < end for low, end in self._deleted_spans):
+        if stored in self._changes:
             raise _changed_twice(stored)
+        for start, end in self._deleted_spans:
+            if start <= stored < end:
+                raise _changed_twice(stored)
         self._puts.append(stored)
-        if before and (put.prev_kv or put.ignore_value):
-            self._charge_copy(stored, before)
-        created, _, version, old_lease = unpack_meta(before or ABSENT)
-        meta = pack_meta(
-            created if before else self._revision,
-            self._revision,
-            version + 1,
-            old_lease if put.ignore_lease else lease,
-        )
-        self._note(PUT, stored, meta + (before[META_BYTES:] if put.ignore_value else value), before)
-        previous = [pair_of(key, before)] if put.prev_kv and before else ()
-        return pb.KvResult(succeeded=True, prev=previous)
+        if before:
+            if prev_kv or ignore_value:
+                self._charge_copy(stored, before)
+            if prev_kv:
+                fill(result.prev.add(), key, before)
+            created, _, version, old_lease = unpack_meta(before)
+        else:
+            created, version, old_lease = self._revision, 0, 0
+        if ignore_lease:
+            lease = old_lease
+        value = before[META_BYTES:] if ignore_value else put.value
+        record = pack_meta(created, self._revision, version + 1, lease) + value
+        self._changes[stored] = PUT, record, old_lease, lease
+        self._keep_previous(stored, before)
 
-    def _delete_range(self, delete: pb.KvDeleteRange) -> pb.KvResult:
+    def _delete_range(self, delete: pb.KvDeleteRange, result: pb.KvResult) -> int:
         start, end = span(delete.key, delete.range_end, prefix=delete.prefix)
         for stored in self._puts:
             if start <= stored < end:
                 raise _changed_twice(stored)
         self._deleted_spans.append((start, end))
-        result = pb.KvResult(succeeded=True)
+        deleted, prev_kv = 0, delete.prev_kv
         for stored, record in self._scan_stored(start, end, "deleted"):
-            if delete.prev_kv:
+            if prev_kv:
                 self._charge_copy(stored, record)
             if stored not in self._changes:  # Else an earlier step has deleted it.
                 self.delete(stored, record)
-                result.deleted += 1
-                if delete.prev_kv:
+                deleted += 1
+                if prev_kv:
                     fill(result.prev.add(), stored[1:], record)
-        return result
+        return deleted
 
     def delete(self, stored: bytes, record: bytes) -> None:
         """Delete a key that has this record."""
-        self._note(DELETE, stored, pack_meta(0, self._revision, 0, 0), record)
+        self._changes[stored] = DELETE, pack_meta(0, self._revision, 0, 0), lease_of(record), 0
+        self._keep_previous(stored, record)
 
-    def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
-        """Return all pairs up to the limit of the range itself, or refuse the transaction."""
+    def _range(self, wanted: pb.KvRange, page: pb.KvQueryResult) -> None:
+        """Fill in all pairs up to the limit of the range itself, or refuse the transaction."""
+        page.SetInParent()
+        if (key := wanted.key) and len(wanted.ListFields()) == 1:
+            # One key without options, as in every compare-and-swap: nothing to select or count.
+            check_key(key)
+            stored = KEY + key
+            if (record := self.get(stored)) is not None:
+                self._charge_range(record)
+                self._charge_copy(stored, record)
+                fill(page.kvs.add(), key, record)
+            return
+        _check_range(wanted)
         reader = self._reader_at(wanted.revision) if wanted.revision else self
         partly = wanted.limit or wanted.count_only
         whole = wanted.exact_count or wanted.sort_target or is_bounded(wanted)
@@ -224,7 +240,7 @@ class Transaction:
             reader.scan(*span_of(wanted), limit=most, reverse=is_reversed(wanted))
         )
         selection = _at_once(select(found, wanted, TXN_ANSWER_BYTES_MAX))
-        page = pb.KvQueryResult(more=selection.more, read_revision=wanted.revision)
+        page.more, page.read_revision = selection.more, wanted.revision
         for stored, record in selection.pairs:
             shown = record[:META_BYTES] if wanted.keys_only else record
             self._charge_copy(stored, shown)
@@ -236,7 +252,6 @@ class Transaction:
             page.count += _at_once(count_rest(found))
         elif page.more or wanted.count_only:
             self._count_some(found, page, count_only=wanted.count_only)
-        return page
 
     def _count_some(
         self, rest: Iterator[Pair], page: pb.KvQueryResult, *, count_only: bool
@@ -273,7 +288,10 @@ class Transaction:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the record of a stored key, or None."""
-        return next((record for _, record in self.scan(key, key + b"\x00")), None)
+        if key not in self._changes:
+            return self._context.get(key)
+        kind, record, _, _ = self._changes[key]
+        return record if kind == PUT else None
 
     def scan(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
@@ -285,7 +303,7 @@ class Transaction:
             keys = [start] if start in changes else []
         else:
             keys = sorted((key for key in changes if start <= key < end), reverse=reverse)
-        changed = ((k, changes[k].record if changes[k].kind == PUT else None) for k in keys)
+        changed = ((key, self.get(key)) for key in keys)
         stored = scan(self._context, start, end, limit=limit and limit + len(keys), reverse=reverse)
         return islice(overlay(stored, changed, reverse=reverse) if keys else stored, limit or None)
 
@@ -296,11 +314,15 @@ class Transaction:
         if self._commands > TXN_COMMANDS_MAX:
             raise too_many_operations()
 
+    def _get_stored(self, stored: bytes) -> bytes:
+        """Return the record of a key as it was before the transaction; empty: none."""
+        return self._charge_read(self._context.get(stored) or b"")
+
     def _scan_stored(self, start: bytes, end: bytes, what: str) -> Iterator[Pair]:
         """Yield the pairs of a range as they were before the transaction."""
         if end == start + b"\x00":
-            if (record := self._context.get(start)) is not None:
-                yield start, self._charge_read(record)
+            if record := self._get_stored(start):
+                yield start, record
             return
         for key, record in self._context.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
             self._keys += 1
@@ -310,10 +332,14 @@ class Transaction:
 
     def _charged(self, found: Iterator[Pair]) -> Iterator[Pair]:
         for key, record in found:
-            self._range_keys += 1
-            if self._range_keys > READ_KEYS_MAX:
-                raise _too_many_keys(READ_KEYS_MAX, "changed")
-            yield key, self._charge_read(record)
+            self._charge_range(record)
+            yield key, record
+
+    def _charge_range(self, record: bytes) -> None:
+        self._range_keys += 1
+        if self._range_keys > READ_KEYS_MAX:
+            raise _too_many_keys(READ_KEYS_MAX, "changed")
+        self._charge_read(record)
 
     def _charge_read(self, record: bytes) -> bytes:
         self._read_bytes += len(record)
@@ -334,8 +360,7 @@ class Transaction:
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def _note(self, kind: int, stored: bytes, record: bytes, before: bytes) -> None:
-        self._changes[stored] = _Change(kind, record, lease_of(before) if before else 0)
+    def _keep_previous(self, stored: bytes, before: bytes) -> None:
         self._previous[stored] = before
         self._previous_bytes += len(before)
         if self._previous_bytes > PREVIOUS_BYTES_MAX:
@@ -350,11 +375,10 @@ class Transaction:
             context.put(FULL, U64.pack(self._revision))
             self._previous.clear()  # Many small deletes would fill the disk like a large one.
         payload = []
-        for stored, (kind, record, old_lease) in changes.items():
-            key, lease = stored[1:], lease_of(record)
+        for stored, (kind, record, old_lease, lease) in changes.items():
+            key = stored[1:]
             if lease != old_lease:
-                attach(context, key, old_lease, lease)
-                store.claims.note(key, record)
+                store.leased_keys.move(context, key, record, old_lease, lease)
             if kind == PUT:
                 context.put(stored, record)
             else:
@@ -372,7 +396,8 @@ class Version1Transaction(Transaction):
         self._pairs_left, self._bytes_left = PAGE_PAIRS_MAX, PAGE_BYTES_MAX
         self._looks_left = DELETE_KEYS_MAX
 
-    def _range(self, wanted: pb.KvRange, bounds: tuple[bytes, bytes]) -> pb.KvQueryResult:
+    def _range(self, wanted: pb.KvRange, page: pb.KvQueryResult) -> None:
+        bounds = _check_range(wanted)
         if is_sorted(wanted):
             for _ in self._scan_stored(*bounds, "changed"):
                 pass
@@ -382,14 +407,14 @@ class Version1Transaction(Transaction):
                 self._charge_read(record)
         reader: Reader = self
         pairs_max = self._pairs_left if self._bytes_left > 0 else 0
-        page = read_page(reader, wanted, pairs_max, self._counts_left)
+        page.SetInParent()
+        page.MergeFrom(read_page(reader, wanted, pairs_max, self._counts_left))
         if page.more and not page.count:
             wanted.count_only = True
             page.count = read_page(reader, wanted, 0, self._counts_left).count
         self._counts_left -= page.count
         self._pairs_left -= len(page.kvs)
         self._bytes_left -= sum(len(pair.key) + len(pair.value) for pair in page.kvs)
-        return page
 
     def _charge_copy(self, stored: bytes, record: bytes) -> None:
         if self._answer_bytes and self._answer_bytes + len(record) > PAGE_BYTES_MAX:
@@ -399,6 +424,14 @@ class Version1Transaction(Transaction):
                 " changed; do not ask for them, or use fewer keys",
             )
         self._answer_bytes += len(record)
+
+
+def _check_range(wanted: pb.KvRange) -> tuple[bytes, bytes]:
+    """Refuse an invalid range; return the stored keys ``[start, end)`` that it names."""
+    bounds = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
+    if wanted.sort_target not in SORT_KEYS:
+        raise refused(Reason.INVALID, "this version of 'kv' cannot sort a range like that")
+    return bounds
 
 
 def too_many_operations() -> CommandRefused:
