@@ -115,17 +115,6 @@ class SimKv(MemoryStore):
         return fresh
 
 
-class SimApplier(Applier):
-    """The applier of the daemon, which saves more often, as simulations are short."""
-
-    save_entries = 512
-
-    @property
-    def due(self) -> bool:
-        """Return whether applied entries must be saved now."""
-        return super().due or self.index - self._log_store.applied.index > self.save_entries
-
-
 class DaemonNode(SimNode):
     """A node with the daemon's storage, state machine and snapshots."""
 
@@ -133,7 +122,7 @@ class DaemonNode(SimNode):
         super().__init__(world, node_id)
         self.kv = SimKv()
         self.store: LogStore
-        self.applier: SimApplier
+        self.applier: Applier
         self.replica: Replica
         self._daemon: Driver[Applied]
         self._bootstrapped = False
@@ -198,7 +187,7 @@ class DaemonNode(SimNode):
         self.store = LogStore.open(self.kv, node_id=self.id)
         self._positions = []
         clear_stage(self.kv, self.store.load_epoch())
-        self.applier = SimApplier(self.store, create(world.settings.machine), self._on_conf_entry)
+        self.applier = Applier(self.store, create(world.settings.machine), self._on_conf_entry)
         self.applier.save_entries = world.settings.save_entries
         self.replica = Replica(self.store, self.applier)
         self.applied = self.applier.index
