@@ -31,6 +31,9 @@ _FOREIGN: Final = (
 )
 """Control characters in text, other than line ends and the styles that ``Output.style`` adds."""
 
+_NUMBER: Final = re.compile(r"[0-9][^:,]{0,19}")
+"""A number with its unit. Addresses, lists of ids and hashes do not match."""
+
 _SIMPLER: Final = str.maketrans("─│·▁▂▃▄▅▆▇█", "-|-__..::##")
 
 
@@ -409,6 +412,4 @@ def now() -> str:
 def _are_figures(cells: Iterable[str]) -> bool:
     """Return whether cells are such as "3", "12ms", "1.5KiB" or "98%"; some may be empty."""
     shown = [cell for cell in cells if cell not in ("", "-")]
-    return bool(shown) and all(
-        cell[0].isdigit() and ":" not in cell and "," not in cell for cell in shown
-    )
+    return bool(shown) and all(map(_NUMBER.fullmatch, shown))

@@ -35,6 +35,7 @@ from raftctl.launch import command_line, run_tool
 from raftctl.session import Session, why_stopped
 from raftwire import admin, paths
 from raftwire.credentials import credentials_of
+from raftwire.errors import Code
 
 if TYPE_CHECKING:
     from raftctl.output import Output
@@ -68,7 +69,12 @@ def doctor(
     try:
         findings = running(_ask(session))
     except CtlError as error:
-        findings = _look_around(session, error, config_file, data_dir)
+        if _is_remote(session) and not (config_file or data_dir):
+            advice = f"{error.hint}; " if error.hint else ""
+            advice += "if the node is down, run raftctl doctor on its host"
+            findings = [Finding("raftd", FAIL, error.message, advice)]
+        else:
+            findings = _look_around(session, error, config_file, data_dir)
     state = worst(findings)
     data = {"state": state, "findings": [vars(finding) for finding in findings]}
     session.out.result(data, lambda: _print(session.out, findings, state), rows="findings")
@@ -92,10 +98,20 @@ def _print(out: Output, findings: list[Finding], state: str) -> None:
 
 def _ask(session: Session) -> Seen:
     status = session.call(admin.status(cluster=True))
-    seen = Seen(status, files_max=_files_max(status.pid))
-    seen.settings = {item.key: item.value for item in session.call(admin.config()).items}
+    # The pid of a node on another host would name some other process here.
+    seen = Seen(status, files_max=0 if _is_remote(session) else _files_max(status.pid))
+    try:
+        seen.settings = {item.key: item.value for item in session.call(admin.config()).items}
+    except CtlError as error:
+        if error.code != Code.PERMISSION:
+            raise
+        seen.settings_refused = True
     seen.resolved = _resolved(peer.addr for peer in status.peers)
     return seen
+
+
+def _is_remote(session: Session) -> bool:
+    return bool(session.settings.endpoints) and not session.settings.sockets
 
 
 def _files_max(pid: int) -> int:

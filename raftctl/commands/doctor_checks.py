@@ -57,7 +57,8 @@ class Seen:
 
     status: StatusReply  # With those of the members that answered.
     settings: Mapping[str, str] = field(default_factory=dict)
-    files_max: int = 0  # Descriptors that its process may have; 0: not known.
+    settings_refused: bool = False  # This client may not read the settings.
+    files_max: int = 0  # The process's limit on open files; 0: unknown.
     resolved: Mapping[str, str] = field(default_factory=dict)  # Addresses of members' host names.
 
 
@@ -315,6 +316,13 @@ def _tls(seen: Seen) -> Iterator[Finding]:
 
 
 def _safety(seen: Seen) -> Iterator[Finding]:
+    if seen.settings_refused:
+        yield Finding(
+            "settings",
+            WARN,
+            "the node's settings were not checked: this client may not read them",
+            "use a certificate from raftctl tls issue-client --admin, or the admin socket",
+        )
     if seen.settings.get("storage.fsync") == "unsafe-never":
         yield Finding(
             "safety",
@@ -330,11 +338,11 @@ def _safety(seen: Seen) -> Iterator[Finding]:
 def _refused(seen: Seen) -> Iterator[Finding]:
     for name, number in sorted(seen.status.counters.items()):
         if name.startswith(("refused_connection_", "refused_message_")) and number:
-            what = name.removeprefix("refused_").replace("_", " ", 1)
+            _, kind, reason = name.split("_", 2)
             yield Finding(
                 "refused",
                 WARN,
-                f"{number} times {what}",
+                f"{number} {kind}{'' if number == 1 else 's'} refused since the start: {reason}",
                 "something that is not a member connects here, or a member has a wrong address: "
                 "raftctl events",
             )

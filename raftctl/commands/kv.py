@@ -442,6 +442,11 @@ def _text(command: kv_pb2.KvCommand) -> str:
         wanted = command.delete_range
         end = f" --to {printable(wanted.range_end)}" if wanted.range_end else ""
         return f"del {printable(wanted.key)}{' --prefix' if wanted.prefix else end}"
+    if kind == "delete":
+        return f"del {printable(command.delete.key)}"
+    if kind == "cas":
+        key, value = printable(command.cas.key), printable(command.cas.put)
+        return f"cas {key} {'--delete' if command.cas.delete else value}"
     if kind == "txn":
         compared = ", ".join(printable(one.key) for one in command.txn.compare)
         then, otherwise = (
@@ -457,4 +462,6 @@ def _text(command: kv_pb2.KvCommand) -> str:
         return f"compact {command.compact.revision}"
     if kind == "deny":
         return f"{'allow' if command.deny.allow else 'deny'} {' '.join(command.deny.names)}"
-    return f"lease {command.lease_revoke.id} revoked"
+    if kind == "lease_revoke":
+        return f"lease {command.lease_revoke.id} revoked"
+    return kind or "-"

@@ -301,7 +301,8 @@ def verify(session: Session) -> None:
     out = session.out
 
     def human() -> None:
-        rows = [[str(row.id), row.hash, Styled("same", "green")] for row in reply.rows]
+        by_id = sorted(reply.rows, key=lambda row: row.id)
+        rows = [[str(row.id), row.hash, Styled("same", "green")] for row in by_id]
         out.table(["ID", "HASH", ""], rows)
         out.line(f"all members agree as of entry {reply.index}")
 

@@ -427,8 +427,10 @@ def _show(
             return
         _print_difference(out, reply)
         if reply.dry_run:
-            new = not {*reply.after.voters} <= {*reply.before.voters}
-            more = "; whether new voters answer is not known yet" if new else ""
+            # A dry run does not contact nodes that are not members yet.
+            unasked = {*reply.after.voters, *reply.after.promotable} - _members(reply.before)
+            more = f"; node {format_ids(unasked)} was not contacted, and is assumed to be reachable"
+            more = more if unasked else ""
             out.line(f"dry run: nothing was changed{more}", "yellow")
         else:
             took = f" in {format_ms(reply.took_ms)}" if reply.took_ms else ""

@@ -72,7 +72,8 @@ class Board:
                     self.events.append(event)
                     self.seen_event = event.sequence
         except CtlError as error:
-            if error.code != Code.UNSUPPORTED:  # By a node inside a program.
+            # An embedded node has no events, and only administrators on other hosts may see them.
+            if error.code not in (Code.UNSUPPORTED, Code.PERMISSION):
                 raise
 
     def nodes(self) -> list[StatusReply]:

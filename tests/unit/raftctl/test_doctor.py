@@ -138,7 +138,7 @@ RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
     (setting("storage.fsync", "unsafe-never"), "safety", FAIL, "before they are durable"),
     (setting("raft.pre_vote", "false"), "safety", WARN, "PreVote is off"),
     (lambda seen: seen.status.counters.update({"refused_connection_bad_frame": 3}),
-     "refused", WARN, "3 times connection bad_frame"),
+     "refused", WARN, "3 connections refused since the start: bad_frame"),
     (lambda seen: seen.status.limits.MergeFrom(type(seen.status.limits)(apply_lag=20_000)),
      "load", WARN, "20000 committed entries"),
 ]  # fmt: skip

@@ -10,6 +10,9 @@ from raftwire.proto.kv_pb2 import KvCommand, KvDeny, KvLeaseRevoke, KvPut
     ("data", "text"),
     [
         (KvCommand(put=KvPut(key=b"k", value=b"v")).SerializeToString(), "put k v"),
+        (KvCommand(delete={"key": b"k"}).SerializeToString(), "del k"),
+        (KvCommand(cas={"key": b"k", "put": b"v"}).SerializeToString(), "cas k v"),
+        (KvCommand(cas={"key": b"k", "delete": True}).SerializeToString(), "cas k --delete"),
         # These two begin with a digit and a letter.
         (KvCommand(lease_revoke=KvLeaseRevoke(id=7)).SerializeToString(), "lease 7 revoked"),
         (KvCommand(deny=KvDeny(names=["app"])).SerializeToString(), "deny app"),
