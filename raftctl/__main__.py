@@ -1,4 +1,4 @@
-"""Starts raftctl: the installed command and ``python -m raftctl`` both come through here."""
+"""The entry point of the installed command and of ``python -m raftctl``."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from types import ModuleType
 from typing import Any, Final, NoReturn
 
 OBJECTS_BETWEEN_COLLECTIONS: Final = 100_000
-"""A start makes some 60,000 objects that all stay; looking through them for garbage a dozen
-times would be a seventh of its time. What runs for long (``top``, ``log tail -f``) still collects.
+"""Start-up creates about 60,000 long-lived objects. At the default threshold, garbage collection
+would take a seventh of the start-up time. Long-running commands such as ``top`` still collect.
 """
 
 
-class Later(ModuleType):
-    """Stands for a module until something in it is used; only then is it imported."""
+class LazyModule(ModuleType):
+    """A placeholder that imports the real module on first attribute access."""
 
     def __getattr__(self, name: str) -> Any:
         if sys.modules.get(self.__name__) is self:
@@ -26,31 +26,31 @@ class Later(ModuleType):
         return getattr(import_module(self.__name__), name)
 
 
-UNUSED: Final = "google.protobuf.internal.python_message"
-"""protobuf imports its implementation in Python beside the one in C: a tenth of a start."""
+PURE_PYTHON_PROTOBUF: Final = "google.protobuf.internal.python_message"
+"""protobuf imports this although it uses its C implementation: a tenth of the start-up time."""
 
 
 def main() -> NoReturn:
     """Run raftctl on the process's arguments and exit.
 
-    What the process made is not looked through once more at its end either. Leaving by
-    ``os._exit`` would be as fast, but skip what is registered to happen at exit.
+    ``gc.freeze`` skips the garbage collection at exit. ``os._exit`` would be as fast, but would
+    also skip the ``atexit`` handlers.
     """
     gc.set_threshold(OBJECTS_BETWEEN_COLLECTIONS)
-    sys.modules[UNUSED] = Later(UNUSED)
+    sys.modules[PURE_PYTHON_PROTOBUF] = LazyModule(PURE_PYTHON_PROTOBUF)
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             # It was closed by the caller. The lowest free descriptor is the one that is missing.
             setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115
     if isinstance(sys.stdout.buffer, io.RawIOBase):
-        # PYTHONUNBUFFERED, as in many containers: Python then loses what one write does not take.
+        # With PYTHONUNBUFFERED, as in many containers, Python drops the rest of a partial write.
         sys.stdout = open(sys.stdout.fileno(), "w", closefd=False)  # noqa: SIM115
     try:
         from raftctl.cli import main as run
 
         run()
     except KeyboardInterrupt:
-        # A shell ends its script or loop only if the command that was interrupted died of it.
+        # A shell stops its script or loop only if the command was killed by SIGINT.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
         raise

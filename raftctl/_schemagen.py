@@ -579,7 +579,7 @@ def _answers() -> dict[str, Answer]:
     }
 
 
-# ---- the whole -----------------------------------------------------------------------------------
+# ---- the file ------------------------------------------------------------------------------------
 
 
 _NODE_FIELDS: Final = {
@@ -626,7 +626,7 @@ def whole() -> Schema:
             wanted += references(shared[name])
     return {
         "$schema": DIALECT,
-        "title": f"What raftctl answers with --json and -o ndjson: {SCHEMA}",
+        "title": f"The output of raftctl with --json and -o ndjson: {SCHEMA}",
         "description": "commands.NAME.json is the schema of the object that --json prints, "
         "commands.NAME.ndjson that of each line of -o ndjson. raftctl schema NAME prints one "
         "without references to this file.",

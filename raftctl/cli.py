@@ -1,4 +1,4 @@
-"""The command tree of raftctl, and how a run of it ends."""
+"""The command tree of raftctl, and the conversion of failures to exit codes."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from raftwire.errors import Code, LocalError, LockLost, Outcome
 SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Data": {
         "propose": "Append to the replicated log.",
-        "query": "Ask a state machine.",
-        "outcome": "Show whether a proposal with a key was applied.",
+        "query": "Query a state machine.",
+        "outcome": "Look up a proposal by its idempotency key.",
         "read-index": "Get a log index that is safe to read at.",
         "log": "Show and follow the replicated log.",
         "kv": "Use the key-value store.",
         "lock": "Run a command on one host at a time.",
-        "elect": "Run a command on the host that leads.",
-        "lease": "Keys that end with their client.",
+        "elect": "Run a command on the winner of an election.",
+        "lease": "Grant, renew, revoke and list leases.",
     },
     "Monitoring": {
         "status": "Show a node and the cluster as it sees it.",
@@ -54,7 +54,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Daemon": {
         "config": "Show a node's settings and their origin.",
         "loglevel": "Show or change a node's log level.",
-        "reload": "Make a node read its settings again.",
+        "reload": "Reload a node's settings and certificates.",
         "debug": "Collect data for a bug report.",
     },
     "Security": {"tls": "Make certificates for nodes and clients."},
@@ -91,7 +91,7 @@ class Root(Group):
         self._global = global_options(root=True)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        """Return the global options, as they stand before a command."""
+        """Return the global options that precede a command."""
         return [*click.Group.get_params(self, ctx), *self._global]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -103,7 +103,7 @@ class Root(Group):
         return found
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the exit codes under everything else."""
+        """Write the exit codes at the end of the help."""
         with formatter.section("Exit codes"):
             formatter.write_dl([(str(int(c)), text) for c, text in EXIT_MEANINGS.items()])
 
@@ -167,14 +167,14 @@ def _run(args: list[str], settings: Settings) -> int:
 
 
 def _failure(error: Exception) -> CtlError | None:
-    """Return what to report of an exception that ended a command; None: it concerns the output."""
+    """Convert an exception to the error to report; None if standard output has failed."""
     match error:
         case CtlError():
             return error
         case click.ClickException():
             return from_usage(error)
         case LocalError():
-            # What was asked for cannot be sent: a key that is too long, for example.
+            # The request cannot be encoded, for example because a key is too long.
             return from_wire(error)
         case LockLost():
             return CtlError(Code.PRECONDITION, f"{error}.", hint="")
@@ -191,7 +191,7 @@ def _failure(error: Exception) -> CtlError | None:
     traceback.print_exception(error)
     return CtlError(
         "INTERNAL",
-        f"this is a fault in raftctl: {type(error).__name__}: {error}.",
+        f"this is a bug in raftctl: {type(error).__name__}: {error}.",
         hint="report it with the lines above",
     )
 
@@ -199,7 +199,7 @@ def _failure(error: Exception) -> CtlError | None:
 def _format_of(args: Sequence[str]) -> str:
     """Return the output format for errors in a command line that cannot be parsed.
 
-    What the parser finds replaces it.
+    Once the command line is parsed, the parser's value replaces it.
     """
     found = os.environ.get(f"{ENV_PREFIX}_OUTPUT", "table")
     for before, arg in zip(["", *args], args, strict=False):

@@ -26,11 +26,11 @@ class Command(click.Command):
         return [*super().get_params(ctx), *_options_after()]
 
     def get_help_option_names(self, ctx: click.Context) -> list[str]:
-        """The same for every context, because click keeps the option that it makes first."""
+        """Return the same names for every context, because click caches the help option."""
         return ["-h", "--help"]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the arguments, and note each option of which only the last value counts."""
+        """Parse the arguments, and warn of a repeated option that takes only one value."""
         given = list(args)
         rest = super().parse_args(ctx, args)
         if not ctx.resilient_parsing and sum(word.startswith("-") for word in given) > 1:
@@ -48,7 +48,7 @@ class Command(click.Command):
         shared: list[tuple[str, str]] = []
         params = self.get_params(ctx)
         for param in params:
-            # Arguments are in the usage line, and in the text where they need words.
+            # Arguments appear in the usage line and are explained in the help text.
             record = param.get_help_record(ctx) if isinstance(param, click.Option) else None
             if record is not None:
                 (shared if isinstance(param, GlobalOption) else own).append(record)
@@ -59,7 +59,7 @@ class Command(click.Command):
             with formatter.section("Global options, before or after the command"):
                 formatter.write_dl(shared)
         elif shared:
-            # All of them again in every help would bury the command's own options.
+            # Repeating them in full would bury the command's own options.
             names = ", ".join(p.opts[0] for p in params if isinstance(p, GlobalOption))
             with formatter.section("Global options"):
                 formatter.write_text(f"{names}; see raftctl --help.")
@@ -79,7 +79,7 @@ class Group(Command, click.Group):
         attrs.setdefault("context_settings", CONTEXT)
         super().__init__(name, help=help, **attrs)
         self.sections: dict[str, dict[str, str]] = {}
-        """The names and summaries of the subcommands, by the heading they stand under."""
+        """The names and summaries of the subcommands, by section heading."""
 
     def add(self, command: click.Command, section: str = "Commands") -> None:
         """Add a subcommand; the first line of its help becomes its summary."""
@@ -94,7 +94,7 @@ class Group(Command, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the subcommand, or say which one may have been meant."""
+        """Find the subcommand, or suggest similar names."""
         name = args[0]
         found = self.get_command(ctx, name)
         if found is None and not ctx.resilient_parsing:
@@ -118,8 +118,9 @@ def command(
 ) -> Callable[[Callable[..., int | None]], Command]:
     """Make a function a command; its docstring is the help.
 
-    The function gets a session, what was given on the command line, and ``more`` parameters as
-    keywords. What it returns is the exit code; None: success. Without a group it stands at the top.
+    The function is called with a session, and with the values of its own parameters and of ``more``
+    as keywords. It returns the exit code, or None for success. Without a group, the command is a
+    top-level one.
     """
 
     def declare(function: Callable[..., int | None]) -> Command:

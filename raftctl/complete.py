@@ -15,7 +15,7 @@ TIMEOUT: Final = 0.2
 
 
 def sockets(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-    """Return the sockets of this host's nodes, or leave it to the shell's file names."""
+    """Return the sockets of this host's nodes, or fall back to file name completion."""
     from raftwire import paths
 
     found = paths.find_sockets()
@@ -24,7 +24,7 @@ def sockets(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
 
 
 def member_ids(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-    """Return an id, or a list of ids, continued with each member that is not in it yet."""
+    """Complete an id, or a list of ids, with the members that it does not contain yet."""
     before, comma, last = incomplete.rpartition(",")
     taken = set(before.split(","))
     return [
@@ -43,7 +43,7 @@ def _members(ctx: click.Context) -> dict[int, str]:
     settings: Settings = ctx.find_root().obj
     settings.timeout, settings.quiet = TIMEOUT, True
     session = Session(settings)
-    # The client waits a little beyond its deadline for the node's own verdict; a TAB does not.
+    # The client waits slightly beyond its deadline for the node's answer; completion must not.
     signal.signal(signal.SIGALRM, signal.default_int_handler)
     signal.setitimer(signal.ITIMER_REAL, TIMEOUT)
     try:

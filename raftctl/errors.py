@@ -18,14 +18,14 @@ EXIT_MEANINGS: Final[dict[ExitCode, str]] = {
     ExitCode.FAILED: "Failed; nothing was applied.",
     ExitCode.USAGE: "The command line is wrong, or a confirmation is missing.",
     ExitCode.UNREACHABLE: "raftd cannot be reached, refuses access, or speaks another protocol.",
-    ExitCode.PRECONDITION: "The cluster's state does not allow it: membership, lag, compacted "
-    "log, compared value.",
+    ExitCode.PRECONDITION: "A precondition failed: membership, lag, a compacted log, a missing "
+    "key or a comparison.",
     ExitCode.NO_LEADER: "No leader or no quorum; nothing was applied.",
-    ExitCode.OUTCOME_UNKNOWN: "Unknown: it may have been applied, or may still be; or the answer "
-    "could not be written.",
+    ExitCode.OUTCOME_UNKNOWN: "The outcome is unknown: the write may have been applied, or may "
+    "still be. Also if the answer could not be printed.",
     ExitCode.CHECK_FAILED: "A check failed, or the awaited condition did not hold in time.",
     ExitCode.OVERLOADED: "Overloaded or full; retry later.",
-    ExitCode.CORRUPT: "Data is corrupt.",
+    ExitCode.CORRUPT: "Data is damaged.",
     ExitCode.INTERRUPTED: "Interrupted with Ctrl-C.",
     ExitCode.BROKEN_PIPE: "The reader of standard output closed it.",
 }
@@ -43,9 +43,9 @@ _FIELDS: Final = ("code", "message", "hint", "outcome", "retryable", "retry_afte
 
 
 class CtlError(AdminError):
-    """A failure that is reported to the user; one that a node answered, or that raftctl found."""
+    """A failure that is reported to the user, whether it comes from a node or from raftctl."""
 
-    data: Mapping[str, Any] | None = None  # What there is of the answer in spite of it.
+    data: Mapping[str, Any] | None = None  # A partial result to show with the error.
 
     @cached_property
     def exit_code(self) -> ExitCode:

@@ -1,4 +1,4 @@
-"""Local files: how a command line names them, and how they are written."""
+"""Local files: argument types, reading text, and atomic writes."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ def read_text(path: Path) -> str:
 
 @contextmanager
 def new_file(path: Path, mode: int = 0o600) -> Iterator[BufferedRandom]:
-    """Write a file; at the end of the ``with`` statement it replaces what had its name.
+    """Write a file atomically; it replaces ``path`` at the end of the ``with`` statement.
 
-    It is complete and on disk under that name, or it is not there.
+    The file appears under that name only when it is complete and synced.
     """
     if path.exists() and not path.is_file():
         # Root could replace /dev/null.
         raise CtlError("FILE", f"{path} is not a regular file.")
     temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
     try:
-        # O_EXCL: a link that another user has put there would lead a key elsewhere.
+        # O_EXCL: a symbolic link planted by another user must not redirect a private key.
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         with os.fdopen(os.open(temporary, flags, mode), "w+b") as stream:
             os.fchmod(stream.fileno(), mode)

@@ -7,7 +7,7 @@ raftctl, where the terminal expects it. It imports only the standard library, to
 
 It exchanges lines with raftctl over a socket. Times are those of `now`.
 
-    raftctl says                 the guard says
+    From raftctl                 From the guard
     lease TERM_AT KILL_AT        started         the command's process exists
     signal NUMBER                failed ERRNO    its program could not be run
     stop SECONDS                 expired         TERM_AT has passed without a later ``lease``
@@ -28,14 +28,14 @@ _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 _NEVER = float("inf")
 
 _WAKE_SECONDS = 0.1
-"""The longest sleep. It does not count suspend, and the lease does."""
+"""The longest sleep. A sleep does not count the time of a system suspend, but the lease does."""
 
 _KILL_AGAIN_SECONDS = 0.01
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
-_SURVIVED = (
+_HANDLED = (
     signal.SIGHUP,
     signal.SIGINT,
     signal.SIGQUIT,
@@ -61,7 +61,7 @@ def _prctl(option: int, value: int) -> None:
 
 
 def adopt_orphans(adopt: bool) -> None:
-    """Become the parent of descendants whose own parent ends, or no longer. Linux only."""
+    """Start or stop acting as the subreaper of orphaned descendants. Linux only."""
     _prctl(_PR_SET_CHILD_SUBREAPER, adopt)
 
 
@@ -79,17 +79,17 @@ def _children_by_parent() -> dict[int, list[int]]:
     return children
 
 
-def descendants(but: Collection[int] = ()) -> list[int]:
-    """Return the descendants of this process, parents first, without the subtrees of ``but``."""
+def descendants(skip: Collection[int] = ()) -> list[int]:
+    """Return the descendants of this process, parents first, except the trees in ``skip``."""
     children = _children_by_parent()
     found = [os.getpid()]
     for pid in found:
-        found += [child for child in children.pop(pid, ()) if child not in but]
+        found += [child for child in children.pop(pid, ()) if child not in skip]
     return found[1:]
 
 
 def send(pids: Iterable[int], number: int) -> None:
-    """Signal processes. Those that have ended, or belong to another user, are passed over."""
+    """Signal processes. Those that have ended, or belong to another user, are skipped."""
     for pid in pids:
         with suppress(OSError):
             os.kill(pid, number)
@@ -101,7 +101,7 @@ class Guard:
     Args:
         control: The socket to raftctl.
         grace: Seconds between SIGTERM and SIGKILL, as far as the lease allows.
-        term_at, kill_at: The first ``lease``.
+        term_at, kill_at: The initial deadlines for SIGTERM and SIGKILL.
     """
 
     def __init__(self, control: int, grace: float, term_at: float, kill_at: float) -> None:
@@ -120,41 +120,41 @@ class Guard:
         woken, wake = os.pipe()
         os.set_blocking(wake, False)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
-        ignored = [number for number in _SURVIVED if signal.getsignal(number) == signal.SIG_IGN]
-        for number in (*_SURVIVED, signal.SIGCHLD):
+        ignored = [number for number in _HANDLED if signal.getsignal(number) == signal.SIG_IGN]
+        for number in (*_HANDLED, signal.SIGCHLD):
             signal.signal(number, lambda *_: None)
         adopt_orphans(True)
         if now() >= self._term_at:
-            self._say("expired")
+            self._report("expired")
         else:
             self._start(argv, group, ignored)
         while self._reap():
-            self._act()
+            self._enforce_deadlines()
             sources = [woken, self._control] if self._connected else [woken]
             for source in select.select(sources, [], [], self._sleep_seconds())[0]:
                 if source == woken:
                     os.read(woken, 4096)
                 else:
-                    self._listen()
-        self._say(f"ended {self._status or 0}")
+                    self._read_commands()
+        self._report(f"ended {self._status or 0}")
 
     def _start(self, argv: list[str], group: int, ignored: list[signal.Signals]) -> None:
         # Blocked, so that a signal between fork and exec does not end up in the guard's handler.
-        signal.pthread_sigmask(signal.SIG_BLOCK, _SURVIVED)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
         self._command = os.fork()
         if self._command:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, _SURVIVED)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED)
             return
         try:
-            for number in (*_SURVIVED, signal.SIGPIPE, signal.SIGXFSZ):
+            for number in (*_HANDLED, signal.SIGPIPE, signal.SIGXFSZ):
                 signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
             os.setpgid(0, group)
-            self._say("started")
+            self._report("started")
             _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, _SURVIVED)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED)
             os.execvp(argv[0], argv)  # noqa: S606  (the user's own)
         except OSError as error:
-            self._say(f"failed {error.errno}")
+            self._report(f"failed {error.errno}")
         finally:
             os._exit(127)
 
@@ -170,9 +170,9 @@ class Guard:
             if pid == self._command:
                 self._status = os.waitstatus_to_exitcode(status)
 
-    def _act(self) -> None:
+    def _enforce_deadlines(self) -> None:
         if self._stop_by == _NEVER and now() >= self._term_at:
-            self._say("expired")
+            self._report("expired")
             self._stop(self._grace)
         if self._status is not None:
             self._stop(self._grace)  # The command has left processes behind.
@@ -190,7 +190,7 @@ class Guard:
             send(descendants(), signal.SIGTERM)
         self._stop_by = min(self._stop_by, now() + seconds)
 
-    def _listen(self) -> None:
+    def _read_commands(self) -> None:
         try:
             data = os.read(self._control, 65536)
         except OSError:
@@ -207,7 +207,7 @@ class Guard:
             elif self._status is None:
                 send([self._command], int(numbers[0]))
 
-    def _say(self, line: str) -> None:
+    def _report(self, line: str) -> None:
         with suppress(OSError):  # raftctl is gone.
             os.write(self._control, f"{line}\n".encode())
 

@@ -18,13 +18,13 @@ from raftwire.lock import Lock
 GRACE_SECONDS: Final = 5.0
 
 UNLOCKED_GRACE_SECONDS: Final = 0.1
-"""Between SIGTERM and SIGKILL when the lock is gone already: it was deleted or revoked."""
+"""The time between SIGTERM and SIGKILL after the lock was deleted or its lease revoked."""
 
 HANDOVER_SECONDS: Final = 0.25
-"""How long a waiter lets pass before it starts its command, for the case above."""
+"""A waiter's delay before it starts its command, so that such a former holder has stopped."""
 
 RENEWALS: Final = 6
-"""More than a lock in a program has, because the end of the lease is set aside for stopping."""
+"""Renewals per TTL: more than usual, because the end of the lease is reserved for stopping."""
 
 FORWARDED: Final = (
     signal.SIGHUP,
@@ -37,11 +37,11 @@ FORWARDED: Final = (
 
 
 class Timing(NamedTuple):
-    """How the end of a lease is used, in seconds."""
+    """The grace periods of a command, in seconds."""
 
     #: Between SIGTERM and SIGKILL, while the lease is renewed.
     grace: float
-    #: The same before the lease ends.
+    #: Between SIGTERM and SIGKILL, when the lease is about to end.
     last_grace: float
     #: Between SIGKILL and the end of the lease.
     margin: float
@@ -81,9 +81,9 @@ class GuardedCommand:
         self._pending: list[int] = []
 
     @contextmanager
-    def taking_signals(self) -> Iterator[None]:
-        """Until the command starts, signals raise `Interrupted`; then they are passed on to it."""
-        # What raftctl was told to ignore, as by nohup, stays ignored, also for the command.
+    def handling_signals(self) -> Iterator[None]:
+        """Until the command starts, signals raise `Interrupted`; then they are forwarded to it."""
+        # A signal that is ignored, as under nohup, stays ignored, also for the command.
         numbers = [each for each in FORWARDED if signal.getsignal(each) != signal.SIG_IGN]
         before = {number: signal.signal(number, self._on_signal) for number in numbers}
         try:
@@ -99,15 +99,15 @@ class GuardedCommand:
         if self._control is None:
             self._pending.append(number)
         elif number == signal.SIGTERM and self._stop_on_term:
-            self._say(f"stop {self._timing.grace}")
+            self._send(f"stop {self._timing.grace}")
         elif not (self._started and _sent_by_terminal(number)):
-            self._say(f"signal {number}")
+            self._send(f"signal {number}")
 
     def lock_lost(self) -> None:
         """Stop the command at once; any thread may call this."""
-        self._say(f"stop {UNLOCKED_GRACE_SECONDS}")
+        self._send(f"stop {UNLOCKED_GRACE_SECONDS}")
 
-    def _say(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         if self._control is not None:
             with suppress(OSError):  # The guard has ended, or is suspended and reads nothing.
                 self._control.send(f"{line}\n".encode())
@@ -141,38 +141,38 @@ class GuardedCommand:
                     process_group=0,
                     pass_fds=[theirs.fileno()],
                 )
-            said: dict[str, list[str]] = {}
+            reports: dict[str, list[str]] = {}
             try:
-                said = self._supervise(ours, lock)
+                reports = self._supervise(ours, lock)
             finally:
                 self._control = None
                 ours.close()
-                if "ended" not in said:
-                    _kill_descendants(but=others)
+                if "ended" not in reports:
+                    _kill_descendants(skip=others)
                 process.wait()
         finally:
             ours.close()
             guard.adopt_orphans(False)
-        self.expired = "expired" in said
-        if "failed" in said:
-            number = int(said["failed"][0])
+        self.expired = "expired" in reports
+        if "failed" in reports:
+            number = int(reports["failed"][0])
             raise OSError(number, os.strerror(number))
-        return int(said["ended"][0]) if "ended" in said else -signal.SIGKILL
+        return int(reports["ended"][0]) if "ended" in reports else -signal.SIGKILL
 
     def _supervise(self, control: socket.socket, lock: Lock) -> dict[str, list[str]]:
-        """Tell the guard of each renewal until it ends; return what it has said, by verb."""
+        """Send each renewal to the guard until it ends; return its reports, by verb."""
         control.settimeout(min(lock.ttl / 40, 0.25))
         self._control = control
         for number in self._pending:
             self._on_signal(number, None)
-        received, told = b"", 0.0
+        received, sent_kill_at = b"", 0.0
         while True:
             term_at, kill_at = self._deadlines(lock)
             if lock.lost.is_set():
                 self.lock_lost()
-            elif kill_at > told + 0.01:
-                self._say(f"lease {term_at} {kill_at}")
-                told = kill_at
+            elif kill_at > sent_kill_at + 0.01:
+                self._send(f"lease {term_at} {kill_at}")
+                sent_kill_at = kill_at
             try:
                 data = control.recv(4096)
             except TimeoutError:
@@ -186,9 +186,9 @@ class GuardedCommand:
             self._started = b"started" in received
 
 
-def _kill_descendants(but: list[int]) -> None:
-    """Do the guard's work after it was killed."""
-    while left := guard.descendants(but):
+def _kill_descendants(skip: list[int]) -> None:
+    """Kill the command's processes after the guard itself was killed."""
+    while left := guard.descendants(skip):
         guard.send(left, signal.SIGKILL)
         time.sleep(0.01)
         for pid in left:
@@ -197,7 +197,7 @@ def _kill_descendants(but: list[int]) -> None:
 
 
 def _sent_by_terminal(number: int) -> bool:
-    """Return whether a key sends this signal to the command, too: both are in the foreground."""
+    """Return whether the terminal sends this signal to the command too, as for Ctrl-C."""
     if number not in (signal.SIGINT, signal.SIGQUIT):
         return False
     with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:

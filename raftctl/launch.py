@@ -1,6 +1,6 @@
-"""Starts other programs of this installation, such as the tool for data of a stopped node.
+"""Starts other programs of this installation: raftd, the guard and the offline tool.
 
-raftctl itself loads no database. The tool is a process of its own that reads and writes JSON.
+raftctl itself loads no database. The offline tool is a separate process that speaks JSON.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from raftctl.errors import CtlError, ExitCode
 
 Item = Callable[[Mapping[str, Any]], None]
 
-_LOCKED_HINT: Final = "stop that raftd first; some commands can read beside it with --read-only"
+_LOCKED_HINT: Final = (
+    "stop that raftd first; some commands also work on a running node with --read-only"
+)
 
 
 def command_line(module: str, *arguments: str) -> list[str]:
@@ -45,7 +47,7 @@ def run_tool(
 ) -> dict[str, Any]:
     """Run the tool and return its result.
 
-    ``item`` is called with each of many results, ``progress`` with how much is done.
+    ``item`` is called with each item of a list, and ``progress`` with each progress report.
     """
     process = subprocess.Popen(  # noqa: S603  (our own module)
         command_line("raftd.offline.__main__", verb),
@@ -62,16 +64,16 @@ def run_tool(
             process.stdin.write(json.dumps(arguments))
             process.stdin.close()
         for line in process.stdout:
-            said = json.loads(line)
-            if "item" in said and item is not None:
-                item(said["item"])
-            elif "progress" in said and progress is not None:
-                progress(said["progress"])
-            elif "result" in said or "error" in said:
-                found = said
+            message = json.loads(line)
+            if "item" in message and item is not None:
+                item(message["item"])
+            elif "progress" in message and progress is not None:
+                progress(message["progress"])
+            elif "result" in message or "error" in message:
+                found = message
         status = process.wait()
     finally:
-        # Interrupted, or the reader of our own output went away.
+        # Interrupted, or standard output was closed.
         if process.poll() is None:
             process.terminate()
             process.wait()
@@ -82,7 +84,7 @@ def run_tool(
     if "error" not in found:
         raise CtlError(
             "INTERNAL",
-            f"raftd's tool ended with status {status} without an answer; is raftd installed here?",
+            f"raftd.offline exited with {status} without an answer; is raftd installed here?",
             hint="",
             outcome="unknown",
         )

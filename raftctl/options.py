@@ -25,7 +25,7 @@ FORMATS: Final = ("table", "json", "ndjson", "plain")
 
 
 class Settings:
-    """What the global options say, whether they stand before or after the command."""
+    """The values of the global options, whether given before or after the command."""
 
     command: str = ""  # The first word of the command.
     sockets: tuple[str, ...] = ()
@@ -43,7 +43,7 @@ class Settings:
     no_forward: bool = False
     sources: dict[str, ParameterSource]  # Where each option that was given came from.
     warnings: list[str]  # About the command line; printed before the command runs.
-    used: set[str]  # The options for a connection that the command has used.
+    used: set[str]  # The connection options that the command has used.
 
     def __init__(self, **given: Any) -> None:
         self.sources = {}
@@ -56,9 +56,9 @@ class Settings:
 
 
 class Parsed(click.ParamType[T]):
-    """An argument that a function reads, which raises ValueError with what is accepted.
+    """An argument type defined by a parser, whose ValueError describes the accepted forms.
 
-    ``complete`` is the ``module:function`` that returns what the shell offers.
+    ``complete`` is the ``module:function`` that returns the shell completions.
     """
 
     def __init__(self, name: str, parse: Callable[[str], T], complete: str = "") -> None:
@@ -69,7 +69,7 @@ class Parsed(click.ParamType[T]):
     def convert(
         self, value: object, param: click.Parameter | None, ctx: click.Context | None
     ) -> Any:
-        """Return the value; a default that is no text is returned as it is."""
+        """Parse the value; a default that is not a string is returned unchanged."""
         if not isinstance(value, str):
             return value
         try:
@@ -87,7 +87,7 @@ class Parsed(click.ParamType[T]):
         return found
 
 
-def _whole(least: int, text: str) -> int:
+def _integer(least: int, text: str) -> int:
     digits = re.fullmatch(r"\s*\+?([0-9]{1,16}|[0-9]{1,3}(?:_[0-9]{3}){1,5})\s*", text)
     if digits is None or not least <= int(digits[1]) <= NUMBER_MAX:
         comma = "; write it without a separator" if re.search("[0-9],[0-9]", text) else ""
@@ -96,7 +96,7 @@ def _whole(least: int, text: str) -> int:
 
 
 def _items(text: str) -> list[str]:
-    """Split a list at commas or white space; ``1,,2`` has an empty item, as from a mistake."""
+    """Split a list at commas or white space; ``1,,2`` keeps its empty item, to be refused."""
     bare = re.sub(r"\s*=\s*", "=", text).strip().removesuffix(",").strip()
     return re.split(r"\s*,\s*|\s+", bare)
 
@@ -151,8 +151,8 @@ ADDRESSES: Final = Parsed("id=host:port", _addresses)
 BYTES: Final = Parsed("bytes", os.fsencode)
 """Keys, values and data: the bytes that the shell passed on, in any locale."""
 DURATION: Final = Parsed("duration", parse_duration)
-FROM_ZERO: Final = Parsed("number", partial(_whole, 0))
-FROM_ONE: Final = Parsed("number", partial(_whole, 1))
+FROM_ZERO: Final = Parsed("number", partial(_integer, 0))
+FROM_ONE: Final = Parsed("number", partial(_integer, 1))
 INTERVAL: Final = Parsed("duration", _positive_duration)
 NODE_ID: Final = Parsed("id", parse_id, "raftctl.complete:member_ids")
 NODE_IDS: Final = Parsed("ids", _ids, "raftctl.complete:member_ids")
@@ -160,8 +160,8 @@ NODE_IDS: Final = Parsed("ids", _ids, "raftctl.complete:member_ids")
 
 _PEM: Final = click.Path(dir_okay=False, readable=False)
 
-_NODE: Final = {"sockets": "--socket", "id": "--id", "endpoints": "--endpoint"}
-"""The options that say which node to ask."""
+_NODE_OPTIONS: Final = {"sockets": "--socket", "id": "--id", "endpoints": "--endpoint"}
+"""The options that select the node."""
 
 
 def _store(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
@@ -179,14 +179,20 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
         return value
     if name == "endpoints":
         value = tuple(url for urls in value for url in urls)
-    repeated = name in _NODE and settings.sources.get(name) is ParameterSource.COMMANDLINE
+    repeated = name in _NODE_OPTIONS and settings.sources.get(name) is ParameterSource.COMMANDLINE
     if repeated and getattr(settings, name) != value:
-        settings.warnings.append(f"{_NODE[name]} after the command replaces the one before it")
+        settings.warnings.append(
+            f"{_NODE_OPTIONS[name]} after the command replaces the one before it"
+        )
     settings.sources[name] = source
     setattr(settings, name, value)
-    flags = [each for each in _NODE if settings.sources.get(each) is ParameterSource.COMMANDLINE]
+    flags = [
+        each for each in _NODE_OPTIONS if settings.sources.get(each) is ParameterSource.COMMANDLINE
+    ]
     if len(flags) > 1:
-        raise click.UsageError(f"give either {_NODE[flags[0]]} or {_NODE[flags[1]]}", ctx)
+        raise click.UsageError(
+            f"give either {_NODE_OPTIONS[flags[0]]} or {_NODE_OPTIONS[flags[1]]}", ctx
+        )
     # A flag has priority over the environment, also over the other ways to name a node.
     if flags and flags != ["sockets"]:
         settings.sockets = ()
@@ -197,7 +203,7 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> Any:
     return value
 
 
-def _in_any_case(type: click.ParamType[Any] | None) -> None:
+def _ignore_case(type: click.ParamType[Any] | None) -> None:
     if isinstance(type, click.Choice):
         type.case_sensitive = False
 
@@ -205,10 +211,10 @@ def _in_any_case(type: click.ParamType[Any] | None) -> None:
 def argument(metavar: str = "", type: click.ParamType[Any] | None = None, **attrs: Any) -> Any:
     """Declare a parameter of a command as an argument.
 
-    ``metavar`` is what the help calls it: in brackets if it may be missing, with dots if it may be
-    given several times; empty: the values to choose from.
+    ``metavar`` is its name in the help: in brackets if it is optional, with dots if it may be
+    repeated. If it is empty, the help shows the choices.
     """
-    _in_any_case(type)
+    _ignore_case(type)
     attrs.setdefault("nargs", -1 if "..." in metavar else 1)
     attrs.setdefault("required", not metavar.startswith("["))
     return lambda name: click.Argument([name], type=type, metavar=metavar or None, **attrs)
@@ -217,10 +223,10 @@ def argument(metavar: str = "", type: click.ParamType[Any] | None = None, **attr
 def option(usage: str, help: str, type: click.ParamType[Any] | None = None, **attrs: Any) -> Any:
     """Declare a parameter of a command as an option.
 
-    ``usage`` has its names and what the help calls its value, ``-n, --limit N``. Without such a
-    word and a type it is a flag.
+    ``usage`` has its names and its metavar, as in ``-n, --limit N``. An option with neither a
+    metavar nor a type is a flag.
     """
-    _in_any_case(type)
+    _ignore_case(type)
     words = usage.split()
     names = [word.rstrip(",") for word in words if word.startswith("-")]
     attrs["metavar"] = words[-1] if len(words) > len(names) else None
@@ -287,7 +293,7 @@ def global_options(*, root: bool) -> list[click.Parameter]:
     """Make the global options.
 
     Only those of the root read the environment. Otherwise a variable would override a flag that
-    stands before the subcommand.
+    precedes the subcommand.
     """
     declared = {
         "sockets": option(
@@ -299,8 +305,8 @@ def global_options(*, root: bool) -> list[click.Parameter]:
         "id": option("--id N", "Use the node on this host that has this id.", NODE_ID),
         "endpoints": option(
             "--endpoint URL",
-            "Client port of a node on any host, such as https://db1:2379. Give several to go on "
-            "when one fails.",
+            "Client port of a node on any host, such as https://db1:2379. Give several for "
+            "failover.",
             Parsed("url", _endpoints),
             multiple=True,
         ),
@@ -308,7 +314,7 @@ def global_options(*, root: bool) -> list[click.Parameter]:
             "--cacert FILE", "With --endpoint: the CA of the nodes' certificates.", _PEM
         ),
         "cert": option("--cert FILE", "With --endpoint: this client's certificate.", _PEM),
-        "key_file": option("--key-file FILE", "With --endpoint: the key of --cert.", _PEM),
+        "key_file": option("--key-file FILE", "With --endpoint: the private key of --cert.", _PEM),
         "output": option(
             "-o, --output",
             "Text with aligned columns, one JSON object, JSON lines, or plain text.",

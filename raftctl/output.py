@@ -1,4 +1,4 @@
-"""How answers are shown: one JSON object, lines of JSON, or text with aligned tables."""
+"""Output formats: one JSON object, lines of JSON, or text with aligned tables."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ROWS_ALIGNED: Final = 100
 _SGR: Final = {"bold": "1", "dim": "2", "red": "31", "green": "32", "yellow": "33", "cyan": "36"}
 
 
-_FOREIGN: Final = (
+_CONTROL_CHARACTERS: Final = (
     r"\x1b(?!\[(?:(?:0|1|2|31|32|33|36);?)+m)"
     r"|[\x00-\x09\x0b-\x1a\x1c-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
 )
@@ -34,33 +34,35 @@ _FOREIGN: Final = (
 _NUMBER: Final = re.compile(r"[0-9][^:,]{0,19}")
 """A number with its unit. Addresses, lists of ids and hashes do not match."""
 
-_SIMPLER: Final = str.maketrans("─│·▁▂▃▄▅▆▇█", "-|-__..::##")
+_ASCII_FALLBACKS: Final = str.maketrans("─│·▁▂▃▄▅▆▇█", "-|-__..::##")
 
 
-def _encode_simpler(error: UnicodeError) -> tuple[str | bytes, int]:
-    """Replace what a terminal's encoding lacks: lines by ASCII, other characters by escapes."""
+def _encode_fallback(error: UnicodeError) -> tuple[str | bytes, int]:
+    """Replace characters that the terminal cannot encode: lines by ASCII, others by escapes."""
     if isinstance(error, UnicodeEncodeError):
-        text = error.object[error.start : error.end].translate(_SIMPLER)
+        text = error.object[error.start : error.end].translate(_ASCII_FALLBACKS)
         if text.isascii():
             return text, error.end
     return codecs.backslashreplace_errors(error)
 
 
-codecs.register_error("raftctl", _encode_simpler)
+codecs.register_error("raftctl", _encode_fallback)
 
 
 def safe(text: str) -> str:
     """Return text with its control characters escaped.
 
-    Much of what is shown comes from other hosts. It must not move the cursor of a terminal.
+    Much of the output comes from other hosts, and must not be able to control the terminal.
     """
     if text.isprintable():
         return text
-    return re.sub(_FOREIGN, lambda m: m[0].encode("unicode_escape").decode("ascii"), text)
+    return re.sub(
+        _CONTROL_CHARACTERS, lambda m: m[0].encode("unicode_escape").decode("ascii"), text
+    )
 
 
 def discard(stream: TextIO) -> None:
-    """Send to /dev/null what a stream could not write, so that flushing it at exit succeeds."""
+    """Redirect a failed stream to /dev/null, so that flushing it at exit succeeds."""
     null = os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, stream.fileno())
     os.close(null)
@@ -102,7 +104,7 @@ def printable(data: bytes) -> str:
 
 
 def format_bytes(count: int) -> str:
-    """Return a size for people: ``512B``, ``1.5KiB``, ``3.2GiB``."""
+    """Format a size: ``512B``, ``1.5KiB``, ``3.2GiB``."""
     if count < 1024:
         return f"{count}B"
     size = float(count)
@@ -114,7 +116,7 @@ def format_bytes(count: int) -> str:
 
 
 def format_ms(milliseconds: float) -> str:
-    """Return a duration for people: ``0.8ms``, ``240ms``, ``3.2s``, ``5m10s``, ``2h5m``."""
+    """Format a duration: ``0.8ms``, ``240ms``, ``3.2s``, ``5m10s``, ``2h5m``."""
     if milliseconds < 10:
         return f"{milliseconds:.1f}ms"
     if milliseconds < 1000:
@@ -132,7 +134,7 @@ def format_ms(milliseconds: float) -> str:
 
 
 def percentile(times: Sequence[float], percent: float) -> float:
-    """Return the seconds that ``percent`` (0 to 100) of all requests did not exceed; 0: none."""
+    """Return a percentile (0 to 100) of sorted durations, or 0 if there are none."""
     return times[min(len(times) - 1, int(percent / 100 * len(times)))] if times else 0.0
 
 
@@ -142,18 +144,18 @@ def format_ids(ids: Iterable[int]) -> str:
 
 
 Text = str | Iterable[str] | Callable[[], None]
-"""An answer for people: a line, several, or what prints it."""
+"""A human-readable answer: a line, several lines, or a function that prints it."""
 
 
 class Rows:
     """A list in a JSON answer that may be too long for memory.
 
-    It is kept in a temporary file until the answer is complete, so that a command that fails on
-    the way prints one error object instead of half an answer.
+    It is kept in a temporary file until the answer is complete, so that a command that fails midway
+    prints one error object instead of half an answer.
     """
 
     def __init__(self) -> None:
-        self.items: list[Mapping[str, Any]] = []  # Those that are not in the file yet.
+        self.items: list[Mapping[str, Any]] = []  # The rows that are not in the file yet.
         self._file: IO[str] | None = None
 
     def extend(self, items: Iterable[Mapping[str, Any]]) -> None:
@@ -208,11 +210,11 @@ class Output:
     ) -> None:
         self.format = format
         self.quiet = quiet
-        self.meta = Meta()  # Of the last answer.
+        self.meta = Meta()  # From the last answer.
         self.stdout = stdout if stdout is not None else sys.stdout
         self.stderr = stderr if stderr is not None else sys.stderr
         if isinstance(self.stdout, io.TextIOWrapper):
-            # JSON is UTF-8 in any locale; text for people is what their terminal can show.
+            # JSON is UTF-8 in any locale; other output uses the terminal's encoding.
             encoding = "utf-8" if self.machine else None
             self.stdout.reconfigure(
                 encoding=encoding, errors="backslashreplace" if encoding else "raftctl"
@@ -225,11 +227,11 @@ class Output:
 
     @property
     def machine(self) -> bool:
-        """Whether a program reads the answer."""
+        """Whether the output format is JSON."""
         return self.format in ("json", "ndjson")
 
     def style(self, text: str, style: str = "") -> str:
-        """Return the text with a style or with its own, or as it is where styles are off."""
+        """Apply the given style, or else the text's own, if colour is on."""
         style = style or getattr(text, "style", "")
         if not self.color or not style or not text:
             return str(text)
@@ -241,7 +243,7 @@ class Output:
     ) -> None:
         """Show the answer of a command; scripts rely on the names of its fields.
 
-        ``ndjson`` shows the field ``rows``, of an answer that is a list, line by line.
+        With ``ndjson``, the list in the field named by ``rows`` is printed one item per line.
         """
         if not self.machine:
             self._print(human)
@@ -264,8 +266,8 @@ class Output:
             self._print(human)
         self.stdout.flush()
 
-    def end_with_its_reader(self) -> None:
-        """End raftctl as soon as nobody reads its answer, even if there is nothing to write.
+    def exit_when_reader_closes(self) -> None:
+        """Exit as soon as the reader closes standard output, even if there is nothing to write.
 
         ``kv watch KEY | head -1`` waits for one change. Without this it would wait for another one.
         """
@@ -274,8 +276,8 @@ class Output:
 
         def wait() -> None:
             poll = select.poll()
-            with contextlib.suppress(io.UnsupportedOperation):  # It is text in memory.
-                poll.register(self.stdout, 0)  # Errors are told without being asked for.
+            with contextlib.suppress(io.UnsupportedOperation):  # An in-memory stream.
+                poll.register(self.stdout, 0)  # poll always reports errors and hang-ups.
                 poll.poll()
                 os._exit(ExitCode.BROKEN_PIPE)
 
@@ -296,7 +298,7 @@ class Output:
             self.message(f"  hint: {error.hint}")
 
     def message(self, text: str) -> None:
-        """Write a line to standard error; a full disk there does not change how a command ends."""
+        """Write a line to standard error; a failure to write does not change the exit code."""
         try:
             self.stderr.write(safe(text) + "\n")
             self.stderr.flush()
@@ -304,11 +306,11 @@ class Output:
             discard(self.stderr)
 
     def line(self, text: str = "", style: str = "") -> None:
-        """Write one line of text, with a style or with its own."""
+        """Write one line of text, with the given style or else its own."""
         self.stdout.write(safe(self.style(text, style).replace("\n", "\\n")) + "\n")
 
     def clear(self) -> None:
-        """Begin the terminal's picture again; it is shown when the output is flushed."""
+        """Clear the screen; the new content appears when the output is flushed."""
         if isinstance(self.stdout, io.TextIOWrapper):
             self.stdout.reconfigure(line_buffering=False)
         self.stdout.write("\x1b[H\x1b[2J")
@@ -322,11 +324,11 @@ class Output:
         self.message(f"\x1b[2m{text}\x1b[0m" if color else text)
 
     def warn(self, text: str) -> None:
-        """Say on standard error that input has no effect, or not the one that it seems to have."""
+        """Warn on standard error of input that has no effect, or an unexpected one."""
         self.message(f"raftctl: warning: {text}")
 
     def table(self, headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-        """Write aligned columns; those that hold only figures are aligned to the right.
+        """Write aligned columns; numeric columns are right-aligned.
 
         The first `ROWS_ALIGNED` rows decide the layout, so that any number can follow.
         """
@@ -335,14 +337,14 @@ class Output:
         cells += islice(texts, ROWS_ALIGNED)
         columns = list(zip(*cells, strict=True))
         widths = [max(map(len, column)) for column in columns]
-        right = [_are_figures(column[1:]) for column in columns]
+        right = [_are_numbers(column[1:]) for column in columns]
         if not right[-1]:
             widths[-1] = 0  # Nothing follows it, and one large value would pad every row.
         for row in chain(cells, texts):
             parts = []
-            for cell, width, figures in zip(row, widths, right, strict=True):
+            for cell, width, numeric in zip(row, widths, right, strict=True):
                 shown, padding = self.style(cell), " " * (width - len(cell))
-                parts.append(padding + shown if figures else shown + padding)
+                parts.append(padding + shown if numeric else shown + padding)
             self.line("  ".join(parts).rstrip())
 
     def pairs(self, pairs: Iterable[tuple[str, object]]) -> None:
@@ -354,7 +356,7 @@ class Output:
             self.line(f"{self.style(name, 'dim')}{' ' * (width - len(name))}  {self.style(shown)}")
 
     def binary(self, data: bytes) -> None:
-        """Write bytes as they are: a value, or a file format that has an encoding of its own."""
+        """Write bytes unchanged, without encoding or escaping."""
         self.stdout.flush()
         self.stdout.buffer.write(data)
         self.stdout.buffer.flush()
@@ -378,7 +380,7 @@ class Output:
         pretty = pretty and self.format == "json" and self.stdout.isatty()
         long: dict[str, Rows] = {}
 
-        def stand_in(rows: object) -> object:
+        def placeholder(rows: object) -> object:
             if not isinstance(rows, Rows):
                 raise TypeError(f"{type(rows).__name__} is not JSON")
             if rows.in_memory:
@@ -386,7 +388,9 @@ class Output:
             long[mark := os.urandom(16).hex()] = rows
             return mark
 
-        text = json.dumps(item, ensure_ascii=False, indent=2 if pretty else None, default=stand_in)
+        text = json.dumps(
+            item, ensure_ascii=False, indent=2 if pretty else None, default=placeholder
+        )
         for mark, rows in long.items():
             before, _, text = text.partition(f'"{mark}"')
             self.stdout.write(before)
@@ -409,7 +413,7 @@ def now() -> str:
     return f"{stamp}.{int(seconds % 1 * 1000):03d}Z"
 
 
-def _are_figures(cells: Iterable[str]) -> bool:
+def _are_numbers(cells: Iterable[str]) -> bool:
     """Return whether cells are such as "3", "12ms", "1.5KiB" or "98%"; some may be empty."""
     shown = [cell for cell in cells if cell not in ("", "-")]
     return bool(shown) and all(map(_NUMBER.fullmatch, shown))

@@ -1,4 +1,4 @@
-"""A TCP port of this host that stays free until the daemon it is meant for listens on it."""
+"""Reserves loopback TCP ports for daemons that are about to start."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import sys
 from typing import Final
 
 _PORTS: Final = range(20_000, 32_000)
-"""Below what the kernel gives to outgoing connections."""
+"""Below the kernel's range of ephemeral ports."""
 
 _HELD: Final[collections.deque[socket.socket]] = collections.deque(maxlen=256)
-"""Bound, and not listening: Linux lets a daemon listen there, and no other caller choose it."""
+"""Bound but not listening: on Linux a daemon can listen there, but no other caller can bind."""
 
 
 def free_port() -> int:

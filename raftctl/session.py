@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _ANY_MEMBER: Final = ("kv", "lock", "elect", "lease", "propose")
-"""Commands that may move on to the leader. The others concern the very node that was named."""
+"""Commands that may switch to the leader. The others are about the node that was named."""
 
 _UNUSED: Final = {
     "sockets": "--socket is not used: this command asks no node",
@@ -37,7 +37,7 @@ _UNUSED: Final = {
 
 
 class Session:
-    """What a command works with."""
+    """The settings, output and client of one command."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -109,7 +109,7 @@ class Session:
         return source not in (None, ParameterSource.DEFAULT)
 
     def warn_of_unused_options(self) -> None:
-        """Warn of the flags for a connection that the command has not used."""
+        """Warn of connection flags that the command has not used."""
         for name, why in _UNUSED.items():
             flag = self.settings.sources.get(name) is ParameterSource.COMMANDLINE
             if flag and name not in self.settings.used:
@@ -117,7 +117,7 @@ class Session:
 
     @contextmanager
     def client(self) -> Iterator[Client]:
-        """Lend the client; its errors become those of raftctl."""
+        """Yield the shared client, and convert its errors to `CtlError`."""
         if self._client is None:
             self._client = self.new_client(
                 timeout=self.settings.deadline(), no_forward=self.settings.no_forward
@@ -127,17 +127,17 @@ class Session:
         except CtlError:
             raise
         except WireError as error:
-            raise self._with_its_reason(from_wire(error)) from error
+            raise self._with_stop_reason(from_wire(error)) from error
         finally:
             self.note_answer()
 
     def call(self, call: Call[T], *, timeout: float = 5.0) -> T:
-        """Ask the node and return its answer; ``--timeout`` has priority over ``timeout``."""
+        """Send a request and return its answer; ``--timeout`` has priority over ``timeout``."""
         with self.client() as client:
             return client.call(call, self.settings.deadline(timeout))
 
     def stream(self, call: Call[T], *, timeout: float | None = None) -> Iterator[T]:
-        """Ask the node and return its answers as they come; the time is for each."""
+        """Send a request and yield its answers; the timeout applies to each."""
         given = self.settings.timeout
         with self.client() as client:
             yield from client.stream(call, timeout if given is None else given)
@@ -170,19 +170,19 @@ class Session:
             self._client.close()
             self._client = None
 
-    def _with_its_reason(self, error: CtlError) -> CtlError:
-        """Add why raftd stopped to the error that it does not answer."""
+    def _with_stop_reason(self, error: CtlError) -> CtlError:
+        """Add the reason why raftd stopped to a connection error."""
         socket_ = error.details.get("socket", "")
         if error.code == Code.CONNECT and socket_:
             note = why_stopped(socket_)
             if note is not None:
-                error.message += f". When it stopped, it said: {note['reason']}"
+                error.message += f". It stopped because: {note['reason']}"
                 error.hint = note["advice"] or "raftctl doctor says what to do"
         return error
 
 
 def repeat(session: Session, seconds: float | None, show: Callable[[], None]) -> None:
-    """Show something once, or every few seconds until Ctrl-C; in place if that is a terminal."""
+    """Call ``show`` once, or every ``seconds`` until Ctrl-C; a terminal is redrawn in place."""
     if seconds is None:
         show()
         return
@@ -214,7 +214,7 @@ def _listens(path: str) -> bool:
 
 
 def why_stopped(path: str) -> dict[str, Any] | None:
-    """Return what the raftd of an admin socket noted when it stopped; None if there is no note.
+    """Return the note that raftd left beside its admin socket when it stopped, or None.
 
     The note has ``time_ms``, ``status``, ``reason`` and ``advice``.
     """

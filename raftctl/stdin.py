@@ -1,4 +1,4 @@
-"""Reads standard input as people save and pipe it: with a byte order mark, CRLF, or in UTF-16."""
+"""Reads standard input, which may have a byte order mark or CRLF, or be in UTF-16."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def lines(warn: Callable[[str], None], *, as_text: bool) -> Iterator[bytes]:
     """Yield each line without its end.
 
     Args:
-        warn: Told once of each kind of byte that is kept, though an editor would not show it.
+        warn: Called once for each kind of invisible byte that is kept.
         as_text: Yield UTF-8, without a byte order mark and carriage returns.
     """
     warned = False
@@ -75,7 +75,7 @@ def _raw_lines(warn: Callable[[str], None]) -> Iterator[bytes]:
 
 def _text_lines() -> Iterator[bytes]:
     stream: Any = sys.stdin.buffer
-    if not hasattr(stream, "peek"):  # A program that calls raftctl may have put bytes there.
+    if not hasattr(stream, "peek"):  # A calling program may have replaced it with BytesIO.
         stream = io.BufferedReader(io.BytesIO(stream.read()))
     encoding = "utf-16" if stream.peek(2).startswith(_UTF16_MARKS) else "utf-8-sig"
     reader = io.TextIOWrapper(stream, encoding, "surrogateescape")

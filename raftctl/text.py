@@ -1,4 +1,4 @@
-"""Pieces of text that several commands show: configurations, roles, majorities, progress."""
+"""Formatting shared by several commands: configurations, roles, majorities, progress."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def health_text(health: admin_pb2.Health) -> Styled:
 
 
 def print_reasons(out: Output, health: admin_pb2.Health) -> None:
-    """Write what is wrong with the cluster, each with what to do about it."""
+    """Write each problem of the cluster with its advice."""
     for reason in health.reasons:
         out.line(f"  {reason.text}", HEALTH_STYLES.get(reason.state, ""))
         out.line(f"    {reason.advice}", "dim")
 
 
 def yes(value: bool, *, good: bool | None = None) -> Styled:
-    """Return ``yes`` or ``no``; green when it is the good one, red when it is not."""
+    """Return ``yes`` or ``no``; green if the value equals ``good``, else red."""
     style = "" if good is None else "green" if value == good else "red"
     return Styled("yes" if value else "no", style)
 

@@ -1,1 +1,1 @@
-"""The subcommands, one module a subject; each is imported only when it is used."""
+"""The subcommands, one module for each subject; each is imported only when it is used."""

@@ -1,4 +1,4 @@
-"""``raftctl version``, ``schema`` and ``completion``: what this installation is and offers."""
+"""``raftctl version``, ``schema`` and ``completion``."""
 
 from __future__ import annotations
 
@@ -79,8 +79,8 @@ def script(shell: str, program: str) -> str:
 def schema(session: Session, names: tuple[str, ...] = argument("[COMMAND]...")) -> None:
     """Print the JSON Schema of a command's --json answer, or of all commands.
 
-    With -o ndjson: of each line of -o ndjson. Within raftctl/v1 fields are only added, so ignore
-    fields that you do not know.
+    With -o ndjson, print the schema of one output line instead. Within raftctl/v1 fields are only
+    added, so ignore fields that you do not know.
     """
     found = whole()
     if names:
@@ -90,7 +90,7 @@ def schema(session: Session, names: tuple[str, ...] = argument("[COMMAND]...")) 
 
 
 def whole() -> dict[str, Any]:
-    """Return everything: ``$defs`` and ``commands``, as the file that is shipped has it."""
+    """Return the content of schemas.json: ``$defs`` and ``commands``."""
     found: dict[str, Any] = json.loads(
         Path(__file__).parents[1].joinpath("schemas.json").read_text()
     )

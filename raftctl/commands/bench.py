@@ -81,7 +81,7 @@ class Load:
 
     Attributes:
         sockets: The clients are spread over them.
-        connect: Returns a client of some sockets.
+        connect: Returns a client for a list of endpoints.
         rate: Requests per second of all clients together; 0: as fast as they are answered. With a
             rate, latency is measured from the time at which a request was due, so that requests
             delayed by a slow one count as slow.
@@ -200,7 +200,7 @@ def bench(
     """Measure the throughput and latency of proposals and reads.
 
     The proposals are replicated and made durable, but do not change the state. Clients are spread
-    over all --socket or --endpoint given. raftctl is one Python process, so above some thousand
+    over all --socket or --endpoint given. raftctl is one Python process, so above a few thousand
     requests per second it may be the bottleneck itself.
     """
     base, out = PROFILES[profile], session.out
@@ -308,7 +308,7 @@ def _print(out: Output, data: dict[str, Any]) -> None:
         out.binary(data["histogram"].encode())
 
 
-# --- durations, in order ------------------------------------------------------------------------
+# --- latency statistics -------------------------------------------------------------------------
 
 
 def _summary(times: Sequence[float], seconds: float) -> dict[str, Any]:

@@ -91,7 +91,7 @@ def set_(
 
 @command("reload")
 def reload(session: Session) -> None:
-    """Make the node read its settings file and TLS files again.
+    """Reload the node's settings file and TLS files.
 
     The same as SIGHUP, but it prints which settings have changed and which need a restart. If a
     setting is wrong, nothing changes.

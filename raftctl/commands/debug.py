@@ -27,7 +27,7 @@ KEY_FIELDS: Final = frozenset({"key", "range_end"})
 """The fields in which the audit log names keys of the store."""
 
 
-debug = Group("debug", "Collect data that helps to find a fault.")
+debug = Group("debug", "Collect data for a bug report.")
 
 
 @command("bundle", debug)
@@ -40,8 +40,8 @@ def bundle(
     """Collect status, progress, settings, metrics, events and log positions for a bug report.
 
     The file contains no data and no keys, only index, term, type and size of log entries. The
-    cluster token is hidden. Parts that the node does not answer are replaced by the error, so this
-    also works when the node does not.
+    cluster token is hidden. If a request fails, its error is stored instead, so the command also
+    works on a failing node.
     """
     stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
     target = target or Path(f"raftd-debug-{stamp}.tar.gz")

@@ -52,8 +52,8 @@ class Demo:
         self._three_nodes()
         self._three_more()
         self._proposals()
-        self._seeing()
-        self._reshape()
+        self._show_state()
+        self._change_members()
         self._promote()
         failover_ms = self._kill_leader()
         compared = self._compare()
@@ -98,13 +98,13 @@ class Demo:
             self._propose(id_, text)
         self._run("-s 3.sock log show --type normal")
 
-    def _seeing(self) -> None:
+    def _show_state(self) -> None:
         self._title("The state of the cluster")
         self._run("-s 1.sock status")
         self._explain("The log position of each member, as the leader sees it:")
         self._run("-s 1.sock progress")
 
-    def _reshape(self) -> None:
+    def _change_members(self) -> None:
         self._title("A new membership in one step")
         self._explain(
             "Node 2 leaves; 4, 5 and 6 become learners. In the joint state in between, the old and "
@@ -133,15 +133,15 @@ class Demo:
             leader = client.status().leader
         one, other = (i for i in (1, 3, 4) if i != leader)
         self._title(f"The leader, node {leader}, is killed")
-        self._propose(one, "pay the invoice", "--key invoice-17")
+        self._propose(one, "pay the invoice", "--idempotency-key invoice-17")
         self._shell(f"kill -9 {self.cluster.nodes[leader].pid}")
         self.cluster.kill(leader)
         killed = time.monotonic()
         self._explain(
-            "A client that got no answer proposes again with the same key. The entry was applied "
-            "before, so the new leader answers with its index."
+            "A client that got no answer proposes again with the same idempotency key. The entry "
+            "was applied before, so the new leader answers with its index."
         )
-        self._propose(other, "pay the invoice", "--key invoice-17")
+        self._propose(other, "pay the invoice", "--idempotency-key invoice-17")
         failover_ms = round(1000 * (time.monotonic() - killed))
         self._explain(f"The others have a new leader, and answered after {format_ms(failover_ms)}:")
         self._run(f"-s {one}.sock wait leader")
@@ -155,7 +155,7 @@ class Demo:
         return failover_ms
 
     def _compare(self) -> dict[str, Any]:
-        """Compare what the members have applied, and look for what was acknowledged."""
+        """Verify that the members agree, and that every acknowledged proposal is in the log."""
         self._title("All members are equal")
         self._run("-s 1.sock verify")
         with Client(self.cluster.folder / "6.sock") as client:
@@ -167,7 +167,7 @@ class Demo:
         self._explain(f"Their logs contain all {count} acknowledged proposals.")
         return {"last_index": entries[-1].index, "acknowledged": count, "equal": True}
 
-    # ---- showing ----
+    # ---- output ----
 
     def _start(self, id_: int, *arguments: str) -> None:
         self._typed(f"{shlex.join(self.cluster.start(id_, *arguments))} &")
@@ -227,7 +227,7 @@ class Demo:
         self._write(self.out.style("$ ", "dim") + self.out.style(line, "bold"))
 
     def _write(self, text: str = "") -> None:
-        """Write one line, at once; nothing when a program reads the answer."""
+        """Write and flush one line, unless the output format is JSON."""
         if not self.out.machine:
             self.out.line(text)
             self.out.stdout.flush()

@@ -1,4 +1,4 @@
-"""raftd processes on this machine, in a folder of their own, that are gone when it is closed."""
+"""The demo's temporary cluster: raftd processes in a temporary folder."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class LocalCluster:
         files = ["--data-dir", str(id_), "--admin-socket", f"{id_}.sock"]
         command = self.commands.setdefault(id_, ["raftd", "--id", str(id_), *arguments, *files])
         with open(self.folder / f"{id_}.log", "ab") as log:
-            # A session of its own, so that Ctrl-C reaches only us and we stop it in good order.
+            # A new session, so that Ctrl-C reaches only raftctl, which then stops the node.
             self.nodes[id_] = subprocess.Popen(  # noqa: S603
                 command_line(*command),
                 cwd=self.folder,
@@ -85,7 +85,7 @@ class LocalCluster:
     def kill(self, id_: int) -> None:
         """Kill a node with SIGKILL and wait until it is gone."""
         process = self.nodes[id_]
-        # Only while it has not been waited for is the number surely still its own.
+        # After the process has been reaped, its pid may belong to another one.
         if process.poll() is None:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -111,6 +111,6 @@ class LocalCluster:
         return "\n".join(f"  {line}" for line in lines[-count:])
 
     def environment(self) -> dict[str, str]:
-        """Return the environment of the processes: ours, without settings meant for others."""
+        """Return this process's environment without the variables of raftd and raftctl."""
         mine = ("RAFTD_", "RAFTCTL_")
         return {name: value for name, value in os.environ.items() if not name.startswith(mine)}

@@ -1,4 +1,4 @@
-"""``raftctl doctor``: gathers what can be known of a node, running or not, and says what to do."""
+"""``raftctl doctor``: collects facts about a node, running or not, and prints the findings."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from raftctl.commands.doctor_checks import (
     FAIL,
     OK,
     WARN,
-    Down,
+    DownNode,
     Finding,
-    Seen,
-    disk_room,
+    RunningNode,
+    check_down,
+    check_running,
+    disk_space,
     disk_speed,
-    down,
-    running,
     worst,
 )
 from raftctl.errors import CtlError, ExitCode
@@ -53,7 +53,7 @@ UNITS: Final = ("/etc/systemd/system/raftd@.service", "/lib/systemd/system/raftd
 def doctor(
     session: Session,
     config_file: Path | None = option(
-        "--config", "The node's settings file; of a service it is found by itself.", FILE
+        "--config", "The node's settings file; found automatically for a systemd service.", FILE
     ),
     data_dir: Path | None = option(
         "--data-dir", "The node's data directory, if no settings file names it.", FOLDER
@@ -62,19 +62,20 @@ def doctor(
 ) -> ExitCode | None:
     """Find out what is wrong with a node or its cluster, and what to do first.
 
-    Of a running node: the cluster's health, clocks, certificates, disk, limits, settings. Of one
-    that is down: why it stopped, its settings, its data, its disk, and whether other members can be
-    reached. Nothing is changed. Exits 7 when something has failed.
+    On a running node it checks the cluster's health, clocks, certificates, disk, limits and
+    settings. On the host of a node that is down, it checks why it stopped, its settings, data and
+    disk, and whether other members can be reached. It changes nothing, and exits with 7 if a check
+    fails.
     """
     try:
-        findings = running(_ask(session))
+        findings = check_running(_collect(session))
     except CtlError as error:
         if _is_remote(session) and not (config_file or data_dir):
             advice = f"{error.hint}; " if error.hint else ""
             advice += "if the node is down, run raftctl doctor on its host"
             findings = [Finding("raftd", FAIL, error.message, advice)]
         else:
-            findings = _look_around(session, error, config_file, data_dir)
+            findings = _inspect_host(session, error, config_file, data_dir)
     state = worst(findings)
     data = {"state": state, "findings": [vars(finding) for finding in findings]}
     session.out.result(data, lambda: _print(session.out, findings, state), rows="findings")
@@ -89,25 +90,25 @@ def _print(out: Output, findings: list[Finding], state: str) -> None:
         if finding.advice and finding.state != OK:
             out.line(f"{'':{width + 9}}{finding.advice}", "dim")
     counts = {s: sum(f.state == s for f in findings) for s in (OK, WARN, FAIL)}
-    words = f"{counts[OK]} fine, {counts[WARN]} to look at, {counts[FAIL]} wrong"
+    words = f"{counts[OK]} ok, {counts[WARN]} with a warning, {counts[FAIL]} failed"
     out.line(words, STYLES[state])
 
 
 # --- a node that runs ---------------------------------------------------------------------------
 
 
-def _ask(session: Session) -> Seen:
+def _collect(session: Session) -> RunningNode:
     status = session.call(admin.status(cluster=True))
     # The pid of a node on another host would name some other process here.
-    seen = Seen(status, files_max=0 if _is_remote(session) else _files_max(status.pid))
+    facts = RunningNode(status, files_max=0 if _is_remote(session) else _files_max(status.pid))
     try:
-        seen.settings = {item.key: item.value for item in session.call(admin.config()).items}
+        facts.settings = {item.key: item.value for item in session.call(admin.config()).items}
     except CtlError as error:
         if error.code != Code.PERMISSION:
             raise
-        seen.settings_refused = True
-    seen.resolved = _resolved(peer.addr for peer in status.peers)
-    return seen
+        facts.settings_refused = True
+    facts.resolved = _resolved(peer.addr for peer in status.peers)
+    return facts
 
 
 def _is_remote(session: Session) -> bool:
@@ -137,17 +138,17 @@ def _resolved(addresses: Iterable[str]) -> dict[str, str]:
 # --- one that does not answer -------------------------------------------------------------------
 
 
-def _look_around(
+def _inspect_host(
     session: Session, error: CtlError, config_file: Path | None, data_dir: Path | None
 ) -> list[Finding]:
-    """Look at what a node that does not answer has left on this host."""
-    seen = Down(error.code, error.message)
+    """Inspect the settings, data and stop note of a node that does not answer."""
+    facts = DownNode(error.code, error.message)
     known = session.settings.sockets[0] if session.settings.sockets else ""
     name = Path(known).name.removesuffix(paths.SOCKET_SUFFIX)
     node = session.settings.id or (int(name) if name.isdigit() else 0)
     services, only = glob.glob(SERVICES), None
     if len(services) == 1 and not (known or node or config_file or data_dir):
-        # One service of this host can be meant.
+        # This host has one service, so that is the node.
         only = Path(services[0], "data")
         node = int(only.parent.name)
     environ: dict[str, str] = {}
@@ -155,29 +156,29 @@ def _look_around(
     if config_file is None and any(map(os.path.exists, unit)):
         environ = _unit_environment(node, *unit)
         if any(map(os.path.exists, UNITS)):
-            seen.start = f"systemctl start raftd@{node}"
+            facts.start = f"systemctl start raftd@{node}"
     settings: Mapping[str, Any] = {}
     if config_file is not None or environ:
-        seen.start = seen.start or f"raftd --config {config_file or unit[0]}"
-        seen.settings, settings = _settings(config_file, node, environ)
+        facts.start = facts.start or f"raftd --config {config_file or unit[0]}"
+        facts.settings, settings = _settings(config_file, node, environ)
     data_dir = data_dir or (Path(d) if (d := settings.get("node", {}).get("data_dir")) else only)
     known = (
         known
         or settings.get("admin", {}).get("socket")
         or (paths.find_socket(node) if node else "")
     )
-    seen.stopped = why_stopped(known) if known else None
+    facts.stopped = why_stopped(known) if known else None
     if error.code == "TIMEOUT":
-        seen.pid, seen.process = _process(known)
+        facts.pid, facts.process = _process(known)
     if data_dir is not None:
-        seen.data_dir = str(data_dir)
-        _look_at_data(data_dir, seen)
+        facts.data_dir = str(data_dir)
+        _inspect_data(data_dir, facts)
     elif config_file is None:
-        seen.others = sorted(services)
-    findings = down(seen)
-    if seen.data is not None and data_dir is not None:
+        facts.others = sorted(services)
+    findings = check_down(facts)
+    if facts.data is not None and data_dir is not None:
         findings += _disk(data_dir)
-    return [*findings, *_others(settings)]
+    return [*findings, *_probe_members(settings)]
 
 
 def _process(path: str) -> tuple[int, str]:
@@ -193,7 +194,7 @@ def _process(path: str) -> tuple[int, str]:
 
 
 def _unit_environment(node: int, config_file: str, variables: str) -> dict[str, str]:
-    """Return what the unit raftd@.service gives to its node."""
+    """Return the environment that the unit raftd@.service gives to its node."""
     found = {
         "RAFTD_ID": str(node),
         "RAFTD_CONFIG": config_file,
@@ -211,7 +212,7 @@ def _unit_environment(node: int, config_file: str, variables: str) -> dict[str, 
 def _settings(
     file: Path | None, node: int, environ: Mapping[str, str]
 ) -> tuple[list[str], Mapping[str, Any]]:
-    """Have raftd judge its settings: return what is wrong, and the settings if nothing is."""
+    """Have raftd check its settings; return the errors, and the settings if they can be read."""
     arguments = ["--config", str(file)] if file else []
     arguments += ["--id", str(node)] if node else []
 
@@ -234,18 +235,18 @@ def _settings(
     return found or lines[-1:], settings
 
 
-def _look_at_data(folder: Path, seen: Down) -> None:
+def _inspect_data(folder: Path, facts: DownNode) -> None:
     if not folder.is_dir() or not any(folder.iterdir()):
-        seen.data_code = "MISSING"
+        facts.data_code = "MISSING"
         return
     try:
-        seen.data = run_tool("info", {"data_dir": os.path.abspath(folder), "read_only": False})
+        facts.data = run_tool("info", {"data_dir": os.path.abspath(folder), "read_only": False})
     except CtlError as error:
-        seen.data_code, seen.data_text = error.code, error.message
+        facts.data_code, facts.data_text = error.code, error.message
 
 
 def _disk(folder: Path) -> Iterator[Finding]:
-    yield disk_room(shutil.disk_usage(folder).free, 0, f"disk of {folder}")
+    yield disk_space(shutil.disk_usage(folder).free, 0, f"disk of {folder}")
     times: list[float] = []
     sync = getattr(os, "fdatasync", os.fsync)  # macOS has fsync alone.
     end = time.monotonic() + PROBE_SECONDS_MAX
@@ -264,7 +265,7 @@ def _disk(folder: Path) -> Iterator[Finding]:
     yield disk_speed("fsync", times[len(times) // 2], times[int(len(times) * 0.99)])
 
 
-def _others(settings: Mapping[str, Any]) -> Iterator[Finding]:
+def _probe_members(settings: Mapping[str, Any]) -> Iterator[Finding]:
     """Try to connect to the other members that the settings name."""
     own = str(settings.get("node", {}).get("id", ""))
     cluster = settings.get("cluster", {})

@@ -1,8 +1,7 @@
-"""What `raftctl doctor` concludes from what it has gathered. Pure functions: they ask nothing.
+"""The checks of `raftctl doctor`: pure functions from collected facts to findings.
 
-The first finding that is not fine carries the advice to follow first. It must lead out of the state
-that the reader is in, and must never make it worse: above all, no advice starts a new cluster where
-a node has had data.
+The first warning or failure has the advice to follow first. Advice must never make things worse: in
+particular, it must not start a new cluster where a node has had data.
 """
 
 from __future__ import annotations
@@ -52,17 +51,17 @@ def worst(findings: Iterable[Finding]) -> str:
 
 
 @dataclass
-class Seen:
-    """What a running node says."""
+class RunningNode:
+    """The facts collected from a running node."""
 
-    status: StatusReply  # With those of the members that answered.
+    status: StatusReply  # Includes the status of each member that answered.
     settings: Mapping[str, str] = field(default_factory=dict)
     settings_refused: bool = False  # This client may not read the settings.
     files_max: int = 0  # The process's limit on open files; 0: unknown.
     resolved: Mapping[str, str] = field(default_factory=dict)  # Addresses of members' host names.
 
 
-def running(seen: Seen) -> list[Finding]:
+def check_running(facts: RunningNode) -> list[Finding]:
     """Return the findings about a running node and its cluster, health first."""
     checks = (
         _health,
@@ -73,19 +72,19 @@ def running(seen: Seen) -> list[Finding]:
         _addresses,
         _timeouts,
         _disk_speed,
-        _disk_room,
+        _disk_space,
         _files,
         _load,
         _tls,
         _safety,
         _refused,
     )
-    return [finding for check in checks for finding in check(seen)]
+    return [finding for check in checks for finding in check(facts)]
 
 
-def _health(seen: Seen) -> Iterator[Finding]:
-    """Repeat what the node itself says of the cluster's health; see raftd/consensus/health.py."""
-    health = seen.status.health
+def _health(facts: RunningNode) -> Iterator[Finding]:
+    """Report the node's own health verdict; see raftd/consensus/health.py."""
+    health = facts.status.health
     for reason in health.reasons:
         state = WARN if reason.state == "degraded" else FAIL
         check = "lag" if reason.cause == "member_lagging" else reason.cause.replace("_", " ")
@@ -93,12 +92,12 @@ def _health(seen: Seen) -> Iterator[Finding]:
     if not health.reasons:
         count = f"{health.tolerance} failure{'' if health.tolerance == 1 else 's'}"
         yield Finding(
-            "health", OK, f"node {seen.status.leader} leads, the cluster tolerates {count}"
+            "health", OK, f"node {facts.status.leader} leads, the cluster tolerates {count}"
         )
 
 
-def _voters(seen: Seen) -> Iterator[Finding]:
-    count = len(seen.status.config.voters)
+def _voters(facts: RunningNode) -> Iterator[Finding]:
+    count = len(facts.status.config.voters)
     if count == 1:
         yield Finding(
             "voters",
@@ -117,9 +116,9 @@ def _voters(seen: Seen) -> Iterator[Finding]:
         yield Finding("voters", OK, f"{count} voters, an odd number")
 
 
-def _versions(seen: Seen) -> Iterator[Finding]:
+def _versions(facts: RunningNode) -> Iterator[Finding]:
     versions: dict[str, list[int]] = {}
-    for member in seen.status.members:
+    for member in facts.status.members:
         if member.HasField("status"):
             versions.setdefault(member.status.version, []).append(member.id)
     words = ", ".join(f"{format_ids(ids)} run {v}" for v, ids in sorted(versions.items()))
@@ -134,9 +133,9 @@ def _versions(seen: Seen) -> Iterator[Finding]:
         yield Finding("versions", OK, f"all members that answer run {next(iter(versions))}")
 
 
-def _cluster_version(seen: Seen) -> Iterator[Finding]:
-    # A node of an earlier release reports none; a member that it asked may.
-    statuses = (seen.status, *(member.status for member in seen.status.members))
+def _cluster_version(facts: RunningNode) -> Iterator[Finding]:
+    # A node of an earlier release reports no cluster version, but another member may.
+    statuses = (facts.status, *(member.status for member in facts.status.members))
     versions = next((status.versions for status in statuses if status.HasField("versions")), None)
     if versions is not None:
         held = versions.cluster_version < versions.cluster_version_max
@@ -146,8 +145,8 @@ def _cluster_version(seen: Seen) -> Iterator[Finding]:
         )
 
 
-def _clocks(seen: Seen) -> Iterator[Finding]:
-    times = {m.id: m.status.now_ms for m in seen.status.members if m.status.now_ms}
+def _clocks(facts: RunningNode) -> Iterator[Finding]:
+    times = {m.id: m.status.now_ms for m in facts.status.members if m.status.now_ms}
     if len(times) < 2:
         return
     skew = max(times.values()) - min(times.values())
@@ -167,13 +166,13 @@ def _clocks(seen: Seen) -> Iterator[Finding]:
         yield Finding("clocks", OK, f"the members' clocks agree within {format_ms(max(skew, 1))}")
 
 
-def _addresses(seen: Seen) -> Iterator[Finding]:
+def _addresses(facts: RunningNode) -> Iterator[Finding]:
     local: list[str] = []
     remote: list[str] = []
-    for peer in seen.status.peers:
+    for peer in facts.status.peers:
         host = peer.addr.rpartition(":")[0].strip("[]")
         try:
-            loopback = ipaddress.ip_address(seen.resolved.get(host, host)).is_loopback
+            loopback = ipaddress.ip_address(facts.resolved.get(host, host)).is_loopback
         except ValueError:
             continue
         (local if loopback else remote).append(peer.addr)
@@ -186,12 +185,12 @@ def _addresses(seen: Seen) -> Iterator[Finding]:
         )
 
 
-def _timeouts(seen: Seen) -> Iterator[Finding]:
-    if "raft.election_timeout" not in seen.settings:
+def _timeouts(facts: RunningNode) -> Iterator[Finding]:
+    if "raft.election_timeout" not in facts.settings:
         return
-    election = 1000 * DURATION.convert(seen.settings["raft.election_timeout"], None, None)
-    rtt = max((peer.rtt_us / 1000 for peer in seen.status.peers), default=0.0)
-    fsync = seen.status.storage.fsync_p99_ms
+    election = 1000 * DURATION.convert(facts.settings["raft.election_timeout"], None, None)
+    rtt = max((peer.rtt_us / 1000 for peer in facts.status.peers), default=0.0)
+    fsync = facts.status.storage.fsync_p99_ms
     if election < 10 * (rtt + fsync):
         yield Finding(
             "timeouts",
@@ -204,24 +203,24 @@ def _timeouts(seen: Seen) -> Iterator[Finding]:
         yield Finding("timeouts", OK, f"the election timeout of {format_ms(election)} is enough")
 
 
-def _disk_speed(seen: Seen) -> Iterator[Finding]:
-    storage = seen.status.storage
+def _disk_speed(facts: RunningNode) -> Iterator[Finding]:
+    storage = facts.status.storage
     if storage.fsyncs:
         yield disk_speed("fsync", storage.fsync_p50_ms, storage.fsync_p99_ms)
 
 
 def disk_speed(what: str, p50_ms: float, p99_ms: float) -> Finding:
-    """Judge how long the disk takes to make a write durable."""
+    """Check the fsync latency."""
     return Finding(
         "disk speed",
         WARN if p99_ms > FSYNC_WARN_MS else OK,
         f"{what} p50 {format_ms(p50_ms)}, p99 {format_ms(p99_ms)}",
-        "every answer waits for it: use a local SSD, and nothing else on it that writes much",
+        "every write waits for an fsync: use a local SSD that no other busy program writes to",
     )
 
 
-def _disk_room(seen: Seen) -> Iterator[Finding]:
-    storage = seen.status.storage
+def _disk_space(facts: RunningNode) -> Iterator[Finding]:
+    storage = facts.status.storage
     quota = storage.quota_bytes
     text = f"the data takes {format_bytes(storage.bytes)}"
     if quota and storage.bytes > 0.8 * quota:
@@ -232,38 +231,38 @@ def _disk_room(seen: Seen) -> Iterator[Finding]:
             "above it writes are refused: delete keys, keep less history, or raise --quota",
         )
     else:
-        yield disk_room(storage.free_bytes, storage.bytes, text)
+        yield disk_space(storage.free_bytes, storage.bytes, text)
 
 
-def disk_room(free: int, used: int, text: str) -> Finding:
-    """Judge how much of the disk is free."""
+def disk_space(free: int, used: int, text: str) -> Finding:
+    """Check the free space of the disk."""
     return Finding(
         "disk room",
         WARN if free and free < max(1 << 30, used) else OK,
         f"{text}; {format_bytes(free)} free",
-        "writes are refused when little is left, and each snapshot needs as much again as the data:"
-        " free some, or use a larger disk",
+        "writes are refused when little is left, and a snapshot needs as much space as the data: "
+        "free some space, or use a larger disk",
     )
 
 
-def _files(seen: Seen) -> Iterator[Finding]:
-    if seen.files_max:
+def _files(facts: RunningNode) -> Iterator[Finding]:
+    if facts.files_max:
         yield Finding(
             "files",
-            WARN if seen.files_max < FILES_WARN else OK,
-            f"raftd may have {seen.files_max} files and sockets open",
+            WARN if facts.files_max < FILES_WARN else OK,
+            f"raftd may have {facts.files_max} files and sockets open",
             "give it 65536: LimitNOFILE in the unit, or ulimit -n",
         )
 
 
-def _load(seen: Seen) -> Iterator[Finding]:
-    limits = seen.status.limits
+def _load(facts: RunningNode) -> Iterator[Finding]:
+    limits = facts.status.limits
     if limits.pending_max and limits.pending > 0.8 * limits.pending_max:
         yield Finding(
             "load",
             WARN,
             f"{limits.pending} of {limits.pending_max} proposals wait",
-            "above that they are refused (OVERLOADED): send less, or see what is slow above",
+            "above that they are refused (OVERLOADED): reduce the load, or check the disks",
         )
     elif limits.apply_lag > LAG_WARN:
         yield Finding(
@@ -276,14 +275,14 @@ def _load(seen: Seen) -> Iterator[Finding]:
         yield Finding("load", OK, f"{limits.pending} proposals wait")
 
 
-def _tls(seen: Seen) -> Iterator[Finding]:
-    status = seen.status
+def _tls(facts: RunningNode) -> Iterator[Finding]:
+    status = facts.status
     if not status.HasField("tls"):
-        if seen.settings.get("listen.insecure_peers") == "true":
+        if facts.settings.get("listen.insecure_peers") == "true":
             yield Finding(
                 "tls",
                 WARN,
-                "members talk to each other unencrypted",
+                "traffic between members is unencrypted",
                 "make certificates with raftctl tls init and raftctl tls issue",
             )
         return
@@ -305,7 +304,7 @@ def _tls(seen: Seen) -> Iterator[Finding]:
             continue
         left = (until - status.now_ms) // 1000
         when = f"expires in {time_left(left)}" if left > 0 else "has expired"
-        # The node knows the whole life of each file; one of an earlier release does not say.
+        # The node decides by each file's lifetime; an earlier release does not report that.
         due = what in tls.due if status.HasField("versions") else left < TLS_WARN_SECONDS
         yield Finding(
             "tls",
@@ -315,15 +314,15 @@ def _tls(seen: Seen) -> Iterator[Finding]:
         )
 
 
-def _safety(seen: Seen) -> Iterator[Finding]:
-    if seen.settings_refused:
+def _safety(facts: RunningNode) -> Iterator[Finding]:
+    if facts.settings_refused:
         yield Finding(
             "settings",
             WARN,
             "the node's settings were not checked: this client may not read them",
             "use a certificate from raftctl tls issue-client --admin, or the admin socket",
         )
-    if seen.settings.get("storage.fsync") == "unsafe-never":
+    if facts.settings.get("storage.fsync") == "unsafe-never":
         yield Finding(
             "safety",
             FAIL,
@@ -331,12 +330,12 @@ def _safety(seen: Seen) -> Iterator[Finding]:
             "set storage.fsync to always and restart: a power failure would lose data",
         )
     for key, name in (("raft.pre_vote", "PreVote"), ("raft.check_quorum", "CheckQuorum")):
-        if seen.settings.get(key) == "false":
+        if facts.settings.get(key) == "false":
             yield Finding("safety", WARN, f"{name} is off", f"switch {key} on: it costs nothing")
 
 
-def _refused(seen: Seen) -> Iterator[Finding]:
-    for name, number in sorted(seen.status.counters.items()):
+def _refused(facts: RunningNode) -> Iterator[Finding]:
+    for name, number in sorted(facts.status.counters.items()):
         if name.startswith(("refused_connection_", "refused_message_")) and number:
             _, kind, reason = name.split("_", 2)
             yield Finding(
@@ -346,13 +345,13 @@ def _refused(seen: Seen) -> Iterator[Finding]:
                 "something that is not a member connects here, or a member has a wrong address: "
                 "raftctl events",
             )
-    stalls = seen.status.counters.get("stalls", 0)
+    stalls = facts.status.counters.get("stalls", 0)
     if stalls:
         yield Finding(
             "stalls",
             WARN,
             f"the process stalled {stalls} times since its start",
-            "is the machine overloaded, or suspended now and then?",
+            "check whether the machine is overloaded, or was suspended",
         )
 
 
@@ -360,14 +359,14 @@ def _refused(seen: Seen) -> Iterator[Finding]:
 
 
 @dataclass
-class Down:
-    """What can be learned on its host about a node that does not answer."""
+class DownNode:
+    """The facts collected on the host of a node that does not answer."""
 
     # Why raftctl got no answer.
     code: str = "CONNECT"
     text: str = ""
     start: str = ""  # The command that starts it; empty: not known.
-    settings: Sequence[str] = ()  # What is wrong with its settings.
+    settings: Sequence[str] = ()  # The errors in its settings.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
     data_dir: str = ""  # Where its data should be; empty: not known.
     # Why the data could not be read.
@@ -376,36 +375,34 @@ class Down:
     # The process that has its socket and does not answer, and its state as in ps.
     pid: int = 0
     process: str = ""
-    stopped: Mapping[str, Any] | None = None  # What raftd noted beside its socket when it stopped.
+    stopped: Mapping[str, Any] | None = None  # The note that raftd left when it stopped.
     others: Sequence[str] = ()  # Data directories of nodes on this host, if none was named.
 
 
-def down(seen: Down) -> list[Finding]:
+def check_down(facts: DownNode) -> list[Finding]:
     """Return the findings about a node that does not answer; the first one says what to do."""
-    start = seen.start or "start raftd as it was started before, with the same --data-dir"
-    text, advice = seen.text, start
-    if seen.code == "PERMISSION":
+    start = facts.start or "start raftd as it was started before, with the same --data-dir"
+    text, advice = facts.text, start
+    if facts.code == "PERMISSION":
         advice = (
             "run raftctl as root, as the user that raftd runs as, or as a member of --admin-group"
         )
-    elif seen.pid:
-        text = f"process {seen.pid} does not answer"
-        if seen.process in "Tt":
-            text, advice = f"{text}: it was stopped", f"kill -CONT {seen.pid}"
-        elif seen.process == "D":
+    elif facts.pid:
+        text = f"process {facts.pid} does not answer"
+        if facts.process in "Tt":
+            text, advice = f"{text}: it was stopped", f"kill -CONT {facts.pid}"
+        elif facts.process == "D":
             text, advice = f"{text}: it waits for its disk", "see the kernel's log: dmesg"
         else:
-            advice = (
-                "see its log, and whether this host is overloaded; if it does not end, restart it"
-            )
-    elif causes := list(_causes(seen, start)):
+            advice = "check its log, and whether this host is overloaded; if this lasts, restart it"
+    elif causes := list(_causes(facts, start)):
         return [*causes, Finding("raftd", FAIL, text, "see above")]
-    elif seen.data is not None:
+    elif facts.data is not None:
         text = f"{text.rstrip('.')}. Nothing keeps it from starting"
-    elif seen.stopped is None and seen.others:
-        text += f" There is data of nodes in {', '.join(seen.others)}"
+    elif facts.stopped is None and facts.others:
+        text += f" There is data of nodes in {', '.join(facts.others)}"
         advice = "name the node that you mean: raftctl doctor --id N"
-    elif seen.stopped is None:
+    elif facts.stopped is None:
         advice = (
             "if a node has run on this host: raftctl doctor --config FILE, or --data-dir DIR. "
             "To try raftd: raftctl demo. To set up a new cluster: raftd(8), EXAMPLES"
@@ -413,20 +410,20 @@ def down(seen: Down) -> list[Finding]:
     return [Finding("raftd", FAIL, text, advice)]
 
 
-def _causes(seen: Down, start: str) -> Iterator[Finding]:
-    """Yield what keeps the node from running, in the order in which it is to be mended."""
-    for problem in seen.settings:
+def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
+    """Yield the problems that keep the node from running, in the order in which to fix them."""
+    for problem in facts.settings:
         yield Finding("settings", FAIL, problem, f"correct that, then {start}")
-    if seen.data_code == "LOCKED":
+    if facts.data_code == "LOCKED":
         yield Finding(
             "data",
             FAIL,
-            seen.data_text,
-            "it does run: wait some seconds until it has made its socket again, or name the socket "
-            "with --socket PATH",
+            facts.data_text,
+            "raftd is running: wait a few seconds until it recreates its socket, or name the "
+            "socket with --socket PATH",
         )
         return
-    stopped = seen.stopped
+    stopped = facts.stopped
     if stopped is not None and stopped["status"]:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(stopped["time_ms"] / 1000))
         yield Finding(
@@ -436,22 +433,22 @@ def _causes(seen: Down, start: str) -> Iterator[Finding]:
             stopped["advice"] or f"correct that; then {start}",
         )
         return
-    if seen.data_code == "MISSING":
+    if facts.data_code == "MISSING":
         yield Finding(
             "data",
             FAIL,
-            f"there is no data in {seen.data_dir}",
+            f"there is no data in {facts.data_dir}",
             "if the node has run before: mount its disk, or name the right --data-dir; if the data "
-            "is lost, replace the member, on another one: raftctl member replace ID NEW=HOST:PORT. "
+            "is lost, run this on another member: raftctl member replace ID NEW=HOST:PORT. "
             f"Only if it has never run: {start}",
         )
-    elif seen.data_code == "CORRUPT":
+    elif facts.data_code == "CORRUPT":
         yield Finding(
             "data",
             FAIL,
-            seen.data_text,
-            "keep the directory, and replace the member, on another one: raftctl member replace ID "
+            facts.data_text,
+            "keep the directory, and run this on another member: raftctl member replace ID "
             "NEW=HOST:PORT; if no majority is left, see raftctl-recover(1)",
         )
-    elif seen.data_code:
-        yield Finding("data", FAIL, seen.data_text, f"correct that, then {start}")
+    elif facts.data_code:
+        yield Finding("data", FAIL, facts.data_text, f"correct that, then {start}")

@@ -1,4 +1,4 @@
-"""The cluster version in words, for ``raftctl status`` and ``raftctl doctor``."""
+"""Describes the cluster version, for ``raftctl status`` and ``raftctl doctor``."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def cluster_version_advice(versions: VersionStatus) -> str:
         return "upgrade the other members one at a time, each after `raftctl wait healthy`"
     if holding:
         return (
-            "when you no longer need to go back to the earlier release, take "
+            "when you no longer need to go back to the earlier release, remove "
             "--max-cluster-version from every member"
         )
     return "it is raised as soon as the cluster has a leader"

@@ -1,4 +1,4 @@
-"""``raftctl events`` and ``metrics``: what a node tells of its work."""
+"""``raftctl events`` and ``metrics``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def events(
     """
     timeout = None if follow else 5.0
     if follow:
-        session.out.end_with_its_reader()
+        session.out.exit_when_reader_closes()
     for reply in session.stream(admin.events(since=since, follow=follow), timeout=timeout):
         for event in reply.events:
             if not kinds or event.kind in kinds:

@@ -36,8 +36,8 @@ kv = Group(
 
 _consistency = option(
     "--consistency",
-    "stale: read the node's own state, which may be old; the answer says how old. lease is the "
-    "same as linearizable: raftd --read-mode decides.",
+    "stale reads the node's own state, and prints its maximum age. lease is the same as "
+    "linearizable: raftd --read-mode decides whether read leases are used.",
     click.Choice(["linearizable", "lease", "stale"]),
     default="linearizable",
 )
@@ -47,14 +47,14 @@ _max_stale = option(
     DURATION,
 )
 _key_option = option(
-    "--idempotency-key, --key KEY",
-    "A command that is repeated with KEY is applied once.",
+    "--idempotency-key, --key TEXT",
+    "A write that is repeated with the same idempotency key is applied once.",
     default="",
 )
 _fenced = option(
-    "--fenced", "In the command of raftctl lock: write only if the lock is still held; else exit 4."
+    "--fenced", "Under raftctl lock or elect: write only if the lock is still held, else exit 4."
 )
-_at_revision = option("--rev N", "As of this revision, if the history still has it.", FROM_ONE)
+_at_revision = option("--rev N", "Read at this revision, if the history still has it.", FROM_ONE)
 
 
 @command("put", kv)
@@ -106,7 +106,7 @@ def delete(
     """Delete KEY, a range or a prefix, and print how many keys were deleted.
 
     Up to 10,000 keys are deleted at once, in one revision. More are deleted in batches; if the
-    command fails on the way, repeat it.
+    command fails midway, repeat it.
     """
     if prefix and range_end:
         raise click.UsageError("give either --prefix or --to")
@@ -141,7 +141,7 @@ def cas(
     value: bytes | None = argument("[VALUE|-]", BYTES),
     expect: bytes | None = option("--expect VALUE", "Only if this is the current value.", BYTES),
     rev: int | None = option(
-        "--rev", "Only if the key was last changed at this revision.", FROM_ONE
+        "--rev N", "Only if the key was last changed at this revision.", FROM_ONE
     ),
     absent: bool = option("--absent", "Only if the key does not exist."),
     present: bool = option("--present", "Only if the key exists."),
@@ -182,19 +182,20 @@ def txn(
     session: Session,
     conditions: tuple[str, ...] = option(
         "--if CONDITION",
-        "version, create, mod, lease or value; a key; =, !=, < or >; and what to compare with.",
+        "'FIELD KEY OP OPERAND'. FIELD is version, create, mod, lease or value; OP is =, !=, < or "
+        ">. May be repeated.",
         multiple=True,
     ),
     success: tuple[str, ...] = option(
-        "--then STEP", "If all conditions hold; may be given several times.", multiple=True
+        "--then STEP", "A step to run if all conditions hold. May be repeated.", multiple=True
     ),
     failure: tuple[str, ...] = option(
-        "--else STEP", "If one does not hold; may be given several times.", multiple=True
+        "--else STEP", "A step to run if a condition fails. May be repeated.", multiple=True
     ),
     fenced: bool = _fenced,
     idempotency: str = _key_option,
 ) -> None:
-    """Carry out several steps at once, depending on the state; print what they found.
+    """Run a transaction: check conditions, then run one of two lists of steps atomically.
 
     A STEP is "put KEY VALUE [LEASE]", "del KEY" or "get KEY". All changes have one revision. A key
     that does not exist has version 0:
@@ -247,7 +248,7 @@ def range_(
 ) -> None:
     """List the keys that start with PREFIX, in order; without PREFIX all keys.
 
-    Many keys are read in pages, each at its own moment; with --rev all are of one revision.
+    A large range is read in pages, which may be of different revisions unless --rev is given.
     """
     out = session.out
     _check_end(session, prefix, range_end)
@@ -271,7 +272,7 @@ def range_(
                     rev=rev or 0,
                 )
                 page, facts = _query(session, query, consistency, max_stale, rev)
-                # That of the first page: a watch from the next one on misses no later change.
+                # Keep the first page's revision: a watch from the next one misses no change.
                 data.update({"revision": data.get("revision", rev or page.revision), **facts})
                 yield page
                 done += page.count if count_only else len(page.kvs)
@@ -304,14 +305,14 @@ def watch(
     session: Session,
     key: bytes = argument("[KEY]", BYTES, default=b""),
     prefix: bool = option("--prefix", "Watch every key that starts with KEY."),
-    rev: int | None = option("--rev", "Start at this revision.", FROM_ONE),
+    rev: int | None = option("--rev N", "Start at this revision.", FROM_ONE),
 ) -> None:
     """Follow changes of KEY, or of all keys, until Ctrl-C.
 
-    Continues after the last change when the node is started again, or through another node.
+    If the connection ends, the watch resumes after the last change, through any member.
     """
     out = session.out
-    out.end_with_its_reader()
+    out.exit_when_reader_closes()
     with session.client() as client:
         for event in client.kv.watch(key, prefix=prefix or not key, start_revision=rev or 0):
             pair = event.kv
@@ -324,9 +325,10 @@ def watch(
 
 @command("compact", kv)
 def compact(session: Session, revision: int = argument("REVISION", FROM_ONE)) -> None:
-    """Forget the changes before REVISION, which watches could still start from.
+    """Delete the history before REVISION; watches and reads cannot go back beyond it.
 
-    The store does this by itself, see --history-entries of raftd(8). Keys and values stay.
+    Current keys and values stay. The store also does this by itself; see --history-entries in
+    raftd(8).
     """
     result, data = _apply(session, wire.compact(revision), admin.new_key())
     _done(session, data, result)
@@ -359,7 +361,7 @@ def _previous(result: kv_pb2.KvResult) -> list[str]:
 
 
 def _pairs(result: kv_pb2.KvResult) -> dict[str, Any]:
-    """Return the fields that put and del share with cas, which alone has a ``current``."""
+    """Return the JSON fields that put and del share with cas; only cas sets ``current``."""
     return {"prev": next(map(to_dict, result.prev), None), "current": None}
 
 
@@ -421,14 +423,14 @@ def _query(
 
 
 def command_text(data: bytes) -> str:
-    """Return a command of the store as text, such as ``put greeting hello``; else nothing."""
+    """Return a kv command as text, such as ``put greeting hello``; "" for other data."""
     from google.protobuf.message import DecodeError
 
     try:
         command = kv_pb2.KvCommand.FromString(data)
     except DecodeError:
         return ""
-    # Other data may parse by chance, but is not what a command would be encoded as.
+    # Other data may parse by chance, but then does not encode to the same bytes.
     known = command.WhichOneof("command") and command.SerializeToString() == data
     return _text(command) if known else ""
 

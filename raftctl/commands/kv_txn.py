@@ -34,7 +34,7 @@ _ETCD_CONDITION: Final = re.compile(rf"\s*(\w+)\(({_QUOTED})\)\s*(==?|!=|<|>)(.*
 
 
 class TxnParser:
-    """Makes a transaction from text; ``warn`` is told of words that lose characters."""
+    """Builds a transaction from text; ``warn`` is called for words that may be misread."""
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
@@ -65,7 +65,7 @@ class TxnParser:
         for line in conditions:
             if line.split()[0].lower() in ("put", "del", "delete", "get"):
                 raise click.UsageError(
-                    f"{line!r} is a step, and stands among the conditions: put an empty line "
+                    f"{line!r} is a step, but is among the conditions: put an empty line "
                     "before the steps, also if there is no condition"
                 )
         if failure and not conditions:

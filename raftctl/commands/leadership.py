@@ -33,7 +33,7 @@ def campaign(session: Session) -> None:
 def transfer_leader(session: Session, target: int | None = argument("[ID]", NODE_ID)) -> None:
     """Transfer leadership to voter ID, by default the active one with the longest log.
 
-    Any node accepts the command. It returns when the new leader is in office.
+    Any node accepts the command. It returns when the new leader has been elected.
     """
     _transfer(session, target or 0)
 

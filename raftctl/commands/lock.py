@@ -1,4 +1,4 @@
-"""``raftctl lock``, ``elect`` and ``lease``: what ends with the client that holds it."""
+"""``raftctl lock``, ``elect`` and ``lease``."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _ttl = option(
     DURATION,
     default="10s",
 )
-_wait = option("--wait TIME", "Give up if the lock is not free by then.", DURATION)
+_wait = option("--wait TIME", "Exit with 7 if the lock is not free by then.", DURATION)
 _grace = option(
     "--grace TIME",
     "Time between SIGTERM and SIGKILL, at most half of --ttl. If given, it also applies after a "
@@ -53,14 +53,14 @@ def lock(
 ) -> int:
     """Run COMMAND while holding the lock NAME; exit with its status.
 
-    Clients get the lock in the order in which they ask. Signals to raftctl are passed on to
+    Clients get the lock in the order in which they ask. Signals to raftctl are forwarded to
     COMMAND. The lock is released only after COMMAND and all processes that it has started have
     ended: those that it leaves behind get SIGTERM, and SIGKILL after the grace period. All of them
     are stopped in the same way, before the lease ends, if it cannot be renewed or if raftctl is
     killed or suspended.
 
-    The environment of COMMAND has RAFTCTL_LOCK_KEY, the holder's key, and RAFTCTL_TOKEN, a number
-    that rises from holder to holder: a resource that refuses lower numbers than it has seen is safe
+    COMMAND gets the holder's key in RAFTCTL_LOCK_KEY, and the fencing token in RAFTCTL_TOKEN. The
+    token rises with each holder, so a resource that refuses lower tokens than it has seen is safe
     from late writes.
     """
     return _run(session, name, "", argv, ttl, wait, grace)
@@ -72,7 +72,7 @@ def elect(
     name: str = argument("NAME"),
     argv: tuple[str, ...] = argument("[-- COMMAND]", click.UNPROCESSED, nargs=-1),
     value: str | None = option(
-        "--value TEXT", "What others see of this candidate.  [default: the host name]"
+        "--value TEXT", "The value that identifies this candidate.  [default: the host name]"
     ),
     ttl: float = _ttl,
     wait: float | None = _wait,
@@ -80,7 +80,7 @@ def elect(
 ) -> int | None:
     """Run COMMAND while this candidate leads the election NAME; without COMMAND, print who leads.
 
-    See raftctl lock; an election is a lock whose holder is known by a value.
+    An election is a lock whose holder publishes a value; see `raftctl lock`.
     """
     if argv:
         value = socket.gethostname() if value is None else value
@@ -116,7 +116,7 @@ def _run(
         raise click.UsageError("name the command to run: raftctl lock NAME -- COMMAND")
     job = guarded.GuardedCommand(guarded.Timing.of(seconds, grace), stop_on_term=grace is not None)
     try:
-        with job.taking_signals(), session.client() as client:
+        with job.handling_signals(), session.client() as client:
             held = client.lock(name, value, ttl=seconds, timeout=wait, on_lost=job.lock_lost)
             held.renewals = guarded.RENEWALS
             with held:
@@ -135,7 +135,7 @@ def _run(
                 if job.expired:
                     raise LockLost(name)
     except guarded.Interrupted as interrupted:
-        # The place in the queue is given up. Now end as the signal would have ended raftctl.
+        # The claim has been withdrawn. Now let the signal end raftctl.
         signal.raise_signal(interrupted.number)
         return 128 + interrupted.number
     except TimeoutError as error:
@@ -154,7 +154,7 @@ def _whole_seconds(ttl: float) -> int:
 
 lease = Group(
     "lease",
-    """Use leases: keys that are put with a lease are deleted when it is no longer renewed.
+    """Use leases. A key that is put with a lease is deleted when the lease expires.
 
     `lease grant` prints the ID for `raftctl kv put KEY VALUE --lease ID`.
     """,
@@ -163,7 +163,7 @@ lease = Group(
 
 @command("grant", lease)
 def grant(session: Session, ttl: float = argument("TTL", DURATION)) -> None:
-    """Make a lease that ends TTL after it was last renewed, and print its id.
+    """Create a lease that expires TTL after its last renewal, and print its id.
 
     TTL is a time such as 30s or 5m, rounded up to whole seconds.
     """
@@ -189,7 +189,7 @@ def keep_alive(
     lease_id: int = argument("ID", FROM_ONE),
     once: bool = option("--once", "Renew it once."),
 ) -> None:
-    """Renew a lease, three times within its time, until Ctrl-C or until it has ended."""
+    """Renew a lease three times per TTL, until Ctrl-C or until the lease ends."""
     left = 0.0
     with session.client() as client:
         while True:
@@ -212,7 +212,7 @@ def keep_alive(
 
 @command("list", lease)
 def list_(session: Session) -> None:
-    """List the leases, the time that they have left, and their first keys."""
+    """List the leases with their remaining time and their first keys."""
     out = session.out
     with session.client() as client, Count(out, "leases", printing=out.format != "json") as count:
         leases = _leases(client, count)
@@ -247,7 +247,7 @@ def _leases(client: Client, count: Count) -> Iterator[dict[str, Any]]:
         for each in page.leases:
             after, done = each.id, done + 1
             count.update(done)
-            # Without an answer, it has ended since the page was read.
+            # The answer is empty if the lease has ended since the page was read.
             for found in client.call(read(wire.leases(each.id))).leases:
                 times_ms = {"ttl_ms": each.ttl * 1000, "left_ms": left[each.id]}
                 yield {"id": each.id, **times_ms, "keys": [printable(key) for key in found.keys]}

@@ -1,4 +1,4 @@
-"""``raftctl log``, ``compact`` and ``verify``: the replicated log, and what it has made."""
+"""``raftctl log``, ``compact`` and ``verify``."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ log = Group(
 def _range(text: str) -> tuple[int, int]:
     """Return ``FROM..TO`` (both included), ``FROM..``, ``..TO`` or one index as a half-open range.
 
-    0 as its end is the end of the log.
+    An end of 0 means the end of the log.
     """
     found = re.fullmatch(r"([0-9]{0,16})(?:\s*(\.\.)\s*([0-9]{0,16}))?", text.strip())
     if not found or not (found[1] or found[3]):
@@ -131,7 +131,7 @@ def tail(
         return
     out = session.out
     _check_decode(out, decode)
-    out.end_with_its_reader()
+    out.exit_when_reader_closes()
     with session.client() as client:
         # Continues after the last entry when the node restarts, or through another socket.
         for entry in client.log_read(first, last=count, types=types, follow=True, applied=True):
@@ -275,27 +275,27 @@ def compact(
 def verify(session: Session) -> None:
     """Compare a hash of everything that each member has applied, including the results.
 
-    The command appends an entry at which the hashes are taken. Exit code 9: a member differs and
-    must be replaced. 7: a member did not answer.
+    The command appends an entry, and each member reports its hash at that entry. Exit code 9: a
+    member differs and must be replaced. 7: a member did not answer.
     """
     reply = session.call(admin.verify(), timeout=30.0)
-    odd = [row.id for row in reply.rows if row.hash and not row.agrees]
-    silent = [row for row in reply.rows if not row.hash]
-    if odd:
+    differing = [row.id for row in reply.rows if row.hash and not row.agrees]
+    unanswered = [row for row in reply.rows if not row.hash]
+    if differing:
         raise _failed(
             reply,
             Code.CORRUPT,
-            f"the state of node {format_ids(odd)} differs from that of the other members at entry"
-            f" {reply.index}.",
-            f"stop it and replace it: raftctl member replace {odd[0]} NEW=HOST:PORT; keep its data"
-            " for analysis",
+            f"the state of node {format_ids(differing)} differs from that of the other members at"
+            f" entry {reply.index}.",
+            f"stop it and replace it: raftctl member replace {differing[0]} NEW=HOST:PORT; keep"
+            " its data for analysis",
         )
-    if silent:
-        whose = "; ".join(f"node {row.id}: {row.error.message}" for row in silent)
+    if unanswered:
+        reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)
         raise _failed(
             reply,
             "CHECK_FAILED",
-            f"not all members could be compared: {whose}.",
+            f"not all members could be compared: {reasons}.",
             "the others agree; repeat the command when all members answer",
         )
     out = session.out

@@ -28,28 +28,31 @@ if TYPE_CHECKING:
     )
 
 CHANGE_TIMEOUT: Final = 60.0
-"""Seconds to wait for a change when --timeout does not say otherwise: new members catch up."""
+"""The default timeout of a change, in seconds; long, because new members must catch up."""
 
 POLL: Final = 0.25
-"""Seconds between two looks at what a change waits for."""
+"""Seconds between two polls of a change's progress."""
 
 member = Group(
     "member",
     """Show and change the members of the cluster.
 
-    voters decide and may lead; learners only follow. The cluster carries a change out by itself:
-    new voters catch up as learners first, and it continues if its leader or this command ends.
-    A change of several members goes through a joint state, in which both the old and the new
-    majority must agree: begin enters it, finalize or abort ends it. change does it all.
+    Voters count in majorities and may lead; learners only receive the log. New voters catch up as
+    learners first. The cluster carries a change out by itself, and continues it if the leader
+    fails or this command is interrupted.
+
+    A change of several members passes through a joint configuration, in which both the old and the
+    new majority must agree. `begin` enters it, and `finalize` or `abort` leaves it. `change` does
+    all steps in one command.
     """,
 )
 _ONE = "One member"
-_ALL = "The whole cluster at once"
+_ALL = "Several members at once"
 
 
-@command("list", member, "Seeing")
+@command("list", member, "Inspecting")
 def list_(session: Session) -> None:
-    """Show the members, with what the node knows of each."""
+    """List the members with their address, role, reachability and version."""
     reply = session.call(admin.member_list())
     session.out.result(reply, lambda: _print_members(session.out, reply), rows="members")
 
@@ -72,12 +75,12 @@ def _print_members(out: Output, reply: MemberListReply) -> None:
     out.table(["ID", "ADDR", "ROLE", "LEADER", "REACHABLE", "VERSION", "ERROR"], rows)
 
 
-@command("status", member, "Seeing")
+@command("status", member, "Inspecting")
 def status(session: Session) -> None:
-    """Show where a change stands: phase, since when, each majority, and missing members.
+    """Show the phase of a membership change, its majorities, and missing members.
 
-    phase is stable, preparing (new voters catch up), entering (Begin is not applied yet), joint,
-    leaving (Finalize is not applied yet) or aborting (Rollback is not applied yet).
+    The phase is stable, preparing (new voters catch up), entering (Begin is not applied yet),
+    joint, leaving (Finalize is not applied yet) or aborting (Rollback is not applied yet).
     """
     reply = session.call(admin.member_status())
     session.out.result(reply, lambda: _print_status(session.out, reply))
@@ -121,33 +124,33 @@ def _print_status(out: Output, reply: MemberStatusReply) -> None:
 _MEMBER = {"member": argument("ID", NODE_ID)}
 _NEW = _MEMBER | {"addr": argument("[HOST:PORT]", ADDRESS)}
 _TARGET = {
-    "voters": option("--voters IDS", "All voters of the new cluster.", NODE_IDS, required=True),
+    "voters": option("--voters IDS", "All voters after the change.", NODE_IDS, required=True),
     "learners": option(
         "--learners IDS",
-        "All learners of the new cluster, or 'none'; others leave. Without it the learners stay.",
+        "All learners after the change, or 'none'. Without this option, the learners stay.",
         NODE_IDS,
     ),
     "addrs": option(
         "--addr ID=HOST:PORT,...",
-        "Where new nodes listen; not needed for those that have announced themselves.",
+        "Addresses of new nodes; not needed for those that have announced themselves.",
         ADDRESSES,
         default={},
     ),
     "successor": option(
         "--successor ID",
-        "The next leader if the leader leaves; otherwise the voter with the longest log.",
+        "The next leader if the leader leaves.  [default: the voter with the longest log]",
         NODE_ID,
     ),
 }
 _EXPECT = {
     "expect_config": option(
         "--expect-config INDEX",
-        "Refuse unless the configuration is the one that was made at this index.",
+        "Refuse unless the current configuration has this index, which member list shows.",
         FROM_ONE,
     )
 }
-_DRY_RUN = {"dry_run": option("--dry-run", "Check and show, but change nothing.")}
-_UNSAFE = {"unsafe": option("--unsafe", "Even if new voters do not answer or have not caught up.")}
+_DRY_RUN = {"dry_run": option("--dry-run", "Check and show the change, but do not make it.")}
+_UNSAFE = {"unsafe": option("--unsafe", "Proceed even if new voters are unreachable or lagging.")}
 _GUARDED = _EXPECT | _DRY_RUN | _UNSAFE
 
 
@@ -156,56 +159,55 @@ def add(
     session: Session,
     voter: bool = option("--voter", "Make it a voter at once, before it has caught up."),
     no_wait: bool = option("--no-wait", "Do not wait until it is a voter."),
-    **what: Any,
+    **fields: Any,
 ) -> None:
     """Add a node to the cluster.
 
-    It joins as a learner, which costs the cluster nothing, and becomes a voter by itself when it
-    has caught up. HOST:PORT is not needed for a node that runs with --join and has announced
-    itself. Prints the command that starts the new node. To correct a wrong address, repeat the
-    command with the right one.
+    It joins as a learner, and is promoted to a voter when it has caught up. HOST:PORT is not needed
+    for a node that runs with --join and has announced itself. Prints the command that starts the
+    new node. To correct a wrong address, repeat the command with the right one.
     """
-    id_ = what["member"]
+    id_ = fields["member"]
     if voter:
-        if not what["dry_run"]:
+        if not fields["dry_run"]:
             session.confirm(f"Count node {id_} in the majority at once, before it has caught up?")
-        what["unsafe"] = True
+        fields["unsafe"] = True
     kind: MemberKind = "add_voter" if voter else "add"
     role = "learner to be promoted" if no_wait and not voter else "voter"
-    _carry_out(session, kind, f"ADDED {id_} as a {role}", new=id_, wait=not no_wait, **what)
+    _run_change(session, kind, f"ADDED {id_} as a {role}", new=id_, wait=not no_wait, **fields)
 
 
 @command("add-learner", member, _ONE, **_NEW, **_EXPECT, **_DRY_RUN)
-def add_learner(session: Session, /, **what: Any) -> None:
-    """Add a node that follows the log but is no part of any majority."""
-    id_ = what["member"]
-    _carry_out(session, "add_learner", f"ADDED {id_} as a learner", new=id_, **what)
+def add_learner(session: Session, /, **fields: Any) -> None:
+    """Add a node that receives the log but does not vote."""
+    id_ = fields["member"]
+    _run_change(session, "add_learner", f"ADDED {id_} as a learner", new=id_, **fields)
 
 
 @command("promote", member, _ONE, **_MEMBER, **_EXPECT, **_DRY_RUN)
 def promote(
     session: Session,
     wait: bool = option("--wait", "First wait until it has caught up."),
-    **what: Any,
+    **fields: Any,
 ) -> None:
-    """Make a learner a voter; refused while it is too far behind."""
-    _carry_out(session, "promote", f"PROMOTED {what['member']}", wait=wait, **what)
+    """Make a learner a voter; refused while it lags."""
+    _run_change(session, "promote", f"PROMOTED {fields['member']}", wait=wait, **fields)
 
 
 @command("demote", member, _ONE, **_MEMBER, **_GUARDED)
-def demote(session: Session, /, **what: Any) -> None:
+def demote(session: Session, /, **fields: Any) -> None:
     """Make a voter a learner."""
-    _carry_out(session, "demote", f"DEMOTED {what['member']}", **what)
+    _run_change(session, "demote", f"DEMOTED {fields['member']}", **fields)
 
 
 @command("remove", member, _ONE, **_MEMBER, **_GUARDED)
-def remove(session: Session, /, **what: Any) -> None:
+def remove(session: Session, /, **fields: Any) -> None:
     """Remove a member from the cluster; its id cannot be used again.
 
-    To put another node in its place, use `raftctl member replace`: then the cluster is never
-    smaller in between.
+    To put another node in its place, use `raftctl member replace`: then the cluster never has fewer
+    voters.
     """
-    _carry_out(session, "remove", f"REMOVED {what['member']}", **what)
+    _run_change(session, "remove", f"REMOVED {fields['member']}", **fields)
 
 
 @command("replace", member, _ONE, **_DRY_RUN, **_UNSAFE)
@@ -213,17 +215,17 @@ def replace(
     session: Session,
     old: int = argument("OLD", NODE_ID),
     new: str = argument("NEW[=HOST:PORT]"),
-    **what: Any,
+    **fields: Any,
 ) -> None:
-    """Put a new node, which runs already, in the place of a member.
+    """Replace a member by a new node, which must already be running.
 
     The new node joins as a learner and catches up, then one joint change puts it in the place of
     the old one, which may be dead.
     """
     id_text, _, address = new.partition("=")
     id_ = NODE_ID(id_text)
-    what |= {"member": old, "new_member": id_, "addr": ADDRESS(address) if address else ""}
-    _carry_out(session, "replace", f"REPLACED {old} by {id_}", **what)
+    fields |= {"member": old, "new_member": id_, "addr": ADDRESS(address) if address else ""}
+    _run_change(session, "replace", f"REPLACED {old} by {id_}", **fields)
 
 
 @command("set-addr", member, _ONE)
@@ -231,21 +233,22 @@ def set_addr(
     session: Session,
     id_: int = argument("ID", NODE_ID),
     address: str = argument("HOST:PORT", ADDRESS),
-    unsafe: bool = option("--unsafe", "Even if the member does not answer there."),
+    unsafe: bool = option("--unsafe", "Proceed even if the member does not answer there."),
 ) -> None:
-    """Tell the cluster where a member listens now; the address is replicated."""
-    reply = _ask(session, "set_addr", member=id_, addr=address, unsafe=unsafe)
+    """Change the peer address of a member, on all members."""
+    reply = _request(session, "set_addr", member=id_, addr=address, unsafe=unsafe)
     session.out.result(reply, f"node {id_} is at {address}")
 
 
 @command("change", member, _ALL, **_TARGET, **_GUARDED)
-def change(session: Session, /, **what: Any) -> None:
-    """Change to a new cluster, from start to end.
+def change(session: Session, /, **fields: Any) -> None:
+    """Change to new voters and learners; the same as begin and finalize.
 
-    New voters first join as learners and catch up, then one joint change puts the new cluster in
-    place of the old one. On a terminal it asks before members leave; in a script it warns.
+    New voters first join as learners and catch up, then one joint change replaces the old
+    configuration. Members that are in neither list leave the cluster. On a terminal it asks before
+    members leave; in a script it warns.
     """
-    _carry_out(session, "change", "DONE", **what)
+    _run_change(session, "change", "DONE", **fields)
 
 
 @command(
@@ -253,31 +256,33 @@ def change(session: Session, /, **what: Any) -> None:
     member,
     _ALL,
     **_TARGET,
-    auto_finalize=option("--auto-finalize", "Leave the joint state as soon as possible."),
+    auto_finalize=option("--auto-finalize", "Finalize the change as soon as possible."),
     **_GUARDED,
 )
-def begin(session: Session, /, **what: Any) -> None:
-    """Enter the joint state towards a new cluster, and stay in it.
+def begin(session: Session, /, **fields: Any) -> None:
+    """Enter a joint configuration of the old and the new members, and stay in it.
 
     New voters first join as learners and catch up. While joint, the old and the new majority must
     both agree to everything. End it with `raftctl member finalize`, or go back with `raftctl member
     abort`.
     """
     advice = "run: raftctl member finalize (or: raftctl member abort)"
-    _carry_out(session, "begin", "JOINT", advice="" if what["auto_finalize"] else advice, **what)
+    _run_change(
+        session, "begin", "JOINT", advice="" if fields["auto_finalize"] else advice, **fields
+    )
 
 
 @command("finalize", member, _ALL, **_DRY_RUN, **_UNSAFE)
 def finalize(
     session: Session,
-    wait: bool = option("--wait", "First wait until a majority of the new voters follows."),
-    **what: Any,
+    wait: bool = option("--wait", "First wait until a majority of the new voters has caught up."),
+    **fields: Any,
 ) -> None:
-    """Leave the joint state: from now on the new cluster decides alone.
+    """Leave the joint configuration for the new one.
 
-    There is no way back from here, so it is refused while the new majority cannot be reached.
+    This cannot be undone, so it is refused while the new majority cannot be reached.
     """
-    _carry_out(session, "finalize", "FINALIZED", wait=wait, **what)
+    _run_change(session, "finalize", "FINALIZED", wait=wait, **fields)
 
 
 @command("abort", member, _ALL)
@@ -289,21 +294,22 @@ def abort(
     ),
     dry_run: bool = _DRY_RUN["dry_run"],
 ) -> None:
-    """Give up a change: go back to the cluster as it was before.
+    """Roll a change back to the previous configuration.
 
-    The old majority is enough, even if the new one is dead. Works as long as the change is not
-    finalized. If there is no leader and none is elected, the old voters campaign for it, one after
-    the other; with --campaign this node begins at once. Learners that joined for the change stay.
+    This works until the change is finalized. It needs only a majority of the old voters, so the new
+    ones may be dead. If no leader can be elected, the old voters campaign in turn under the old
+    majority alone; with --campaign this node begins at once. Learners that joined for the change
+    stay.
     """
     if not dry_run:
-        session.confirm("Go back to the cluster as it was before the change?")
-    _show(session, _ask(session, "abort", campaign=campaign, dry_run=dry_run), "ABORTED")
+        session.confirm("Roll back to the configuration before the change?")
+    _show(session, _request(session, "abort", campaign=campaign, dry_run=dry_run), "ABORTED")
 
 
-# --- asking, waiting, showing -------------------------------------------------------------------
+# --- requests and their output ------------------------------------------------------------------
 
 
-def _carry_out(
+def _run_change(
     session: Session,
     kind: MemberKind,
     headline: str,
@@ -311,15 +317,16 @@ def _carry_out(
     advice: str = "",
     new: int = 0,
     dry_run: bool = False,
-    **what: Any,
+    **fields: Any,
 ) -> None:
-    """Have the cluster changed: look at what it would do, ask, and wait for it.
+    """Preview a change, ask for confirmation, request it, and wait for it.
 
-    ``headline`` says in the past tense what was done. ``new`` may have to be started.
+    ``headline`` begins the line that reports success. ``new`` is the id of a node that may not be
+    running yet; its start command is printed.
     """
     # An option that was not given is not part of the request.
-    what = {name: value for name, value in what.items() if value is not None}
-    preview = _ask(session, kind, dry_run=True, **what)
+    fields = {name: value for name, value in fields.items() if value is not None}
+    preview = _request(session, kind, dry_run=True, **fields)
     extra: dict[str, Any] = {}
     if new:
         addrs = dict(preview.addrs)
@@ -332,10 +339,10 @@ def _carry_out(
         _show(session, preview, extra=extra | _outcome_fields(kind, preview))
         return
     leaving = _members(preview.before) - _members(preview.after)
-    if leaving and kind != "begin":  # The joint state can be taken back.
+    if leaving and kind != "begin":  # A joint change can still be rolled back.
         _confirm_leaving(session, kind, leaving)
     with _progress(session):
-        reply = _ask(session, kind, **what)
+        reply = _request(session, kind, **fields)
     _show(session, reply, headline, advice=advice, extra=extra | _outcome_fields(kind, reply))
 
 
@@ -345,7 +352,7 @@ def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> N
         f"{'s' if several else ''} {format_ids(leaving)} leave{'' if several else 's'} the "
         f"cluster permanently; {'their ids' if several else 'its id'} can never be used again"
     )
-    # Scripts have always run these two without --yes.
+    # Existing scripts run these two without --yes.
     if kind in ("change", "finalize") and not (sys.stdin.isatty() and session.out.live):
         if not session.settings.yes:
             session.out.warn(f"node{words}")
@@ -368,21 +375,21 @@ def _outcome_fields(kind: MemberKind, reply: MemberChangeReply) -> dict[str, Any
     return fields
 
 
-def _ask(session: Session, kind: MemberKind, **what: Any) -> MemberChangeReply:
+def _request(session: Session, kind: MemberKind, **fields: Any) -> MemberChangeReply:
     try:
-        return session.call(admin.member_change(kind, **what), timeout=CHANGE_TIMEOUT)
+        return session.call(admin.member_change(kind, **fields), timeout=CHANGE_TIMEOUT)
     except KeyboardInterrupt:
-        if not what.get("dry_run"):
+        if not fields.get("dry_run"):
             session.out.message(
                 "\nraftctl: interrupted. The cluster continues the change without this command; "
-                "see `raftctl member status`, or give it up with `raftctl member abort`."
+                "see `raftctl member status`, or roll it back with `raftctl member abort`."
             )
         raise
 
 
 @contextmanager
 def _progress(session: Session) -> Iterator[None]:
-    """Show what a change waits for, as long as the caller waits for it."""
+    """Show the progress of the members that a change waits for, during the ``with`` block."""
     from raftctl.progress_bar import Bars
 
     done = threading.Event()
@@ -394,7 +401,7 @@ def _progress(session: Session) -> Iterator[None]:
                 try:
                     reply = client.member_status()
                 except WireError:
-                    continue  # An election, or a node that restarts; the change itself says more.
+                    continue  # An election or a restart; the change's own request reports errors.
                 rows = {row.id: row for row in reply.catching_up}
                 for id_, why in reply.waits_for.items():
                     row = rows.get(id_)
@@ -445,7 +452,7 @@ def _show(
 def _print_difference(out: Output, reply: MemberChangeReply) -> None:
     """Write the members before and after, and what the two majorities tolerate."""
     before, after = reply.before, reply.after
-    # A joint state is between two configurations: what it goes from is the outgoing one.
+    # In a joint configuration, the old members are the outgoing ones.
     old_voters = before.voters_outgoing if before.joint else before.voters
     old_learners = before.learners_outgoing if before.joint else before.learners
     items: list[tuple[str, object]] = [

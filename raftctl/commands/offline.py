@@ -61,7 +61,7 @@ def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     if config["removed"]:
         yield "removed", format_ids(config["removed"])
     yield "addresses", " ".join(f"{k}={v}" for k, v in found["addresses"].items()) or "-"
-    yield "keys", found["keys"]
+    yield "idempotency keys", found["keys"]
     yield "size", format_bytes(found["bytes"])
     for one in found["snapshots"]:
         yield "snapshot", f"index {one['index']}, {format_bytes(one['bytes'])}"
@@ -100,17 +100,17 @@ def dump(
     if out.machine and session.given("decode"):
         out.warn("--decode has no effect on JSON")
 
-    def item(said: Mapping[str, Any]) -> None:
-        entry = LogEntry.FromString(binascii.a2b_base64(said["entry"]))
+    def item(dumped: Mapping[str, Any]) -> None:
+        entry = LogEntry.FromString(binascii.a2b_base64(dumped["entry"]))
         fields = entry_fields(entry)
         if raw:
-            fields["raw"] = said["raw"]
+            fields["raw"] = dumped["raw"]
         if out.format == "json":
             rows.extend([fields])
             return
         out.record(fields, entry_text(out, entry, decode))
         if raw and not out.machine:
-            stored = said["raw"]
+            stored = dumped["raw"]
             context, data = stored["context"] or "-", stored["data"] or "-"
             out.line(f"       type {stored['entry_type']} context {context} data {data}", "dim")
 
@@ -130,7 +130,7 @@ def dump(
 
 @command("check", offline)
 def check(session: Session, data_dir: str = DATA_DIR, read_only: bool = READ_ONLY) -> None:
-    """Read and verify log, state, keys and snapshots; exit 9 if any are damaged or missing.
+    """Verify the log, state, idempotency keys and snapshots; exit 9 on damaged or missing data.
 
     A node whose database was found damaged, by itself or by this command, does not start until this
     command has found the database intact. With --read-only that verdict is not changed.
@@ -157,7 +157,7 @@ def salvage(
         required=True,
     ),
 ) -> None:
-    """Copy what can be read of damaged data to a new cluster of one node, and say what is lost.
+    """Copy the readable part of damaged data to a new cluster of one node, and list the losses.
 
     Use it only for the last copy of the data: while the cluster has a majority, replace the member.
     The damaged directory is not changed. The new one needs free space of about twice its size.
@@ -225,12 +225,13 @@ def plan(
         NODE_ID,
     ),
     force: bool = option(
-        "--force", "Also if a majority survives, or another survivor has more data."
+        "--force", "Proceed even if a majority survives, or another survivor has more data."
     ),
 ) -> None:
     """Choose the survivor to continue with, and show what may be lost. Changes nothing.
 
-    REPORTS are the files that `collect` wrote, of all survivors: a missing one counts as lost.
+    REPORTS are the files that `collect` wrote on all survivors. A node without a report counts as
+    lost.
     """
     texts = {str(path): read_text(path) for path in reports}
     found = run_offline(

@@ -1,4 +1,4 @@
-"""``raftctl propose``, ``query``, ``outcome`` and ``read-index``: the use of a state machine."""
+"""``raftctl propose``, ``query``, ``outcome`` and ``read-index``."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 _hex = option("--hex", "The data is hexadecimal.")
 _base64 = option("--base64", "The data is base64.")
 _machine = option(
-    "--state-machine NAME", "The state machine to use.  [default: that of the cluster]", default=""
+    "--state-machine NAME",
+    "The state machine to use.  [default: the cluster's default]",
+    default="",
 )
 
 
@@ -52,9 +54,9 @@ def propose(
     base64: bool = _base64,
     machine: str = _machine,
     key: str = option(
-        "--idempotency-key, --key KEY",
-        "A proposal that is repeated with KEY is applied once. Several proposals get the key with "
-        "/1, /2, ... appended.",
+        "--idempotency-key, --key TEXT",
+        "A proposal that is repeated with the same idempotency key is applied once. Several "
+        "proposals get TEXT/1, TEXT/2 and so on.",
         default="",
     ),
     count: int = option(
@@ -68,7 +70,7 @@ def propose(
     ),
     wait: Wait = option(
         "--wait",
-        "When to return.",
+        "Return when the entry is applied, is committed, or has been accepted by a node.",
         click.Choice(["applied", "committed", "none"]),
         default="applied",
     ),
@@ -81,9 +83,10 @@ def propose(
     """Append DATA to the replicated log, through any node.
 
     Returns when it is applied and prints its index and term. Exit code 0: applied. 1 or 5: not
-    applied. 6: unknown; propose it again with the same --key, or look with `raftctl log show`.
+    applied. 6: unknown; propose it again with the same --idempotency-key, or look for it with
+    `raftctl log show`.
 
-    The key-value store is written to with `raftctl kv` instead.
+    To write to the key-value store, use `raftctl kv`.
     """
     sources = [bool(data), file is not None, stdin_lines]
     if sources.count(True) != 1:
@@ -174,19 +177,19 @@ def _many(
     session: Session, items: Iterable[bytes], key: str, inflight: int, wait: Wait, machine: str
 ) -> None:
     out, tally, results = session.out, _Tally(), Rows()
-    hopeless = False
+    stopped = False
     unreadable: CtlError | None = None
 
     def keyed() -> Iterator[tuple[bytes, str]]:
         nonlocal unreadable
         try:
             for n, item in enumerate(items, 1):
-                if hopeless:
+                if stopped:
                     out.note("stopped: the rest of the input was not proposed")
                     return
                 yield item, f"{key}/{n}" if key else ""
         except CtlError as error:
-            unreadable = error  # Those that are in flight are reported first.
+            unreadable = error  # The proposals in flight are reported first.
 
     printing = out.format == "ndjson" or bool(session.settings.verbose)
     with session.client() as client, Count(out, "proposed", printing=printing) as count:
@@ -202,7 +205,7 @@ def _many(
             if answer.error is not None:
                 failure = from_wire(answer.error)
                 tally.failed(failure)
-                hopeless |= not failure.retryable or failure.exit_code == ExitCode.UNREACHABLE
+                stopped |= not failure.retryable or failure.exit_code == ExitCode.UNREACHABLE
                 fields |= {"outcome": failure.outcome, "error": failure.as_dict()}
                 out.note(f"{failure.outcome}: {failure.message} ({failure.code})")
             else:
@@ -232,7 +235,7 @@ def _many(
 
 
 def _combined(tally: _Tally, unreadable: CtlError | None) -> CtlError | None:
-    """Return one error for all that went wrong."""
+    """Return one error that sums up all failures, or None."""
     worst, failed = tally.worst, tally.not_applied + tally.unknown
     if unreadable is not None:
         unreadable.message += f" {tally.ok} proposals before it were applied, none after it."
@@ -267,7 +270,7 @@ def _text(session: Session, fields: dict[str, Any]) -> str:
 
 
 def _unknown_hint(session: Session, key: str) -> str:
-    again = f"raftctl propose --key {key} ..." if key else "raftctl log show"
+    again = f"raftctl propose --idempotency-key {key} ..." if key else "raftctl log show"
     settle = "propose it again with the same key" if key else "look for it"
     where = f" -s {session.settings.sockets[0]}" if session.settings.sockets else ""
     return f"it may still be applied; {settle}: {again}{where}"
@@ -313,13 +316,13 @@ def query(
     machine: str = _machine,
     stale: bool = option("--stale", "Read the node's own state, which may be old."),
 ) -> None:
-    """Ask a state machine, and print its answer unchanged.
+    """Query a state machine, and print its answer unchanged.
 
-    The meaning of DATA is the state machine's own. The read is linearizable.
+    The state machine defines the meaning of DATA. The read is linearizable unless --stale is given.
     """
-    question = _decoder(hexadecimal, base64)(_given(data), "DATA")
+    request = _decoder(hexadecimal, base64)(_given(data), "DATA")
     consistency: Consistency = "stale" if stale else "linearizable"
-    reply = session.call(admin.query(question, consistency, state_machine=machine))
+    reply = session.call(admin.query(request, consistency, state_machine=machine))
     session.out.result(reply, lambda: session.out.value(reply.result))
 
 
@@ -327,13 +330,15 @@ def query(
 def outcome(session: Session, key: str = argument("KEY")) -> None:
     """Show whether the proposal with this idempotency key was applied.
 
-    applied: yes, with its index. refused: the state machine refused it. not_seen: not applied so
-    far, but it may still be on its way: propose it again with the same key to be sure. expired: the
-    key is too old.
+    \b
+    applied    it was applied, at the index that is printed
+    refused    the state machine refused it
+    not_seen   not applied so far, but it may be in flight; to be sure, propose it again
+    expired    the key is too old
 
-    Nodes forget old keys. not_seen then also prints an entry: for keys first used up to that entry,
-    it does not mean that the proposal was not applied.
-    """
+    The cluster forgets old keys. Once it has, not_seen also prints an index: a proposal up to that
+    index may have been applied although its key is not seen.
+    """  # noqa: D301 - click reads the \b
     reply = session.call(admin.outcome(key))
     where = f" index={reply.index} term={reply.term}" if reply.index else ""
     if reply.state == "not_seen" and reply.forgotten_index:

@@ -33,7 +33,7 @@ MAKE_TIMEOUT: Final = 600.0
 """Seconds that making a snapshot may take."""
 
 _ABOVE_MAX: Final = 8 * 10**15
-"""Leaves room below 2^53."""
+"""Leaves enough numbers below 2^53 for the new timeline."""
 
 _SKEW_MS: Final = 60_000
 
@@ -45,7 +45,7 @@ snapshot = Group(
     """Create, list, save, check and restore snapshots.
 
     A snapshot contains the state at one log index, the idempotency keys and the membership. Nodes
-    create snapshots themselves for members that are far behind; you need them only for backups.
+    create snapshots themselves for members that lag far behind; you need them only for backups.
     """,
 )
 
@@ -92,7 +92,7 @@ def save(
     file: str = argument("FILE|-"),
     force: bool = option("--force", "Replace FILE if it exists."),
     stale: bool = option(
-        "--stale", "Take what this node has, even if it lacks acknowledged writes. For disasters."
+        "--stale", "Save this node's state without a quorum; it may lack acknowledged writes."
     ),
 ) -> None:
     """Save a new snapshot to FILE; - writes it to standard output.
@@ -114,7 +114,7 @@ def save(
     if path.exists() and not force:
         message = f"{path} exists already."
         raise CtlError(Code.PRECONDITION, message, hint="use --force to replace it")
-    # Before the new one is made: a backup that runs beside this one may be later.
+    # Read it first: a concurrent backup could legitimately replace it with a later one.
     former = _header(path) if path.is_file() else {}
     with new_file(path) as stream:
         info = _fetch(session, stream, stale=stale)
@@ -134,7 +134,7 @@ def save(
 
 
 def _header(path: Path) -> Mapping[str, Any]:
-    """Return the cluster and the index of a snapshot file; nothing if it is none."""
+    """Return the cluster id and the index of a snapshot file; {} for any other file."""
     from raftctl.launch import run_tool
 
     try:
@@ -144,7 +144,7 @@ def _header(path: Path) -> Mapping[str, Any]:
 
 
 def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
-    """Read a new snapshot into a stream, each chunk and the whole compared with its checksum."""
+    """Write a new snapshot to a stream, verifying the checksums of each chunk and the whole."""
     done = 0
     try:
         with session.client() as client, Bars(session.out, "snapshot") as bars:
@@ -180,7 +180,7 @@ def _compare(stream: BufferedRandom, info: SnapshotInfo, folder: Path) -> None:
     stream.flush()
     os.fsync(stream.fileno())
     if hasattr(os, "posix_fadvise"):
-        # Else only the memory that was just written from would be compared.
+        # Drop the page cache, or the disk would not be read at all.
         os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     stream.seek(0)
     if hashlib.file_digest(stream, "sha256").hexdigest() != info.sha256:
@@ -256,8 +256,8 @@ def restore(
 
     Run it on each host of the new cluster, with the same FILE and --peers, and the --id of the node
     on that host. When a majority of them has started, they begin a new timeline: indexes, revisions
-    and terms continue above all earlier ones, and nodes of other timelines are refused. Root
-    creates the data for the owner of the directory.
+    and terms continue above all earlier ones, and nodes of other timelines are refused. When root
+    runs it, the data belongs to the owner of the directory.
     """
     from raftctl.commands.tool import run_offline
     from raftctl.launch import start_line
@@ -265,7 +265,7 @@ def restore(
     settings = session.settings
     node_id = settings.id
     if node_id is None or settings.sources.get("id") is not ParameterSource.COMMANDLINE:
-        raise click.UsageError("give the node of --peers that this will be, with --id N")
+        raise click.UsageError("give --id N: which node of --peers this data is for")
     if cluster_id is not None and keep_cluster_id:
         raise click.UsageError("give either --new-cluster-id or --keep-cluster-id")
     if cluster_id is not None and not re.fullmatch("[0-9A-Fa-f]{32}", cluster_id):

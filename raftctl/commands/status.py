@@ -32,8 +32,7 @@ def status(
 ) -> None:
     """Show a node and its view of the cluster.
 
-    The node answers from what it knows itself, with a leader or without one, so this works
-    when nothing else does.
+    The node answers from its own state, so this also works without a leader.
     """
     if all_:
         repeat(session, watch, lambda: _show_all(session))
@@ -167,7 +166,7 @@ def _print_version(out: Output, reply: StatusReply) -> None:
 
 
 def _print_tls(out: Output, reply: StatusReply) -> None:
-    """Write how long the certificates are good for; loud only when it is not long."""
+    """Write how long the certificates are valid, in colour if they expire soon."""
     tls = reply.tls
     ends = (tls.not_after_ms, tls.ca_not_after_ms, tls.crl_not_after_ms, tls.client_ca_not_after_ms)
     end_ms = min((end for end in ends if end), default=0)
@@ -272,20 +271,22 @@ def health(
     strict: bool = option("--strict", "Also fail when the cluster is only degraded."),
     max_lag: int = option(
         "--max-lag N",
-        "Degraded, too, when the node has not applied more than N committed entries.",
+        "Also report degraded if more than N committed entries wait to be applied.",
         FROM_ZERO,
         default=0,
     ),
 ) -> ExitCode | None:
-    """Say how healthy the cluster is, why, and what to do.
+    """Show the cluster's health, with the cause of each problem and what to do.
 
-    healthy: it serves, and every member is connected and in sync. degraded: it serves, but
-    something needs attention. read-only: it refuses writes, because of a full disk. unhealthy: no
-    quorum, no leader, or the node is catching up or is not a member. Exits 0 when the node serves
-    reads and writes, else 7.
+    \b
+    healthy     it serves, and every member is connected and in sync
+    degraded    it serves, but something needs attention
+    read-only   it refuses writes, because disks are full
+    unhealthy   no quorum or no leader, or the node is catching up or is not a member
 
-    Only voters that keep up with the leader count towards the tolerated failures.
-    """
+    Exits with 0 if the node serves reads and writes, else with 7. Only voters that are in sync
+    count towards the tolerated failures.
+    """  # noqa: D301 - click reads the \b
     reply = session.call(admin.health(max_lag))
     out = session.out
 

@@ -59,14 +59,14 @@ def _days(text: str) -> int:
 NAME = Parsed("name", _name)
 DAYS = Parsed("days", _days)
 _authority = option("--dir", "Directory of the CA.", FOLDER, default=Path("tls"))
-_renew = option("--renew", "Replace the certificate that is there.")
+_renew = option("--renew", "Replace the existing certificate and key.")
 
 tls = Group(
     "tls",
-    """Make the certificates with which nodes, and clients on other hosts, prove who they are.
+    """Make certificates for nodes, and for clients on other hosts.
 
     A certificate names its node as raftd://CLUSTER/ID. Every node needs ca.crt, and its own
-    node-ID.crt and node-ID.key; ca.key stays where it was made. Only `deny` asks a node.
+    node-ID.crt and node-ID.key; ca.key stays where it was made. Only `deny` contacts a node.
     """,
 )
 
@@ -162,8 +162,8 @@ def issue_client(
 ) -> None:
     """Make client-NAME.crt and client-NAME.key for a client of raftd --client-listen.
 
-    They come from a CA of their own, client-ca.crt, which is made with the first one. A renewed
-    certificate keeps its role, its prefix and its number of days, unless others are given.
+    Clients have a separate CA, client-ca.crt, which is created with the first client certificate. A
+    renewed certificate keeps its role, its prefix and its number of days, unless others are given.
     """
     chosen = {"ro": read_only, "rw": writes, "admin": administers}
     if read_only and (writes or administers):
@@ -182,7 +182,7 @@ def issue_client(
             + ("leave out --prefix" if prefix else "add --all-keys")
         )
     if prefix and prefix.endswith(b"*"):
-        session.out.warn("the * is part of the prefix; it is no wildcard")
+        session.out.warn("the * is part of the prefix; it is not a wildcard")
     elif prefix and prefix[-1:].isalnum():
         shown = printable(prefix)
         session.out.warn(f"the prefix also covers {shown}2/...; {shown}/ would not")
@@ -202,18 +202,18 @@ def issue_client(
         )
 
 
-def _lifetime(session: Session, days: int, former: ca.Described | None, folder: Path) -> int:
+def _lifetime(session: Session, days: int, former: ca.CertificateInfo | None, folder: Path) -> int:
     if former is None or session.given("days"):
         return days
     return ca.lifetime_days(former, folder) or days
 
 
-def _check_lifetime(session: Session, made: ca.Described, days: int) -> None:
+def _check_lifetime(session: Session, made: ca.CertificateInfo, days: int) -> None:
     if made.days_left < days:
         session.out.warn(f"{made.path} ends with its CA, on {ca.date(made.not_after)}")
 
 
-def _summary(made: ca.Described) -> str:
+def _summary(made: ca.CertificateInfo) -> str:
     hosts = f"  hosts {','.join(made.hosts)}" if made.hosts else ""
     return f"{made.path}  {made.name}  good for {made.days_left} days{hosts}"
 
@@ -235,13 +235,13 @@ def revoke(
 ) -> None:
     """Revoke certificates: add them to the revocation list ca.crl.
 
-    When a node's key was stolen, revoke by --node: a file holds only the newest certificate.
-    Then issue a new one, and give ca.crl to every node (--tls-crl). The list expires like a
-    certificate, and is renewed by this command without arguments.
+    If a node's key was stolen, use --node, because its file holds only its newest certificate. Then
+    issue a new one, and give ca.crl to every node (--tls-crl). The list expires like a certificate;
+    run this command without arguments to renew it.
     """
     wanted = [*map(str, files), *(f"all certificates of node {node_id}" for node_id in nodes)]
     if wanted:
-        session.confirm(f"Revoke {', '.join(wanted)}? It cannot be taken back.")
+        session.confirm(f"Revoke {', '.join(wanted)}? This cannot be undone.")
     path, serials, left = ca.revoke(folder, files, nodes)
     out, days = session.out, ca.CRL_DAYS
     out.result(
@@ -279,7 +279,7 @@ def show(
     return ExitCode.CHECK_FAILED if any(one.not_after < now for one in found) else None
 
 
-def _left(one: ca.Described, now: float) -> Styled:
+def _left(one: ca.CertificateInfo, now: float) -> Styled:
     seconds, day = one.not_after - now, 24 * 3600
     if seconds < 0 or now < one.not_before:
         return Styled("expired" if seconds < 0 else "not yet valid", "red")

@@ -1,4 +1,4 @@
-"""The certificate authorities of a cluster, of nodes and clients: what they issue and revoke."""
+"""The certificate authorities for nodes and clients: issuing, revoking and reading."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from raftctl.errors import CtlError
 from raftctl.files import new_file
 
 CLUSTER: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
-"""What a cluster may be called in a certificate."""
+"""A valid name of a cluster or a client in a certificate."""
 
 _URI: Final = re.compile(
     r"raftd(?:-client)?://(?P<cluster>[A-Za-z0-9._-]{1,64})/"
@@ -40,7 +40,7 @@ _URI: Final = re.compile(
 PREFIX_BYTES_MAX: Final = 256
 _DAY: Final = 24 * 3600
 _BACKDATED: Final = timedelta(minutes=5)
-"""Certificates are good from a little before they are made: clocks differ."""
+"""Certificates are valid from shortly before they are made, to allow for clock skew."""
 CRL_DAYS: Final = 397
 """As long as certificates: once the list has expired, no node accepts a connection."""
 _ISSUED: Final = "issued"
@@ -48,8 +48,8 @@ _ISSUED: Final = "issued"
 
 
 @dataclass(frozen=True)
-class Described:
-    """A certificate, for people and scripts.
+class CertificateInfo:
+    """The fields of a certificate that raftctl shows.
 
     Attributes:
         name: ``raftd://CLUSTER/ID``, of a CA ``raftd://CLUSTER/``, of a client
@@ -95,7 +95,7 @@ def date(seconds: float) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
 
 
-def make_authority(folder: Path, cluster: str, days: int, what: str = "ca") -> Described:
+def make_authority(folder: Path, cluster: str, days: int, what: str = "ca") -> CertificateInfo:
     """Write ``ca.crt`` and ``ca.key``, the CA of a cluster, or those of another CA."""
     certificate_file, key_file = folder / f"{what}.crt", folder / f"{what}.key"
     for file in (certificate_file, key_file):
@@ -125,7 +125,7 @@ def client_owner(name: str, role: str, prefix: bytes) -> str:
     return f"{role}/{name}" + (f"?prefix={quote(prefix)}" if prefix else "")
 
 
-def issued(authority: Path) -> list[Described]:
+def issued(authority: Path) -> list[CertificateInfo]:
     """Return all certificates that the CAs in a folder have issued, the newest last."""
     files = sorted((authority / _ISSUED).glob("*.crt"), key=lambda file: file.stat().st_mtime_ns)
     return sorted(map(describe, files), key=attrgetter("not_before"))
@@ -133,7 +133,7 @@ def issued(authority: Path) -> list[Described]:
 
 def predecessor(
     authority: Path, stem: Path, node_id: int = 0, client: str = ""
-) -> Described | None:
+) -> CertificateInfo | None:
     """Return the certificate that a renewal replaces: the file, or else the last one issued."""
     if (file := Path(f"{stem}.crt")).exists():
         with suppress(CtlError):  # A damaged file is a reason to renew.
@@ -142,8 +142,8 @@ def predecessor(
     return own[-1] if own else None
 
 
-def lifetime_days(former: Described, authority: Path) -> int:
-    """Return for how many days a certificate was issued; 0: its CA's end has cut that short."""
+def lifetime_days(former: CertificateInfo, authority: Path) -> int:
+    """Return a certificate's lifetime in days, or 0 if the expiry of its CA shortened it."""
     signer = authority / ("client-ca.crt" if former.client else "ca.crt")
     if signer.exists() and describe(signer).not_after <= former.not_after:
         return 0
@@ -164,7 +164,7 @@ def issue(
     hosts: Sequence[str] = (),
     *,
     client: bool = False,
-) -> Described:
+) -> CertificateInfo:
     """Write ``STEM.crt`` and ``STEM.key``, signed by the CA in a folder.
 
     Clients have a CA of their own, which is made with their first certificate. ``owner`` ends the
@@ -200,7 +200,7 @@ def issue(
     record = authority / _ISSUED
     record.mkdir(exist_ok=True, mode=0o700)
     _write(record / f"{made.serial_number:x}.crt", made)
-    # The key first: a daemon that looks between the two writes refuses the pair and looks again.
+    # The key first: a daemon that reads between the two writes refuses the pair and retries.
     _write_key(key_file, key)
     _write(certificate_file, made)
     return describe(certificate_file)
@@ -209,10 +209,10 @@ def issue(
 def revoke(
     authority: Path, files: Sequence[Path], nodes: Collection[int] = ()
 ) -> tuple[Path, list[str], dict[int, list[str]]]:
-    """Write a new ``ca.crl``: what was revoked before, these files, and all issued to ``nodes``.
+    """Add these files, and all certificates issued to ``nodes``, to ``ca.crl``.
 
     Returns:
-        The file, the serials that it revokes, and by node the certificates that are still good.
+        The file, the serials that it revokes, and by node the certificates that are still valid.
     """
     signer, signer_key = _authority(authority, "ca")
     crl_file = authority / "ca.crl"
@@ -259,17 +259,17 @@ def revoke(
     return crl_file, [f"{serial:x}" for serial in revoked], left
 
 
-def describe(file: Path) -> Described:
+def describe(file: Path) -> CertificateInfo:
     """Read the first certificate of a file."""
     return _described(file, _load(file))
 
 
-def describe_all(file: Path) -> list[Described]:
+def describe_all(file: Path) -> list[CertificateInfo]:
     """Read all certificates of a file, such as a chain or a bundle of CAs."""
     return [_described(file, each) for each in _load_all(file)]
 
 
-def _described(file: Path, certificate: x509.Certificate) -> Described:
+def _described(file: Path, certificate: x509.Certificate) -> CertificateInfo:
     name, hosts = "", []
     parts = dict.fromkeys(_URI.groupindex, "")
     authority = False
@@ -285,7 +285,7 @@ def _described(file: Path, certificate: x509.Certificate) -> Described:
                     hosts.append(str(each.value))
         elif isinstance(value, x509.BasicConstraints):
             authority = value.ca
-    return Described(
+    return CertificateInfo(
         path=str(file),
         name=name,
         cluster=parts["cluster"],
@@ -323,7 +323,7 @@ def _builder(
         .public_key(public)
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _BACKDATED)
-        # A certificate is worth nothing after its CA's has expired.
+        # A certificate cannot outlive its CA.
         .not_valid_after(end if not_after is None else min(end, not_after))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)

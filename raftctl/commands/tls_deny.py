@@ -1,4 +1,4 @@
-"""``raftctl tls deny``: the cluster's list of clients that it refuses."""
+"""``raftctl tls deny``: the cluster's deny list of clients."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ _POLL_SECONDS: Final = 0.1
 def deny(
     session: Session,
     clients: tuple[str, ...] = argument("[NAME|SERIAL|CERT]..."),
-    allow: bool = option("--allow", "Allow them again."),
+    allow: bool = option("--allow", "Remove them from the deny list."),
     folder: Path = option(
         "--dir", "Directory of the CA, to check names against.", FOLDER, default=Path("tls")
     ),
 ) -> None:
-    """Refuse clients by name or by the serial number of a certificate; list those refused.
+    """Refuse clients by name or by the serial number of a certificate; print the deny list.
 
     A serial number may be written as raftctl, openssl or Vault print it; a certificate's file
     stands for its serial number. When a key was stolen, deny the serial number and renew.
@@ -65,7 +65,7 @@ def deny(
         error = CtlError(
             "CHECK_FAILED",
             f"the change is stored, but not confirmed on node {format_ids(lagging)}; until a node "
-            "has applied it, it goes by the earlier list.",
+            "has applied it, it uses the previous list.",
             hint="a node applies it when it catches up; repeat the command to check",
             outcome="applied",
         )
@@ -75,7 +75,7 @@ def deny(
 
 
 def _entries(text: str) -> list[str]:
-    """Return the names or serial numbers, as the cluster compares them, that a word stands for."""
+    """Convert an argument to entries of the deny list: names or normalized serial numbers."""
     text = text.strip()
     if found := _PRINTED_SERIAL.fullmatch(text):
         return [_serial(re.sub("[-: ]", "", found[found.lastgroup or 0]))]
@@ -128,7 +128,7 @@ def _check_known(session: Session, entries: list[str], folder: Path) -> None:
 
 
 def _listed_as(session: Session, entries: list[str], typed: tuple[str, ...]) -> list[str]:
-    """Return the entries of the cluster's list that mean these, in whatever spelling."""
+    """Return the entries of the deny list that match these, in any notation."""
     with session.client() as client:
         listed = list(client.kv.deny().denied)
     found = []

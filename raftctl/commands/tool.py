@@ -25,7 +25,7 @@ def run_offline(
         arguments = {"id": settings.id, **arguments}
     with Bars(session.out, verb) as bars:
 
-        def progress(said: Mapping[str, Any]) -> None:
-            bars.update(0, said["done"], said["total"], said["note"])
+        def progress(report: Mapping[str, Any]) -> None:
+            bars.update(0, report["done"], report["total"], report["note"])
 
         return run_tool(verb, arguments, item=item, progress=progress)

@@ -1,4 +1,4 @@
-"""``raftctl top``: a cluster at work, live on the terminal."""
+"""``raftctl top``: a live view of a cluster on the terminal."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ _BARS: Final = "▁▂▃▄▅▆▇█"
 
 
 @dataclass
-class Board:
-    """What the node said, and what is remembered of before, the newest last."""
+class Dashboard:
+    """The latest status of the cluster, and the recent samples, newest last."""
 
-    status: StatusReply | None = None  # With those of all members; None: no answer yet.
+    status: StatusReply | None = None  # Includes all members; None: no answer yet.
     error: str = ""
-    # Entries per second, and for each member the entries that it is behind the leader.
+    # Entries per second, and the lag of each member in entries.
     rates: deque[float] = field(default_factory=lambda: deque(maxlen=WIDTH))
     lags: dict[int, deque[int]] = field(default_factory=dict)
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=EVENTS))
@@ -45,7 +45,7 @@ class Board:
     at: float = 0.0
     commit: int = 0
 
-    def look(self, session: Session) -> None:
+    def refresh(self, session: Session) -> None:
         try:
             status = session.call(admin.status(cluster=True), timeout=2.0)
             self._read_events(session)
@@ -87,7 +87,7 @@ class Board:
         return sum(node.limits.pending for node in self.nodes())
 
     def slowest(self) -> dict[str, dict[str, float]]:
-        """Return how long things take on the slowest member; proposals only where there are any."""
+        """Return the latencies of the slowest member, for each operation that has samples."""
         nodes = self.nodes()
         fsync = [(node.storage.fsync_p99_ms, node.storage.fsync_p50_ms) for node in nodes]
         propose = [(n.propose.p99_ms, n.propose.p50_ms) for n in nodes if n.propose.count]
@@ -103,30 +103,30 @@ class Board:
 def top(
     session: Session,
     interval: float = option(
-        "--interval TIME", "Time between two looks.", DURATION, default=1.0, show_default="1s"
+        "--interval TIME", "Time between two samples.", DURATION, default=1.0, show_default="1s"
     ),
-    count: int | None = option("--count N", "End after N looks; else on Ctrl-C.", FROM_ONE),
+    count: int | None = option("--count N", "Exit after N samples.", FROM_ONE),
 ) -> None:
-    """Show the cluster at work: throughput, latencies, lag, disks, events; until Ctrl-C.
+    """Show throughput, latency, lag, disks and events of all members, until Ctrl-C.
 
-    One node is asked, which asks the others. Without a terminal it is one plain line for each
-    look, and with --json one object.
+    The node collects the data from the other members. Without a terminal, each sample is one line
+    of text, and with --json one object.
     """
-    board, out = Board(), session.out
-    for look in itertools.count(1):
-        board.look(session)
+    board, out = Dashboard(), session.out
+    for sample in itertools.count(1):
+        board.refresh(session)
         if out.live:
             out.clear()
             _draw(out, board)
             out.stdout.flush()
         else:
             out.record(_as_dict(board), _line(board))
-        if look == count:
+        if sample == count:
             return
         time.sleep(interval)
 
 
-def _as_dict(board: Board) -> dict[str, Any]:
+def _as_dict(board: Dashboard) -> dict[str, Any]:
     status = board.status
     return {
         "error": board.error or None,
@@ -142,7 +142,7 @@ def _as_dict(board: Board) -> dict[str, Any]:
     }
 
 
-def _line(board: Board) -> str:
+def _line(board: Dashboard) -> str:
     if board.error or board.status is None:
         return board.error
     status = board.status
@@ -159,7 +159,7 @@ def _line(board: Board) -> str:
 # --- on the terminal ----------------------------------------------------------------------------
 
 
-def _draw(out: Output, board: Board) -> None:
+def _draw(out: Output, board: Dashboard) -> None:
     status = board.status
     if status is None:
         out.line(board.error or "asking", "red")
@@ -188,7 +188,7 @@ def _draw(out: Output, board: Board) -> None:
         out.line(text[:columns], text.style)
 
 
-def _cells(board: Board, status: StatusReply, member: MemberAnswer) -> list[object]:
+def _cells(board: Dashboard, status: StatusReply, member: MemberAnswer) -> list[object]:
     peer = next((peer for peer in status.peers if peer.id == member.id), PeerStatus())
     leads = member.id == status.leader
     role = admin.member_role(status.config, member.id) + (", leads" if leads else "")
@@ -205,7 +205,7 @@ def _cells(board: Board, status: StatusReply, member: MemberAnswer) -> list[obje
 
 
 def sparkline(values: Iterable[float]) -> str:
-    """Return values as a row of bars, the largest full."""
+    """Return values as a row of bars, scaled to the largest."""
     shown = list(values)
     most = max(shown, default=0.0)
     if not most:

@@ -20,7 +20,7 @@ from raftwire.proto.admin_pb2 import WaitReply
 POLL: Final = 0.05
 """Seconds between two attempts to reach a node that does not run yet."""
 
-WHAT: Final[dict[WaitFor, int]] = {
+CONDITIONS: Final[dict[WaitFor, int]] = {
     "leader": 0,
     "healthy": 0,
     "ready": 0,
@@ -34,22 +34,22 @@ WHAT: Final[dict[WaitFor, int]] = {
 @command("wait")
 def wait(
     session: Session,
-    what: WaitFor = argument("", click.Choice(list(WHAT))),
+    what: WaitFor = argument("", click.Choice(list(CONDITIONS))),
     args: tuple[str, ...] = argument("[ARGS]..."),
 ) -> None:
-    """Wait for a condition, at most --timeout (default 30s).
+    """Wait for a condition, for at most --timeout (default 30s).
 
     \b
     leader             the node runs and knows a leader
-    healthy            every member is reachable and up to date
-    ready              the node is up to date, and serves reads and writes
+    healthy            every member is reachable and in sync
+    ready              the node is in sync, and serves reads and writes
     stable-config      no membership change is in progress
     applied INDEX      the node has applied the entry
     member ID ROLE     the member is a voter, learner, or absent
 
     Exit code 0: the condition holds. If it did not hold in time: 5 for leader, 7 for the others.
     """  # noqa: D301 - click reads the \b
-    count = WHAT[what]
+    count = CONDITIONS[what]
     if len(args) != count:
         usage = {0: what, 1: f"{what} INDEX", 2: f"{what} ID voter|learner|absent"}[count]
         raise click.UsageError(f"usage: raftctl wait {usage}")

@@ -244,7 +244,7 @@ def test_many_keys_are_listed_in_bounded_memory_and_deleted(node, ctl, monkeypat
 def test_a_terminal_shows_the_progress_of_an_export(node, monkeypatch, capsys):
     fill(node, "export/", 1000)
     monkeypatch.setenv("TERM", "xterm")
-    monkeypatch.setattr(progress_bar, "COUNT_EVERY", 0)
+    monkeypatch.setattr(progress_bar, "COUNT_SECONDS", 0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     assert run(["-s", str(node.socket), "--timeout=60s", "kv", "range", "export/"]) == 0
     out, err = capsys.readouterr()

@@ -105,9 +105,7 @@ def test_each_line_in_the_journal_has_its_priority(tmp_path: Path) -> None:
         assert run("--peers", "1=127.0.0.1:1", *wrong) == 2
         assert file.read_text().startswith(f"<3>raftd: {wrong[0]}")
     # raftctl reports why the node stopped.
-    assert (
-        "When it stopped, it said: --log-file" in run_ctl("-s", f"{tmp_path}/1.sock", "status").err
-    )
+    assert "It stopped because: --log-file" in run_ctl("-s", f"{tmp_path}/1.sock", "status").err
     assert other.read_text() == ""
 
 

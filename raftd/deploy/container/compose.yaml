@@ -25,7 +25,7 @@ x-node: &node
     RAFTD_CLIENT_CA: /tls/client-ca.crt
 
 services:
-  # Alone has the keys of the CAs. Each other container gets only its own key.
+  # Only this service has the keys of the CAs. Every other container gets only its own key.
   certificates:
     <<: *hardened
     user: "0:0"

@@ -1,4 +1,4 @@
-"""An application of a raftd cluster on other hosts. Of all its replicas, one works at a time.
+"""A client of a raftd cluster on other hosts. Only one of its replicas works at a time.
 
 It reads the same variables as raftctl. Its certificate is limited to the prefix ``orders/``.
 """

@@ -11,7 +11,7 @@
 #   kubectl create configmap raftd-ca --from-file=tls/ca.crt --from-file=tls/client-ca.crt
 #   kubectl apply -f raftd.yaml
 # A container sees only its own certificate and key; the kubelet of its host has the whole secret.
-# Files that are mounted so are not updated in a running pod. After renewing them:
+# Files mounted by subPath are not updated in a running pod. After renewing them:
 #   kubectl rollout restart statefulset raftd
 # To go from three nodes to five: add raftd-3 and raftd-4 to the secret, as nodes 4 and 5, then
 #   kubectl scale statefulset raftd --replicas=5
@@ -21,7 +21,7 @@
 # A pod takes its id from its certificate, and ids are used once. If the volume of raftd-1 is lost,
 # put a certificate for a new id into the secret as raftd-1, delete volume claim and pod, then
 #   kubectl exec raftd-0 -- raftctl member replace 2 6=raftd-1.raftd:7001
-# The same, with member add, when pods come back that were removed.
+# A pod that returns after its member was removed needs a new id too, and then member add.
 apiVersion: v1
 kind: Service
 metadata:
@@ -112,7 +112,7 @@ spec:
             - {name: peers, containerPort: 7001}
             - {name: http, containerPort: 7080}
             - {name: clients, containerPort: 2379}
-          # Reading a large log takes a while; a node without a quorum is alive.
+          # Opening a large log takes a while. /livez also succeeds without a quorum.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 5

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no leader that commits entries"
-          description: "On that host: raftctl doctor. It names the nodes to start, or the way out."
+          description: "On that host: raftctl doctor. It names the nodes to start, or how to recover."
       - alert: RaftdRefusesWrites
         expr: raftd_health_reason{cause="writes_refused"} > 0
         for: 1m
@@ -43,13 +43,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not keep up, or two voters do not reach each other"
-          description: "raftctl health says which; raftctl progress shows whether it gains."
+          description: "raftctl health says which; raftctl progress shows whether it is catching up."
       - alert: RaftdMemberFull
         expr: raftd_health_reason{cause="member_full"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member of the cluster of {{ $labels.instance }} has no room for writes"
+          summary: "A member of the cluster of {{ $labels.instance }} has no free space for writes"
           description: "raftctl health says which one, and which limit it has reached."
       - alert: RaftdCertificateEnds
         expr: raftd_tls_renewal_due > 0

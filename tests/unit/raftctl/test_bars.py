@@ -26,7 +26,7 @@ def test_a_line_every_two_seconds(
             bars.update(key, done, 10)
         assert err.getvalue() == ""
         for _ in range(2):  # What has not changed is not told again.
-            now += progress_bar.EVERY
+            now += progress_bar.LINE_SECONDS
             bars.update(key, 9, 10, "1/s")
     assert err.getvalue() == text
 

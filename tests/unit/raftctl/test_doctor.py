@@ -14,11 +14,11 @@ from raftctl.commands.doctor_checks import (
     FAIL,
     OK,
     WARN,
-    Down,
+    DownNode,
     Finding,
-    Seen,
-    down,
-    running,
+    RunningNode,
+    check_down,
+    check_running,
     worst,
 )
 from raftctl.errors import CtlError
@@ -40,7 +40,7 @@ NOW = 1_800_000_000_000
 DAY_MS = 24 * 3600 * 1000
 
 
-def well() -> Seen:
+def well() -> RunningNode:
     """Return the state of a healthy cluster of three, as its leader reports it."""
     status = StatusReply(
         id=1, role="leader", leader=1, term=7, version="1.0", now_ms=NOW,
@@ -55,29 +55,31 @@ def well() -> Seen:
     )  # fmt: skip
     for n in (1, 2, 3):
         status.members.add(id=n).status.CopyFrom(StatusReply(id=n, version="1.0", now_ms=NOW))
-    return Seen(status, {"raft.election_timeout": "1s", "storage.fsync": "always"}, files_max=65536)
+    return RunningNode(
+        status, {"raft.election_timeout": "1s", "storage.fsync": "always"}, files_max=65536
+    )
 
 
 def test_a_healthy_cluster_has_no_findings() -> None:
-    found = running(well())
+    found = check_running(well())
     assert [finding for finding in found if finding.state != OK] == []
     assert worst(found) == OK
     assert worst([*found, Finding("x", WARN, "")]) == WARN
     assert worst([*found, Finding("x", WARN, ""), Finding("y", FAIL, "")]) == FAIL
 
 
-def reason(state: str) -> Callable[[Seen], None]:
-    def change(seen: Seen) -> None:
+def reason(state: str) -> Callable[[RunningNode], None]:
+    def change(facts: RunningNode) -> None:
         found = HealthReason(cause="no_quorum", state=state, text="the text", advice="the advice")
-        seen.status.health.CopyFrom(Health(state=state, reasons=[found]))
+        facts.status.health.CopyFrom(Health(state=state, reasons=[found]))
 
     return change
 
 
-def set_(path: str, value: object) -> Callable[[Seen], None]:
-    def change(seen: Seen) -> None:
+def set_(path: str, value: object) -> Callable[[RunningNode], None]:
+    def change(facts: RunningNode) -> None:
         *parents, name = path.split(".")
-        target: object = seen
+        target: object = facts
         for parent in parents:
             target = getattr(target, parent)
         setattr(target, name, value)
@@ -85,32 +87,32 @@ def set_(path: str, value: object) -> Callable[[Seen], None]:
     return change
 
 
-def setting(key: str, value: str) -> Callable[[Seen], None]:
-    return lambda seen: setattr(seen, "settings", {**seen.settings, key: value})
+def setting(key: str, value: str) -> Callable[[RunningNode], None]:
+    return lambda facts: setattr(facts, "settings", {**facts.settings, key: value})
 
 
-def voters(*ids: int) -> Callable[[Seen], None]:
-    return lambda seen: seen.status.config.CopyFrom(Configuration(voters=ids))
+def voters(*ids: int) -> Callable[[RunningNode], None]:
+    return lambda facts: facts.status.config.CopyFrom(Configuration(voters=ids))
 
 
-def loopback(seen: Seen) -> None:
-    seen.status.peers[0].addr = "localhost:7001"
-    seen.resolved = {"localhost": "127.0.0.1"}
+def loopback(facts: RunningNode) -> None:
+    facts.status.peers[0].addr = "localhost:7001"
+    facts.resolved = {"localhost": "127.0.0.1"}
 
 
-def certificate(days: int, error: str = "", clients: int = 90) -> Callable[[Seen], None]:
+def certificate(days: int, error: str = "", clients: int = 90) -> Callable[[RunningNode], None]:
     until, clients_until = NOW + days * DAY_MS, NOW + clients * DAY_MS
     tls = TlsStatus(not_after_ms=until, client_ca_not_after_ms=clients_until, error=error)
-    return lambda seen: seen.status.tls.CopyFrom(tls)
+    return lambda facts: facts.status.tls.CopyFrom(tls)
 
 
 def held(**member):
     members = [{"id": 2, **member}]
     versions = VersionStatus(cluster_version=1, cluster_version_max=2, members=members)
-    return lambda seen: seen.status.versions.CopyFrom(versions)
+    return lambda facts: facts.status.versions.CopyFrom(versions)
 
 
-RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
+RUNNING: list[tuple[Callable[[RunningNode], None], str, str, str]] = [
     (reason("unhealthy"), "no quorum", FAIL, "the text"),
     (reason("read_only"), "no quorum", FAIL, "the text"),
     (reason("degraded"), "no quorum", WARN, "the text"),
@@ -120,9 +122,9 @@ RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
      "cluster version", WARN, "cluster version 1 of 2; held back: node 2 runs raftd 0.1.0"),
     (held(cluster_version_max=2, obstacle="has max-cluster-version 1"),
      "cluster version", WARN, "node 2 has max-cluster-version 1"),
-    (lambda seen: setattr(seen.status.members[1].status, "version", "0.9"),
+    (lambda facts: setattr(facts.status.members[1].status, "version", "0.9"),
      "versions", WARN, "2 run 0.9, 1,3 run 1.0"),
-    (lambda seen: setattr(seen.status.members[2].status, "now_ms", NOW + 5000),
+    (lambda facts: setattr(facts.status.members[2].status, "now_ms", NOW + 5000),
      "clocks", WARN, "node 3 2027-01-15 08:00:05"),
     (loopback, "addresses", FAIL, "localhost:7001 is an address of this host"),
     (setting("raft.election_timeout", "20ms"), "timeouts", WARN, "less than ten times"),
@@ -137,9 +139,9 @@ RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
     (setting("listen.insecure_peers", "true"), "tls", WARN, "unencrypted"),
     (setting("storage.fsync", "unsafe-never"), "safety", FAIL, "before they are durable"),
     (setting("raft.pre_vote", "false"), "safety", WARN, "PreVote is off"),
-    (lambda seen: seen.status.counters.update({"refused_connection_bad_frame": 3}),
+    (lambda facts: facts.status.counters.update({"refused_connection_bad_frame": 3}),
      "refused", WARN, "3 connections refused since the start: bad_frame"),
-    (lambda seen: seen.status.limits.MergeFrom(type(seen.status.limits)(apply_lag=20_000)),
+    (lambda facts: facts.status.limits.MergeFrom(type(facts.status.limits)(apply_lag=20_000)),
      "load", WARN, "20000 committed entries"),
 ]  # fmt: skip
 
@@ -147,10 +149,12 @@ RUNNING: list[tuple[Callable[[Seen], None], str, str, str]] = [
 @pytest.mark.parametrize(
     ("change", "check", "state", "text"), RUNNING, ids=[f"{c[1]}: {c[3]}" for c in RUNNING]
 )
-def test_a_running_node(change: Callable[[Seen], None], check: str, state: str, text: str) -> None:
-    seen = well()
-    change(seen)
-    (first, *_) = [finding for finding in running(seen) if finding.state != OK]
+def test_a_running_node(
+    change: Callable[[RunningNode], None], check: str, state: str, text: str
+) -> None:
+    facts = well()
+    change(facts)
+    (first, *_) = [finding for finding in check_running(facts) if finding.state != OK]
     assert (first.check, first.state) == (check, state)
     assert text in first.text
     assert first.advice
@@ -169,58 +173,58 @@ def stopped(status: int, reason: str, advice: str = "") -> dict[str, Any]:
     }
 
 
-DOWN: dict[str, tuple[Down, str, str]] = {
-    "never started": (Down(), "no answer", "raftctl demo"),
-    "several nodes here": (Down(others=["/srv/1/data"]), "data of nodes", "doctor --id N"),
-    "stopped": (Down(start=START, data=DATA), "Nothing keeps it", START),
+DOWN: dict[str, tuple[DownNode, str, str]] = {
+    "never started": (DownNode(), "no answer", "raftctl demo"),
+    "several nodes here": (DownNode(others=["/srv/1/data"]), "data of nodes", "doctor --id N"),
+    "stopped": (DownNode(start=START, data=DATA), "Nothing keeps it", START),
     "asked to stop": (
-        Down(start=START, data=DATA, stopped=stopped(0, "SIGTERM")), "Nothing keeps it", START
+        DownNode(start=START, data=DATA, stopped=stopped(0, "SIGTERM")), "Nothing keeps it", START
     ),
     "asked to stop, data not known": (
-        Down(start=START, stopped=stopped(0, "SIGTERM")), "no answer", START
+        DownNode(start=START, stopped=stopped(0, "SIGTERM")), "no answer", START
     ),
     "wrong settings": (
-        Down(start=START, settings=["/etc/raftd/1.toml: raft.heartbeet is unknown"], data=DATA),
+        DownNode(start=START, settings=["/etc/raftd/1.toml: raft.heartbeet is unknown"], data=DATA),
         "heartbeet", f"correct that, then {START}",
     ),
     "unreadable key": (
-        Down(start=START, settings=["cannot read the key: Permission denied"], data=DATA),
+        DownNode(start=START, settings=["cannot read the key: Permission denied"], data=DATA),
         "the key", f"correct that, then {START}",
     ),
     "lost data": (
-        Down(start=START, data_code="MISSING", data_dir="/data",
+        DownNode(start=START, data_code="MISSING", data_dir="/data",
              stopped=stopped(4, "DATA_LOST", Code.DATA_LOST.facts.hint)),
         "DATA_LOST", Code.DATA_LOST.facts.hint,  # It must not be started with what it has.
     ),
     "unmounted disk": (
-        Down(start=START, data_code="MISSING", data_dir="/d"), "no data in /d", "mount its disk"
+        DownNode(start=START, data_code="MISSING", data_dir="/d"), "no data in /d", "mount its disk"
     ),
     "corrupt data": (
-        Down(start=START, data_code="CORRUPT", data_text="a block is damaged"),
+        DownNode(start=START, data_code="CORRUPT", data_text="a block is damaged"),
         "damaged", "member replace",
     ),
     "full disk": (
-        Down(start=START, data=DATA, stopped=stopped(74, "No space left")),
+        DownNode(start=START, data=DATA, stopped=stopped(74, "No space left")),
         "No space left", f"correct that; then {START}",
     ),
     "another cluster's data": (
-        Down(start=START, data=DATA, stopped=stopped(4, "made with another --cluster-token")),
+        DownNode(start=START, data=DATA, stopped=stopped(4, "made with another --cluster-token")),
         "another --cluster-token", f"correct that; then {START}",
     ),
-    "another user": (Down("PERMISSION", "no permission"), "no permission", "run raftctl as root"),
-    "a stopped process": (Down("TIMEOUT", pid=7, process="T"), "stopped", "kill -CONT 7"),
-    "a disk that hangs": (Down("TIMEOUT", pid=7, process="D"), "its disk", "dmesg"),
+    "another user": (DownNode("PERMISSION", "no permission"), "no permission", "raftctl as root"),
+    "a stopped process": (DownNode("TIMEOUT", pid=7, process="T"), "stopped", "kill -CONT 7"),
+    "a disk that hangs": (DownNode("TIMEOUT", pid=7, process="D"), "its disk", "dmesg"),
     "runs without a socket": (
-        Down(start=START, data_code="LOCKED", data_text="process 7 uses it"), "7", "it does run"
+        DownNode(start=START, data_code="LOCKED", data_text="process 7 uses it"), "7", "is running"
     ),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("name", DOWN)
 def test_a_node_that_does_not_answer(name: str) -> None:
-    seen, text, advice = DOWN[name]
-    seen.text = seen.text or "no answer."
-    first = down(seen)[0]
+    facts, text, advice = DOWN[name]
+    facts.text = facts.text or "no answer."
+    first = check_down(facts)[0]
     assert first.state == FAIL
     assert text in first.text
     assert advice in first.advice
@@ -235,7 +239,7 @@ def test_the_only_service_of_a_host_is_meant(
     session, error = Session(Settings()), CtlError(Code.CONNECT, "no raftd runs on this host.")
     for node, text in (("987654", f"no data in {tmp_path}/987654/data"), ("8", "nodes in")):
         (tmp_path / node).mkdir()
-        assert text in doctor._look_around(session, error, None, None)[0].text
+        assert text in doctor._inspect_host(session, error, None, None)[0].text
 
 
 def test_a_service_may_have_variables_only(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -245,4 +249,4 @@ def test_a_service_may_have_variables_only(monkeypatch: pytest.MonkeyPatch, tmp_
     session, error = Session(Settings(id=8)), CtlError(Code.CONNECT, "no raftd runs on this host.")
     for variables, text in (("RAFTD_CONFIG=\nRAFTD_HEARTBEET=1s", "BEET"), ("", "8.toml: No such")):
         (tmp_path / "raftd-8").write_text(variables)
-        assert text in doctor._look_around(session, error, None, None)[0].text
+        assert text in doctor._inspect_host(session, error, None, None)[0].text
