@@ -9,12 +9,14 @@ from collections.abc import Iterator
 
 import click
 
+from man.tools.tables import default_of
 from man.tools.text import MAN, PageError, code, fence, heading, prose, table
 from raftctl.cli import cli
 from raftctl.command import Group
 from raftctl.errors import EXIT_MEANINGS
 from raftctl.options import GlobalOption
 from raftd.cli import main as raftd_command
+from raftd.config.options import OPTIONS
 
 
 def find(*path: str) -> click.Command:
@@ -56,18 +58,29 @@ def options(_level: int, *path: str) -> Iterator[str]:
 def _option_names(option: click.Option, context: click.Context) -> str:
     names = [*option.opts, *option.secondary_opts]
     if not (option.is_flag or option.count):
-        names[-1] += " " + (option.metavar or option.make_metavar(context))
+        # The choices are listed in the text.
+        is_choice = isinstance(option.type, click.Choice)
+        names[-1] += " " + (
+            option.metavar or ("WORD" if is_choice else option.make_metavar(context))
+        )
     return ", ".join(map(code, names))
 
 
 def _option_text(option: click.Option, context: click.Context) -> str:
     # raftd's help ends with the option's variable and its key in the settings file.
-    text = re.sub(r"\[(RAFTD_\w+); ([\w.]+)\]", r"[`\1`; `\2`]", option.help or "")
-    parts = [prose(text)]
+    text, *names = re.split(r"\s*\[(RAFTD_[^]]+)\]$", option.help or "")
+    parts = [prose(re.sub(r"\[default: ([^]]+)\]", r"Default: \1.", text))]
+    if option.required:
+        parts.append("Required.")
     if isinstance(option.type, click.Choice):
         parts.append(f"One of {', '.join(map(code, option.type.choices))}.")
     if default := option.get_help_extra(context).get("default"):
-        parts.append(f"Default: {code(default)}.")
+        parts.append(f"Default: {code(default.strip('()'))}.")
+    if names:
+        setting = next((each for each in OPTIONS if f"--{each.flag_name}" in option.opts), None)
+        if setting and "Default" not in text and (default := default_of(setting)):
+            parts.append(f"Default: {default}.")
+        parts.append(f"[{'; '.join(map(code, names[0].split('; ')))}]")
     if isinstance(option, GlobalOption) and option.envvar:
         parts.append(f"Environment: {code(option.envvar)}.")
     return " ".join(parts)

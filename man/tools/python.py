@@ -7,18 +7,22 @@ import dataclasses
 import enum
 import functools
 import inspect
+import itertools
+import operator
 import pkgutil
 import re
 import textwrap
 from collections.abc import Callable, Iterator
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, Unpack, get_args, get_origin, is_typeddict
 
 from man.tools.text import PageError, code, fence, heading, prose, table
+from raft import NO_LIMIT
 
 _PACKAGES: Final = ("raft", "raftwire", "raftd")
 _LIST_SECTIONS: Final = ("Args:", "Attributes:", "Raises:")
 _TEXT_SECTIONS: Final = ("Returns:", "Yields:", "Note:")
+_ATTRIBUTES_SECTION: Final = re.compile(r"^Attributes:\n((?:[ ].*(?:\n|$))+)", re.MULTILINE)
 _SIGNATURE_WIDTH: Final = 76
 
 
@@ -35,8 +39,15 @@ def reference(level: int, dotted_name: str, *members: str) -> Iterator[str]:
     yield heading(level, code(dotted_name))
     if inspect.isfunction(subject) or _has_constructor(subject):
         yield fence(_signature(name, subject), "python")
-    yield from docstring(subject.__doc__)
-    if inspect.isclass(subject):
+    if not inspect.isclass(subject):
+        yield from docstring(subject.__doc__)
+        return
+    # The section "Attributes:" becomes part of the table of attributes.
+    yield from docstring(_ATTRIBUTES_SECTION.sub("", inspect.cleandoc(subject.__doc__ or "")))
+    if is_typeddict(subject):
+        keys = subject.__annotations__.items()
+        yield table(("Key", "Type"), [(code(key), code(_verbatim(kind))) for key, kind in keys])
+    else:
         yield from methods(level + 1, dotted_name, *members)
 
 
@@ -51,14 +62,30 @@ def methods(level: int, dotted_name: str, *members: str) -> Iterator[str]:
     chosen = {name for name in members if not name.startswith("-")} or {*public, *attributes}
     chosen -= {name.removeprefix("-") for name in members if name.startswith("-")}
 
-    if rows := [(code(name), prose(text)) for name, text in attributes.items() if name in chosen]:
-        yield table(("Attribute", "Meaning"), rows)
+    yield from _attribute_table({name: text for name, text in attributes.items() if name in chosen})
     for name in public:
         method = getattr(cls, name, None)
         if name in chosen and name not in attributes and callable(method) and method is not cls:
             yield heading(level, code(f"{cls.__name__}.{name}"))
-            yield fence(_signature(name, method), "python")
-            yield from docstring(inspect.getdoc(method))
+            original = getattr(method, "__name__", name)
+            if original != name and original in chosen and getattr(cls, original) == method:
+                yield f"Another name of {code(original)}."
+            else:
+                yield fence(_signature(name, method), "python")
+                yield from docstring(inspect.getdoc(method))
+
+
+def _attribute_table(attributes: dict[str, str]) -> Iterator[str]:
+    """Yield a table in which neighbours with one text share a row, and then the other names."""
+    rows = [
+        (", ".join(map(code, names)), prose(text))
+        for text, names in itertools.groupby(attributes, attributes.__getitem__)
+        if text
+    ]
+    if rows:
+        yield table(("Attribute", "Meaning"), rows)
+    if bare := [code(name) for name, text in attributes.items() if not text]:
+        yield f"{'Also' if rows else 'Members'}: {', '.join(bare)}."
 
 
 def _own_classes(cls: type) -> list[type]:
@@ -100,12 +127,25 @@ def _attributes(cls: type, public: dict[str, Any]) -> dict[str, str]:
     if issubclass(cls, BaseException):
         found = {name: text for name, text in found.items() if name != "text"}  # Its template.
     for name, member in public.items():
-        if isinstance(member, property | functools.cached_property):
+        if isinstance(member, property) and member.__doc__ == operator.attrgetter.__doc__:
+            found.setdefault(name, "")  # It has no docstring of its own.
+        elif isinstance(member, property | functools.cached_property):
             found[name] = inspect.getdoc(member) or ""
         elif inspect.isdatadescriptor(member) and "__doc__" in getattr(member, "__dict__", ()):
             found[name] = member.__doc__ or ""
         elif isinstance(member, enum.Enum):
             found.setdefault(name, getattr(member, "text", ""))
+    listed = _listed_attributes(cls)
+    return listed | {name: text for name, text in found.items() if name not in listed}
+
+
+def _listed_attributes(cls: type) -> dict[str, str]:
+    """Return the entries of the section "Attributes:" in the docstring of a class."""
+    section = _ATTRIBUTES_SECTION.search(inspect.cleandoc(cls.__doc__ or ""))
+    found = {}
+    for item in re.split(r"\n(?=\S)", textwrap.dedent(section[1])) if section else ():
+        names, _, text = item.partition(":")
+        found |= {name.strip(): text for name in names.split(",")}
     return found
 
 
@@ -187,16 +227,22 @@ def _verbatim(annotation: object) -> object:
     if annotation is inspect.Parameter.empty:
         return annotation
     if isinstance(annotation, str):
-        return _Verbatim(annotation)
+        return _Verbatim(annotation.replace("builtins.", ""))
+    if get_origin(annotation) is Unpack:
+        return _Verbatim(f"Unpack[{_verbatim(get_args(annotation)[0])}]")
     # The fields of a NamedTuple are forward references.
     text = getattr(annotation, "__forward_arg__", None) or inspect.formatannotation(annotation)
-    return _Verbatim(re.sub(r"\b(?:[a-z_]\w*\.)+(?=\w)", "", text))
+    text = re.sub(r"^(?:typing\.)?Optional\[(.*)\]$", r"\1 | None", text)  # As since Python 3.14.
+    # Drop module names, and the marks for the variance of type variables.
+    return _Verbatim(re.sub(r"\b(?:[a-z_]\w*\.)+(?=\w)|[~+-](?=[A-Z])", "", text))
 
 
 def _default(default: object) -> object:
     """Return a default value whose text is the same in every process."""
     if default is inspect.Parameter.empty:
         return default
+    if default == NO_LIMIT:
+        return _Verbatim("NO_LIMIT")
     if isinstance(default, enum.Enum):
         return _Verbatim(f"{type(default).__name__}.{default.name}")
     if dataclasses.is_dataclass(default) or repr(default).startswith("<"):

@@ -32,12 +32,17 @@ def settings(level: int) -> Iterator[str]:
     """Yield one table for each section of raftd.toml."""
     for section in dict.fromkeys(option.section for option in OPTIONS):
         rows = [
-            (code(option.key.partition(".")[2]), code(f"--{option.flag_name}"), _default(option))
+            (
+                code(option.key.partition(".")[2]),
+                code(f"--{option.flag_name}"),
+                default_of(option),
+                "yes" if option.reload else "",
+            )
             for option in OPTIONS
             if option.section == section
         ]
         yield heading(level, code(f"[{section}]"))
-        yield table(("Key", "Flag", "Default"), rows)
+        yield table(("Key", "Flag", "Default", "Reloadable"), rows)
 
 
 def default(_level: int, flag: str) -> Iterator[str]:
@@ -45,10 +50,11 @@ def default(_level: int, flag: str) -> Iterator[str]:
     option = next((option for option in OPTIONS if option.flag_name == flag), None)
     if option is None:
         raise PageError(f"raftd has no option --{flag}")
-    yield _default(option)
+    yield default_of(option)
 
 
-def _default(option: Option) -> str:
+def default_of(option: Option) -> str:
+    """Return the default of an option as a code span, or "" if it has none."""
     if option.default in (None, "", (), {}):
         return ""
     shown = option.shown(option.default)
@@ -69,7 +75,7 @@ def metrics(_level: int) -> Iterator[str]:
 def events(_level: int) -> Iterator[str]:
     """Yield the table of log events."""
     rows = [(code(name), str(kind), prose(text)) for name, (kind, text) in NAMES.items()]
-    yield table(("Event", "Type", "Meaning"), rows)
+    yield table(("Event", "Kind", "Meaning"), rows)
 
 
 def limits(_level: int, module_name: str = "raftwire.limits") -> Iterator[str]:
@@ -121,8 +127,8 @@ def admin_requests(_level: int) -> Iterator[str]:
         notes = [prose(text.partition("\n\n")[0])]
         if name in _STREAMS:
             notes.append("A stream.")
-        if RULES[name].right is not Right.READ:
-            notes.append("Not for clients with read-only access.")
+        if (right := RULES[name].right) is not Right.READ:
+            notes.append(f"Needs the right to {right.value}.")
         rows.append((code(name), str(field.number), " ".join(notes).strip()))
     yield table(("Request", "Field", "Meaning"), rows)
 

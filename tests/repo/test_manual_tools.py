@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypedDict, TypeVar, Unpack
+
 import pytest
 from click.testing import CliRunner
 
@@ -101,3 +103,60 @@ def test_roff_of_a_page():
         *(".PP", ".RS 4", ".EX", "\\&.dot \\en", ".EE", ".RE"),
         *(".TP", "\\fBa|b\\fR", "One."),
     ]
+
+
+T = TypeVar("T")
+
+
+class Options(TypedDict):
+    """Keywords."""
+
+    quota: int
+
+
+class Box:
+    """A box.
+
+    Attributes:
+        width, height: In metres,
+            never negative.
+    """
+
+    @property
+    def width(self):
+        """See above."""
+
+    @property
+    def empty(self):
+        """Whether it holds nothing."""
+
+    def put(self):
+        """Put an item."""
+
+    put.__annotations__ = {"return": T}
+
+
+def test_a_class_has_one_table_of_attributes(monkeypatch):
+    monkeypatch.setattr(Box, "__module__", "raft")
+    monkeypatch.setattr(python, "attribute_docs", lambda _: {})
+    monkeypatch.setattr("raft.Box", Box, raising=False)
+    assert list(python.reference(2, "raft.Box"))[1:] == [
+        "A box.",
+        "| Attribute | Meaning |\n|---|---|\n"
+        "| `width`, `height` | In metres, never negative. |\n"
+        "| `empty` | Whether it holds nothing. |",
+        "### `Box.put`",
+        "```python\ndef put() -> T\n```",
+        "Put an item.",
+    ]
+
+
+def test_keyword_options_are_named_and_listed(monkeypatch):
+    def start(**options):
+        """Start."""
+
+    start.__annotations__ = {"options": Unpack[Options]}
+    monkeypatch.setattr("raft.start", start, raising=False)
+    monkeypatch.setattr("raft.Options", Options, raising=False)
+    assert "def start(**options: Unpack[Options])" in "".join(python.reference(2, "raft.start"))
+    assert "| `quota` | `int` |" in "".join(python.reference(2, "raft.Options"))
