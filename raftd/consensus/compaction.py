@@ -1,8 +1,8 @@
-"""Drops old entries from the log.
+"""Log compaction: drops old entries from the log.
 
-The state is in the database, so no snapshot is needed to drop applied entries. Some are kept for
-followers that lag and for readers of the log. A follower that lags further receives a snapshot,
-and the entries after it are kept until then, up to a limit.
+The state is in the database, so applied entries can be dropped without a snapshot. Some are kept
+for lagging followers and for readers of the log. A follower that lags further receives a snapshot,
+and the entries after it are kept until it has caught up, up to a limit.
 """
 
 import asyncio
@@ -17,22 +17,20 @@ from raftd.failpoints import hit
 from raftwire.limits import KIB, MIB
 
 HELD_FACTOR: Final = 8
-"""How many times the usual bytes are kept for a follower that receives a snapshot; however many
-entries that are."""
+"""Multiple of the usual byte limit that is kept for a follower that receives a snapshot."""
 
 _RECLAIM_BYTES: Final = 32 * MIB
-"""Dropped entries of this size have their space given back at once."""
+"""Reclaim disk space once this many bytes of entries have been dropped."""
 
 _KEPT_BYTES: Final = 256 * KIB
-"""Bytes of entries that stay also when the disk is full, for followers that lag a little."""
+"""Bytes of entries kept even on a full disk, for slightly lagging followers."""
 
 
 class Compaction:
-    """Drops entries so that their number and bytes stay within limits.
+    """Drops entries to keep their number and size within the limits.
 
     Args:
-        needed_from: Returns the first entry that a member which is sent a snapshot will need; 0:
-            there is none.
+        needed_from: Returns the first entry that a snapshot's receiver will need; 0 if none.
     """
 
     def __init__(
@@ -44,11 +42,11 @@ class Compaction:
         self._applier = replica.applier
         self._needed_from = needed_from
         self._threads = threads
-        # (index, bytes written until it was applied), oldest first.
+        # (applied index, total bytes written by then), oldest first.
         self._marks: deque[tuple[int, int]] = deque()
         # Where the next mark is due, in entries and in bytes written.
         self._next, self._next_written = self._applier.index + self._step, 0
-        # Bytes written when the last drop ended, and those dropped since the last reclaim.
+        # Total bytes written up to the last dropped mark, and bytes dropped since the last reclaim.
         self._dropped_to = self._reclaimable = 0
         self._reclaiming: asyncio.Task[None] | None = None
 
@@ -65,21 +63,21 @@ class Compaction:
         if not config.compact_entries:
             self._next = applied + 1024
             return
-        trailing, most = config.compact_trailing, config.compact_trailing_bytes
-        self._next, self._next_written = applied + self._step, written + most // 16
+        trailing, max_bytes = config.compact_trailing, config.compact_trailing_bytes
+        self._next, self._next_written = applied + self._step, written + max_bytes // 16
         self._marks.append((applied, written))
-        first = self._window(applied, trailing, most)
-        if not self._is_much(first):
+        first = self._first_to_keep(applied, trailing, max_bytes)
+        if not self._worth_dropping(first):
             return
         needed = self._needed_from()
         if 0 < needed < first:
-            first = max(needed, self._window(applied, applied, HELD_FACTOR * most))
-            if not self._is_much(first):
+            first = max(needed, self._first_to_keep(applied, applied, HELD_FACTOR * max_bytes))
+            if not self._worth_dropping(first):
                 return
         self.drop_before(first)
 
-    def _is_much(self, first: int) -> bool:
-        """Return whether the entries before ``first`` are enough to be dropped."""
+    def _worth_dropping(self, first: int) -> bool:
+        """Return whether enough entries lie before ``first`` to be worth dropping."""
         config = self._config
         entries = first - self._store.first_index()
         size = max((before for index, before in self._marks if index < first), default=0)
@@ -88,7 +86,7 @@ class Compaction:
         )
 
     def make_room(self) -> None:
-        """Drop all entries that no member needs now, and give their space back at once."""
+        """Drop all entries that no member needs now, and reclaim their space immediately."""
         first, left = self._applier.index + 1, _KEPT_BYTES
         while first > self._store.first_index() and left > 0:
             first -= 1
@@ -96,26 +94,26 @@ class Compaction:
         needed = self._needed_from()
         self.drop_before(min(first, needed) if needed else first, thorough=True)
 
-    def _window(self, applied: int, entries: int, most: int) -> int:
-        """Return the first entry to keep: at most ``entries`` of them, and about ``most`` bytes."""
+    def _first_to_keep(self, applied: int, entries: int, max_bytes: int) -> int:
+        """Return the first entry to keep, for at most ``entries`` and about ``max_bytes``."""
         first = applied + 1 - entries
         written = self._replica.bytes_written
         for index, before in self._marks:
-            if written - before <= most:
+            if written - before <= max_bytes:
                 break
             first = max(first, index + 1)
         return first
 
     def drop_before(self, index: int, *, thorough: bool = False) -> int:
-        """Drop the entries before ``index``, as far as they are applied; return how many.
+        """Drop the applied entries before ``index``, and return their number.
 
-        If ``thorough``, give back all space of deleted data, instead of waiting until it is much.
+        With ``thorough``, reclaim the space of all deleted data now, however little it is.
         """
         store, before = self._store, self._store.first_index()
         first = min(index, self._applier.index + 1)
         if first > before:
             hit("compact.begin")
-            # What is applied and not saved yet is only in the log.
+            # Save first: changes that are applied but unsaved can only be recovered from the log.
             self._replica.save()
             batch = store.new_batch()
             store.compact(batch, first)
@@ -132,7 +130,7 @@ class Compaction:
         return max(0, first - before)
 
     def reclaim(self, *, thorough: bool = False) -> None:
-        """Give back the space of deleted data in a thread, unless one does it already."""
+        """Reclaim the space of deleted data in a thread, unless that is already running."""
         if self._reclaiming is None:
             self._reclaimable = 0
             self._reclaiming = asyncio.create_task(self._reclaim(thorough))

@@ -1,12 +1,13 @@
-"""Members tell each other whether they can take writes; a leader that cannot hands leadership over.
+"""Status reports between members, and the leadership transfers that follow from them.
 
-Once a second every member tells the others whether it refuses writes, what its clock shows, and a
-digest of what it has applied. So one full disk among three stops nothing: if it is the leader's,
-another member leads, and a follower that has no room still passes its clients' writes to the
-leader. And health says when the data of two members differs.
+Once a second, each member reports whether it refuses writes, its wall clock, a digest of its
+applied state, and which members it reaches. These reports are used in three ways:
 
-They also say whom they reach. If the network fails between some members only, a member that
-reaches more than the leader takes its place, so that no member and its clients are without one.
+* One full disk does not stop the cluster. A full leader hands over leadership, and a full follower
+  still forwards its clients' writes.
+* In a partial partition, a member that reaches more members than the leader takes over, so that
+  fewer members are left without a leader.
+* Health reports members whose digests differ.
 """
 
 from collections.abc import Callable, Container
@@ -23,26 +24,26 @@ from raftwire.errors import AdminError, Code
 from raftwire.proto.peer_pb2 import Condition
 
 _SMOOTHING: Final = 0.25
-"""Weight of the newest round trip in their mean."""
+"""Weight of the newest sample in the moving average of the round-trip time."""
 _TEXT_MAX: Final = 500
-_LOOK_SECONDS: Final = 1.0
-_HURRY_SECONDS: Final = 0.05
-"""The first of the doubling pauses between the reports that follow a change."""
-_CUT_OFF_LOOKS: Final = 3
-"""Not at once: members connect to a node that has started one after the other."""
+_CHECK_SECONDS: Final = 1.0
+_EXTRA_REPORT_SECONDS: Final = 0.05
+"""First delay between the extra reports after a change; it doubles each time."""
+_HANDOVER_CHECKS: Final = 3
+"""Checks to wait before handing over, because peers connect to a restarted node one by one."""
 
 
-class _Said(NamedTuple):
-    """What a member said last."""
+class _Report(NamedTuple):
+    """A member's latest report."""
 
     condition: Condition
     at: float = 0.0  # In loop time.
-    round_trip: float = 0.0  # Mean seconds that a message takes there and back; 0: not known yet.
+    round_trip: float = 0.0  # Average round-trip time in seconds; 0 if unknown.
     ahead: float = 0.0  # Seconds that its wall clock is ahead of this node's.
 
 
 class Conditions:
-    """The condition of each member, as it says itself."""
+    """Collects the members' reports, and builds this node's own."""
 
     def __init__(
         self, node: RaftLoop, quota: Quota, applier: Applier, wall_ms: Callable[[], int]
@@ -53,48 +54,50 @@ class Conditions:
         self._applier = applier
         self._wall_ms = wall_ms
         self._timer: Timer | None = None
-        # As of the last look: flushes finished, whether one was running, and for how many looks.
-        self._flushes, self._flushing, self._hanging = 0, False, 0
-        self._own: Refusal | None = None
-        self._cut_off = 0  # For how many looks another member has been better connected.
-        self._heard: dict[int, _Said] = {}
+        # At the last check: the flush count, whether one was running, and for how many checks.
+        self._flushes, self._flushing, self._stalled_checks = 0, False, 0
+        self._own_refusal: Refusal | None = None
+        self._outranked_checks = (
+            0  # Consecutive checks in which another member was better connected.
+        )
+        self._reports: dict[int, _Report] = {}
         self._differing: set[int] = set()
-        self._hurry: Timer | None = None
+        self._extra_report: Timer | None = None
         self._stopped = False
         self.tell: Callable[[], None] = lambda: None
         """Sends `own` to all members."""
         node.cluster.reports = self
 
     def heard(self, peer_id: int, condition: Condition) -> None:
-        """Take what a member says of itself. Others are not kept: anyone can name any id."""
+        """Record a member's report. Non-members are ignored, since a peer can claim any id."""
         if peer_id in self._node.raft.prs.ids():
-            now, round_trip = self._loop.time(), self._said(peer_id).round_trip
+            now, round_trip = self._loop.time(), self._last_report(peer_id).round_trip
             if condition.echo_us:
                 last = max(1e-6, now - condition.echo_us / 1e6)
                 round_trip += (last - round_trip) * (_SMOOTHING if round_trip else 1.0)
             ahead = (condition.now_ms - self._wall_ms()) / 1000 + round_trip / 2
-            self._heard[peer_id] = _Said(condition, now, round_trip, ahead)
+            self._reports[peer_id] = _Report(condition, now, round_trip, ahead)
             if condition.applied == self._applier.index:
                 self._compare(peer_id, condition.digest)
             self._node.cluster.sync.heard(peer_id, condition.applied, condition.stalled_index)
             self._node.wake()
 
     def hurry(self) -> None:
-        """Report several times within the next second, so that health follows a change at once."""
-        if self._hurry is not None:
-            self._hurry.cancel()
-        self._report_after(_HURRY_SECONDS)
+        """Send extra reports during the next second, so that health reflects a change quickly."""
+        if self._extra_report is not None:
+            self._extra_report.cancel()
+        self._report_after(_EXTRA_REPORT_SECONDS)
 
     def _report_after(self, pause: float) -> None:
         def report() -> None:
             self.tell()
             self._report_after(2 * pause)
 
-        due = pause < _LOOK_SECONDS / 2 and not self._stopped
-        self._hurry = self._loop.call_at(self._loop.time() + pause, report) if due else None
+        due = pause < _CHECK_SECONDS / 2 and not self._stopped
+        self._extra_report = self._loop.call_at(self._loop.time() + pause, report) if due else None
 
-    def _said(self, peer_id: int) -> _Said:
-        return self._heard.get(peer_id, _Said(Condition()))
+    def _last_report(self, peer_id: int) -> _Report:
+        return self._reports.get(peer_id, _Report(Condition()))
 
     def _compare(self, peer_id: int, digest: bytes) -> None:
         if digest == self._applier.digest:
@@ -110,40 +113,40 @@ class Conditions:
     def refusals(self) -> dict[int, Refusal]:
         """Return the members that refuse writes, this node included, each with the reason."""
         found = {
-            peer_id: Refusal(told.refusal[:_TEXT_MAX], told.advice[:_TEXT_MAX])
-            for peer_id, (told, *_) in self._valid().items()
-            if told.refusal
+            peer_id: Refusal(condition.refusal[:_TEXT_MAX], condition.advice[:_TEXT_MAX])
+            for peer_id, (condition, *_) in self._fresh_reports().items()
+            if condition.refusal
         }
-        return found if self._own is None else found | {self._node.id: self._own}
+        return found if self._own_refusal is None else found | {self._node.id: self._own_refusal}
 
     def clocks(self) -> dict[int, float]:
         """Return how many seconds each member's wall clock is ahead of this node's."""
-        return {peer_id: said.ahead for peer_id, said in self._valid().items()}
+        return {peer_id: report.ahead for peer_id, report in self._fresh_reports().items()}
 
     def round_trips(self) -> dict[int, float]:
-        """Return how many seconds a message to each member and back takes."""
-        return {peer_id: said.round_trip for peer_id, said in self._valid().items()}
+        """Return the round-trip time to each member, in seconds."""
+        return {peer_id: report.round_trip for peer_id, report in self._fresh_reports().items()}
 
     def unreached(self) -> dict[int, set[int]]:
-        """Return for each member the others that it does not reach."""
+        """Return, for each member, the members that it cannot reach."""
         members = {*self._node.raft.prs.ids()}
         return {
-            peer_id: members - {peer_id, *said.condition.reaches}
-            for peer_id, said in self._valid().items()
+            peer_id: members - {peer_id, *report.condition.reaches}
+            for peer_id, report in self._fresh_reports().items()
         }
 
-    def _valid(self) -> dict[int, _Said]:
+    def _fresh_reports(self) -> dict[int, _Report]:
         since = self._loop.time() - REPORT_SECONDS
-        return {peer_id: said for peer_id, said in self._heard.items() if said.at > since}
+        return {peer_id: report for peer_id, report in self._reports.items() if report.at > since}
 
     @property
     def disk_hangs(self) -> bool:
         """Whether the disk has been busy with one flush for two seconds or more."""
-        return self._hanging > 1
+        return self._stalled_checks > 1
 
     def start(self) -> None:
-        """Look at this node now, and once a second from now on."""
-        self._timer = self._loop.call_at(self._loop.time() + _LOOK_SECONDS, self.start)
+        """Check this node's disk and links now, and then once a second."""
+        self._timer = self._loop.call_at(self._loop.time() + _CHECK_SECONDS, self.start)
         try:
             self._quota.update()
         except Exception as error:
@@ -151,46 +154,50 @@ class Conditions:
             return
         self._node.cluster.sync.sample()
         self._node.wake()  # Health also changes with time alone.
-        self._look_at_flushes()
+        self._check_flushes()
         full = self._quota.error
-        self._own = None
+        self._own_refusal = None
         if full is not None:
-            self._own = Refusal(full.message, full.hint)
+            self._own_refusal = Refusal(full.message, full.hint)
         elif self.disk_hangs:
-            self._own = Refusal("its disk does not answer", "see the kernel's log: dmesg")
+            self._own_refusal = Refusal("its disk does not answer", "see the kernel's log: dmesg")
         refusals = self.refusals()
         self._node.proposals.refusal = full or self._majority_full(refusals)
         better = self._better_connected() if self._node.is_leader else set()
-        self._cut_off = self._cut_off + 1 if better else 0
-        if self._own is not None and self._node.is_leader:
-            self._hand_over(self._own.text, self._valid().keys() - refusals.keys())
-        elif self._cut_off >= _CUT_OFF_LOOKS:
+        self._outranked_checks = self._outranked_checks + 1 if better else 0
+        if self._own_refusal is not None and self._node.is_leader:
+            self._hand_over(self._own_refusal.text, self._fresh_reports().keys() - refusals.keys())
+        elif self._outranked_checks >= _HANDOVER_CHECKS:
             self._hand_over("it reaches more members", better - refusals.keys())
 
     def _better_connected(self) -> set[int]:
-        """Return the members that reach all that this node reaches, and more."""
+        """Return the members that reach a strict superset of the members this node reaches."""
         members, reachable = {*self._node.raft.prs.ids()}, self._node.cluster.reachable
         missing = {member for member in members - {self._node.id} if not reachable(member)}
         return {peer_id for peer_id, unreached in self.unreached().items() if unreached < missing}
 
     def stop(self) -> None:
-        """Look no more."""
+        """Cancel the timers."""
         self._stopped = True
-        for timer in (self._timer, self._hurry):
+        for timer in (self._timer, self._extra_report):
             if timer is not None:
                 timer.cancel()
 
-    def _look_at_flushes(self) -> None:
+    def _check_flushes(self) -> None:
         flushes, flushing = self._node.flush_times.count, self._node.flush_waits
         same = flushing and self._flushing and flushes == self._flushes
-        self._hanging = self._hanging + 1 if same else 0
+        self._stalled_checks = self._stalled_checks + 1 if same else 0
         self._flushes, self._flushing = flushes, flushing
 
     def own(self, peer_id: int) -> Condition:
-        """Return what this node tells a peer once a second."""
-        applier, refusal, now = self._applier, self._own or Refusal("", ""), self._loop.time()
-        said = self._said(peer_id)
-        last_us = said.condition.sent_us
+        """Build this node's report for a peer."""
+        applier, refusal, now = (
+            self._applier,
+            self._own_refusal or Refusal("", ""),
+            self._loop.time(),
+        )
+        report = self._last_report(peer_id)
+        last_us = report.condition.sent_us
         return Condition(
             now_ms=self._wall_ms(),
             applied=applier.index,
@@ -200,13 +207,13 @@ class Conditions:
             reaches=filter(self._node.cluster.reachable, self._node.raft.prs.ids()),
             stalled_index=self._node.cluster.sync.stalled_index() if self._node.is_leader else 0,
             sent_us=int(now * 1e6),
-            echo_us=last_us and last_us + int((now - said.at) * 1e6),
+            echo_us=last_us and last_us + int((now - report.at) * 1e6),
         )
 
     def _majority_full(self, refusals: dict[int, Refusal]) -> AdminError | None:
-        """Return a refusal if entries would go to a majority that has no room for them.
+        """Return an error if too few voters have free space to form a majority.
 
-        Its nodes would stop one after the other, and the cluster would lose its quorum.
+        Otherwise the full nodes would fail one by one, and the cluster would lose its quorum.
         """
         state = self._node.raft.prs.to_conf_state()
         for voters in (state.voters, state.voters_outgoing):
@@ -221,10 +228,10 @@ class Conditions:
                 )
         return None
 
-    def _hand_over(self, why: str, able: Container[int]) -> None:
-        """Transfer leadership to one of these members, if a suitable one is among them."""
+    def _hand_over(self, reason: str, candidates: Container[int]) -> None:
+        """Transfer leadership to the best of ``candidates``, if there is a suitable one."""
         node = self._node
-        target = node.cluster.best_successor(able)
+        target = node.cluster.best_successor(candidates)
         if target and not node.raft.lead_transferee:
-            self._node.log.warning("handing leadership over", to=target, reason=why)
+            self._node.log.warning("handing leadership over", to=target, reason=reason)
             node.call(lambda: node.raw.transfer_leader(target))

@@ -1,10 +1,10 @@
-"""Decides how healthy the cluster is, as one node sees it, why, and what to do about it.
+"""Evaluates the cluster's health as one node sees it, with causes and advice.
 
 `judge` is the only place that decides this. `raftctl status`, `health`, `wait`, `top` and `doctor`,
-the member commands, the probes, the metrics and the live page all show its answer.
+the member commands, the probes, the metrics and the live page all show its result.
 
-"Tolerates N failures" is a promise: whichever N voters stop now, the others take a write. So a
-member counts only if it is connected, in sync (``raftd.consensus.sync``), has room for writes, and
+"Tolerates N failures" is a promise: whichever N voters stop now, the others still accept writes. So
+a member counts only if it is connected, is in sync (``raftd.consensus.sync``), has free space, and
 reaches the other voters that count.
 """
 
@@ -45,7 +45,7 @@ _ORDER = tuple(State)
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why a member cannot take writes, and how to end that."""
+    """Why a member refuses writes, and how to fix that."""
 
     text: str
     advice: str
@@ -53,7 +53,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """One thing that is wrong; ``cause`` is a stable name for it, such as ``no_quorum``."""
+    """One problem. ``cause`` is its stable name, such as ``no_quorum``."""
 
     cause: str
     state: State
@@ -63,12 +63,12 @@ class Reason:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The answer of `judge`."""
+    """The result of `judge`."""
 
     state: State
-    tolerance: int  # Further failures of voters that the cluster survives.
-    leader: int  # The leader, if it can be reached and commits entries; 0: there is none.
-    reasons: tuple[Reason, ...]  # What is wrong, the worst first; empty if healthy.
+    tolerance: int  # How many more voters may fail.
+    leader: int  # The leader, if it is reachable and commits entries; else 0.
+    reasons: tuple[Reason, ...]  # The problems, worst first; empty if healthy.
     in_sync: tuple[int, ...] = ()  # The members that count towards the tolerance.
 
     @property
@@ -79,31 +79,31 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What one node knows, for `judge`."""
+    """One node's knowledge of the cluster: the input of `judge`."""
 
     node_id: int
     term: int
     status: MemberStatus
-    config: ConfState  # The latest configuration that it knows.
-    leader: int = 0  # The leader that it knows; 0: none.
-    commits: bool = True  # Whether, if it leads, it has committed an entry in its own term.
-    # The members it is not connected to, each with the reason.
+    config: ConfState  # The latest known configuration.
+    leader: int = 0  # 0 if unknown.
+    commits: bool = True  # If this node leads: whether it has committed an entry of its term.
+    # Disconnected members, each with the reason.
     missing: Mapping[int, str] = field(default_factory=dict)
     # The connected members that do not keep up with the leader, this node included.
     lagging: Mapping[int, Lag] = field(default_factory=dict)
-    # For each other member, the members that it says it does not reach.
+    # For each other member, the members that it reports as unreachable.
     unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
-    stalled_index: int = 0  # An entry that has waited too long for its commit; 0: none.
-    changing: bool = False  # The log has an entry that changes the majorities once it is applied.
-    # What to do about the missing members that refuse this node, or that it refuses.
+    stalled_index: int = 0  # An entry that has been uncommitted for too long; 0 if none.
+    changing: bool = False  # An unapplied entry in the log will change the majorities.
+    # Advice for disconnected members whose handshake is refused by either side.
     remedies: Mapping[int, str] = field(default_factory=dict)
     # The first members that a new cluster waits for; empty if it has started.
     unmet: tuple[int, ...] = ()
-    # The members that cannot take writes.
+    # The members that refuse writes.
     refusals: Mapping[int, Refusal] = field(default_factory=dict)
     # The members whose data differs from this node's.
     differing: Sequence[int] = ()
-    # Entries that are committed and not applied; 0: no limit.
+    # The number of committed but unapplied entries, and its limit (0 for none).
     apply_lag: int = 0
     apply_lag_max: int = 0
     # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
@@ -136,7 +136,7 @@ def out_of_sync(facts: Facts) -> dict[int, str]:
     found = {member: f"takes no writes: {why.text}" for member, why in facts.refusals.items()}
     found |= {member: lag.text for member, lag in facts.lagging.items()}
     found |= {member: f"is not reachable: {why}" for member, why in facts.missing.items()}
-    # Voters that do not reach each other may be unable to elect a leader once this one is gone.
+    # Voters that cannot reach each other may be unable to elect the next leader.
     while broken := [link for link in _broken_links(facts) if found.keys().isdisjoint(link)]:
         counts = Counter(member for link in broken for member in link)
         worst = max(counts, key=lambda member: (counts[member], member != facts.leader, member))
@@ -146,9 +146,9 @@ def out_of_sync(facts: Facts) -> dict[int, str]:
 
 
 def _broken_links(facts: Facts) -> list[tuple[int, int]]:
-    """Return the pairs of voters that this node reaches, and that do not reach each other."""
+    """Return the pairs of connected voters that cannot reach each other."""
     voters = {*facts.config.voters, *facts.config.voters_outgoing} - facts.missing.keys()
-    # A member that lags may not know the other one yet.
+    # A lagging member may not know about the other one yet.
     reporters = voters - facts.lagging.keys()
     return sorted(
         {
@@ -160,7 +160,7 @@ def _broken_links(facts: Facts) -> list[tuple[int, int]]:
 
 
 def _majorities(facts: Facts) -> list[tuple[list[int], list[int]]]:
-    """Return the voters of each configuration in force, and those that are connected."""
+    """Return (all voters, connected voters) for the configuration, or both halves if joint."""
     return [
         (sorted(voters), [v for v in sorted(voters) if v not in facts.missing])
         for voters in (facts.config.voters, facts.config.voters_outgoing)
@@ -177,24 +177,24 @@ def _working_leader(facts: Facts) -> int:
         # A leader without a majority steps down by itself, so a connected one has a majority, also
         # if this node is not connected to that majority itself.
         works = facts.leader not in facts.missing
-    return facts.leader if works and _why_no_commits(facts) is None else 0
+    return facts.leader if works and _commit_blocker(facts) is None else 0
 
 
-def _why_no_commits(facts: Facts) -> Reason | None:
+def _commit_blocker(facts: Facts) -> Reason | None:
     """Return why a leader that is connected to a majority cannot commit; None if it can."""
     behind = {member: lag.text for member, lag in facts.lagging.items() if lag.blocks_commits}
     # The leader may reach members that this node does not.
     lost = facts.missing.keys() & facts.unreached.get(facts.leader, facts.missing)
     for voters, _ in _majorities(facts):
         lagging = [voter for voter in voters if voter in behind and voter != facts.leader]
-        able, needed = len({*voters} - lost - {*lagging}), majority(len(voters))
-        if lagging and able < needed:
+        available, needed = len({*voters} - lost - {*lagging}), majority(len(voters))
+        if lagging and available < needed:
             why = [f"node {voter} {behind[voter]}" for voter in lagging]
             why += [f"node {voter} is not reachable" for voter in voters if voter in lost]
             return Reason(
                 "no_quorum",
                 State.UNHEALTHY,
-                f"no quorum: {able} of {len(voters)} voters in sync, {needed} needed; "
+                f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed; "
                 + "; ".join(why),
                 "writes wait until a majority has caught up: stop no member, start those that are "
                 "down, and follow it with `raftctl progress`",
@@ -210,7 +210,7 @@ def _why_no_commits(facts: Facts) -> Reason | None:
     return None
 
 
-def _lags(facts: Facts) -> Iterator[Reason]:
+def _lag_reasons(facts: Facts) -> Iterator[Reason]:
     for member, lag in facts.lagging.items():
         own = member == facts.node_id
         yield Reason(
@@ -218,11 +218,11 @@ def _lags(facts: Facts) -> Iterator[Reason]:
             State.UNHEALTHY if own else State.DEGRADED,
             f"node {member} {lag.text}",
             "stop no other member until it has caught up; follow it with `raftctl progress`. If "
-            "it does not gain, check its disk and link, and --snapshot-rate on the leader",
+            "it makes no progress, check its disk and link, and --snapshot-rate on the leader",
         )
 
 
-def _links(facts: Facts) -> Iterator[Reason]:
+def _link_reasons(facts: Facts) -> Iterator[Reason]:
     for one, other in _broken_links(facts):
         yield Reason(
             "link_down",
@@ -233,7 +233,7 @@ def _links(facts: Facts) -> Iterator[Reason]:
         )
 
 
-def _outside(facts: Facts) -> Reason:
+def _non_member_reason(facts: Facts) -> Reason:
     node, config = facts.node_id, facts.config
     voters = ", ".join(map(str, sorted(config.voters)))
     since = f"since entry {config.config_index} the voters are {voters}"
@@ -264,9 +264,9 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
     if not leader:
         yield why_no_leader(facts)
     else:
-        yield from _refusals(facts, leader)
-        yield from _lags(facts)
-        yield from _links(facts)
+        yield from _refusal_reasons(facts, leader)
+        yield from _lag_reasons(facts)
+        yield from _link_reasons(facts)
     for member in facts.differing:
         yield Reason(
             "data_differs",
@@ -311,8 +311,8 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         )
 
 
-def _refusals(facts: Facts, leader: int) -> Iterator[Reason]:
-    """Say whose disk is full, and whether that keeps the cluster from taking writes."""
+def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+    """Report members with a full disk, and whether they stop the cluster's writes."""
     full = facts.refusals
     stopped = leader in full or any(
         len(voters) - sum(v in full for v in voters) < majority(len(voters))
@@ -328,19 +328,19 @@ def _refusals(facts: Facts, leader: int) -> Iterator[Reason]:
 
 
 def in_words(missing: Mapping[int, str]) -> str:
-    """Return members that are not connected, each with the reason."""
+    """Format disconnected members with their reasons."""
     return ", ".join(f"{member} ({why})" for member, why in missing.items())
 
 
 def _remedy(facts: Facts, members: Iterable[int]) -> str:
-    """Return what to do about the first of these members that refuses this node; empty: none."""
+    """Return the first advice known for any of ``members``; empty if none."""
     return next((facts.remedies[member] for member in members if member in facts.remedies), "")
 
 
 def why_no_leader(facts: Facts) -> Reason:
     """Return why this node has no leader that commits entries."""
     if facts.status is not MemberStatus.MEMBER:
-        return _outside(facts)
+        return _non_member_reason(facts)
     if facts.unmet:
         waits_for = {peer: facts.missing.get(peer, "connected") for peer in facts.unmet}
         return Reason(
@@ -353,12 +353,12 @@ def why_no_leader(facts: Facts) -> Reason:
             "is lost, or its disk is not mounted: check --data-dir",
         )
     majorities = _majorities(facts)
-    short = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
-    if not short and facts.leader and facts.leader not in facts.missing:
-        stuck = _why_no_commits(facts)
-        if stuck is not None:
-            return stuck
-    if not short:
+    without_quorum = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
+    if not without_quorum and facts.leader and facts.leader not in facts.missing:
+        blocker = _commit_blocker(facts)
+        if blocker is not None:
+            return blocker
+    if not without_quorum:
         text = f"there is no leader in term {facts.term}"
         if facts.leader in facts.missing:
             text = f"leader {facts.leader} is not reachable: {facts.missing[facts.leader]}"
@@ -372,7 +372,7 @@ def why_no_leader(facts: Facts) -> Reason:
     missing = {
         member: why
         for member, why in sorted(facts.missing.items())
-        if any(member in voters for voters, _ in short)
+        if any(member in voters for voters, _ in without_quorum)
     }
     gone = ", ".join(map(str, missing))
     joint = len(majorities) == 2
@@ -382,10 +382,10 @@ def why_no_leader(facts: Facts) -> Reason:
     )
     text = (
         f"no quorum: {counts} reachable, "
-        f"{'a majority of each is' if joint else majority(len(short[0][0]))} needed; "
+        f"{'a majority of each is' if joint else majority(len(without_quorum[0][0]))} needed; "
         f"unreachable: {in_words(missing)}"
     )
-    if joint and short == majorities[:1]:
+    if joint and without_quorum == majorities[:1]:
         return Reason(
             "no_quorum",
             State.UNHEALTHY,

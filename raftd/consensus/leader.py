@@ -1,7 +1,7 @@
-"""What a leader keeps current in the replicated state: the cluster's clock and its settings.
+"""The leader's periodic duties: advancing the cluster's clock and replicating its settings.
 
-What decides which keys and how much history are remembered is agreed on by the cluster. A leader
-that is started with other limits, or given them by a reload, proposes its own.
+The retention limits for idempotency keys and history are cluster-wide. A leader that was started or
+reloaded with different limits proposes its own.
 """
 
 from collections.abc import Callable
@@ -17,16 +17,16 @@ from raftwire.peer import ControlCommand
 from raftwire.proto.peer_pb2 import AdvanceClock, MakeRoom, SetSettings
 
 ADVANCE_SECONDS: Final = 60.0
-"""Time between two advances of the clock; less if something is to be forgotten sooner."""
+"""Interval between advances of the clock; shorter if a retention time needs it."""
 
 _PRECISION: Final = 16
-"""An age is measured to this part of it."""
+"""The clock advances at least this many times per retention time."""
 
-_ANSWER_SECONDS: Final = 30.0
+_TIMEOUT_SECONDS: Final = 30.0
 
 
 def wanted_settings(config: DaemonConfig, agreed: ClusterSettings) -> dict[str, int]:
-    """Return the settings given to this node that differ from those the cluster agreed on."""
+    """Return this node's explicit settings that differ from the cluster's."""
     given = {
         "sessions_max": ("dedup_entries", config.dedup_entries),
         "session_ttl_ms": ("dedup_ttl", round(config.dedup_ttl * 1000)),
@@ -37,29 +37,29 @@ def wanted_settings(config: DaemonConfig, agreed: ClusterSettings) -> dict[str, 
     return {
         name: value
         for name, (option, value) in given.items()
-        # Defaults are not proposed: else each new leader would set them.
+        # Defaults are not proposed, or each new leader would reset the cluster's values.
         if config.origins[option] != "default" and getattr(agreed, name) != value
     }
 
 
 class LeaderDuties:
-    """Proposes what is due, while this node leads."""
+    """Proposes clock advances and settings while this node leads."""
 
     def __init__(self, node: RaftLoop, applier: Applier) -> None:
         self._node = node
         self._applier = applier
-        # The last advance of the clock, and when this node applied it.
+        # The index of the last clock advance, and when this node applied it.
         self._advanced_at = applier.clock.advanced_at
         self._since = node.loop.time()
-        # What was proposed and has no outcome yet.
-        self._under_way: set[str] = set()
-        self._room_at = 0
+        # Kinds of command that were proposed and have no outcome yet.
+        self._in_flight: set[str] = set()
+        self._space_freed_at = 0
         self._refused: dict[str, int] = {}
-        # Settings that equal those given to this node; compared again when either changes.
+        # Cluster settings known to match this node's; compared again when either changes.
         self._agreed: ClusterSettings | None = None
 
     def consider(self) -> None:
-        """See what is due; called after entries were applied."""
+        """Propose anything that is due. Called after entries are applied."""
         applier = self._applier
         now = self._node.loop.time()
         if applier.clock.advanced_at != self._advanced_at:
@@ -77,50 +77,50 @@ class LeaderDuties:
             elif wanted != self._refused:
                 self._propose(
                     ControlCommand(set_settings=SetSettings(**wanted)),
-                    lambda applied: self._set(wanted, applied),
+                    lambda applied: self._settings_applied(wanted, applied),
                 )
 
     def make_room(self) -> None:
-        """Have all members remove what can be done without, if they are full; called now and then.
+        """While writes are refused for lack of space, have all members drop expendable data.
 
-        Once, until something else is applied.
+        Called periodically. It proposes again only after another entry has been applied.
         """
         node, applier = self._node, self._applier
         refusal = node.proposals.refusal
         full = refusal is not None and refusal.code == Code.QUOTA
-        if full and node.is_leader and applier.index > self._room_at:
-            self._propose(ControlCommand(make_room=MakeRoom()), self._made_room)
+        if full and node.is_leader and applier.index > self._space_freed_at:
+            self._propose(ControlCommand(make_room=MakeRoom()), self._space_freed)
 
-    def _made_room(self, applied: Applied) -> None:
-        self._room_at = applied.index
+    def _space_freed(self, applied: Applied) -> None:
+        self._space_freed_at = applied.index
 
     def reconsider(self) -> None:
-        """See what is due after this node was given other settings."""
+        """Compare the settings again, after a reload."""
         self._agreed = None
         self.consider()
 
     def _propose(self, command: ControlCommand, applied: Callable[[Applied], None]) -> None:
-        """Propose a command, unless one of its kind is under way; ``applied`` gets its entry."""
+        """Propose a command unless one of its kind is in flight; ``applied`` gets its result."""
         kind = command.WhichOneof("command") or ""
-        if kind in self._under_way:
+        if kind in self._in_flight:
             return
 
         def done(found: object) -> None:
-            self._under_way.discard(kind)
-            # Otherwise leadership was lost, for example: the next leader proposes its own.
+            self._in_flight.discard(kind)
+            # Errors such as lost leadership need no handling: the next leader proposes its own.
             if isinstance(found, Applied):
                 applied(found)
 
         data, proposals = command.SerializeToString(), self._node.proposals
-        if proposals.propose_control(CallbackClient(done), 0, data, _ANSWER_SECONDS) is None:
-            self._under_way.add(kind)
+        if proposals.propose_control(CallbackClient(done), 0, data, _TIMEOUT_SECONDS) is None:
+            self._in_flight.add(kind)
 
     def _interval(self) -> float:
         settings = self._applier.settings
         ages = [age for age in (settings.session_ttl_ms, settings.history_age_ms) if age]
         return min([ADVANCE_SECONDS, *(age / 1000 / _PRECISION for age in ages)])
 
-    def _set(self, wanted: dict[str, int], applied: Applied) -> None:
+    def _settings_applied(self, wanted: dict[str, int], applied: Applied) -> None:
         if applied.outcome == ApplyOutcome.APPLIED:
             self._node.log.info("cluster settings changed", **wanted)
             return

@@ -1,8 +1,8 @@
-"""The cluster version, and the features of state machines: what all members can apply.
+"""Tracks what all members can apply: the cluster version, and state machine features.
 
-Members announce what their code supports. The leader raises the cluster version by a log entry
-once every member, learners included, is connected and allows the next one. It also records the
-features of each member's own state machines, so that they are known while the member is down.
+Members announce what their code supports. The leader raises the cluster version with a log entry
+once every member, including learners, is connected and allows the next version. It also records the
+features of each member's custom state machines, so that they are known while the member is down.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,21 +20,21 @@ from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
 from raftwire.proto.peer_pb2 import MachineSupport, Support
 
-_ANSWER_SECONDS: Final = 10.0
+_TIMEOUT_SECONDS: Final = 10.0
 
 
 class MemberVersion(NamedTuple):
-    """What a member has announced over its present connection; all empty if it has none."""
+    """A member's announcement on its current connection; empty if it is not connected."""
 
     software: str = ""
     supported: int = 0  # The highest cluster version that its code can apply.
     allowed: int = 0  # The same, or less if its settings hold the cluster version back.
-    # None: its release does not announce any.
+    # None if its release does not announce features.
     features: Features | None = None
 
 
 class Versions:
-    """What the members support, and what follows from it."""
+    """Collects the members' announcements, checks commands against them, and raises the version."""
 
     def __init__(self, node: RaftLoop, applier: Applier, wall_ms: Callable[[], int]) -> None:
         self._node = node
@@ -49,7 +49,7 @@ class Versions:
         self._in_flight = False
         self._changed = True
         self._seen = self.current
-        self._guard()
+        self._install_check()
 
     @property
     def current(self) -> int:
@@ -59,7 +59,7 @@ class Versions:
     # --- announcements ------------------------------------------------------------------------
 
     def own(self) -> Support:
-        """Return what this node announces."""
+        """Build this node's announcement."""
         mine = self.of(self._node.id)
         return Support(
             version=mine.software,
@@ -81,7 +81,7 @@ class Versions:
         return {node_id: self.of(node_id) for node_id in sorted(self._node.raft.prs.ids())}
 
     def heard(self, peer_id: int, support: Support) -> None:
-        """Take what a connected node announces."""
+        """Record a connected node's announcement."""
         self.connected(
             peer_id,
             MemberVersion(
@@ -93,14 +93,14 @@ class Versions:
         )
 
     def connected(self, peer_id: int, version: MemberVersion) -> None:
-        """Take what is known of a connected node."""
+        """Record the version of a connected node."""
         if self._announced.get(peer_id) != version:
             self._announced[peer_id] = version
             self.reconsider()
             self._node.wake()
 
     def lost(self, peer_id: int) -> None:
-        """Forget what a node has announced: it may come back with other code."""
+        """Forget a node's announcement, since it may reconnect with different code."""
         self._announced.pop(peer_id, None)
 
     # --- refusals -----------------------------------------------------------------------------
@@ -118,18 +118,18 @@ class Versions:
         return found
 
     def refusal(self, version: int, what: str) -> AdminError | None:
-        """Return the refusal of ``what`` if the cluster is below ``version``."""
+        """Return an error for the feature ``what`` if the cluster is below ``version``."""
         if self.current >= version:
             return None
         obstacles = self.obstacles(version)
-        words = f"{what} needs cluster version {version}, and this cluster has {self.current}"
+        text = f"{what} needs cluster version {version}, and this cluster has {self.current}"
         if not obstacles:
             return AdminError(
-                Code.UNSUPPORTED, f"{words}; it is being raised", hint="try again", retryable=True
+                Code.UNSUPPORTED, f"{text}; it is being raised", hint="try again", retryable=True
             )
         return AdminError(
             Code.UNSUPPORTED,
-            f"{words}: " + ", ".join(f"node {k} {why}" for k, why in obstacles.items()),
+            f"{text}: " + ", ".join(f"node {k} {why}" for k, why in obstacles.items()),
             hint="start every member with the new release and without --max-cluster-version; "
             "the leader then raises the version",
             details={
@@ -141,17 +141,17 @@ class Versions:
         )
 
     async def require(self, version: int, what: str) -> None:
-        """Return if the cluster has ``version``, or reaches it in a moment; else AdminError."""
+        """Wait briefly for the cluster to reach ``version``; raise AdminError if it does not."""
         node = self._node
 
         def decided() -> bool:
             lags = (0 < member.allowed < version for member in self.members().values())
             return self.current >= version or any(lags)
 
-        patience = HOLD_ELECTIONS * node.election_timeout
+        timeout = HOLD_ELECTIONS * node.election_timeout
         if self.current >= version:
             return
-        if not await node.until(decided, node.loop.time() + patience) and not node.reads.can_ask():
+        if not await node.until(decided, node.loop.time() + timeout) and not node.reads.can_ask():
             raise node.cluster.no_leader_error()
         if (refused := self.refusal(version, what)) is not None:
             raise refused
@@ -166,7 +166,7 @@ class Versions:
         return {node_id: features for node_id, features in found.items() if features is not None}
 
     def check(self, name: str, command: bytes) -> AdminError | None:
-        """Return the refusal of a command that some member could not apply; None: all can."""
+        """Return an error if some member could not apply a command; otherwise None."""
         hosted = self._applier.named(name)
         if name and (refused := self.refusal(2, f"the state machine {name!r}")) is not None:
             return refused
@@ -187,18 +187,20 @@ class Versions:
     def _lacking(self, hosted: HostedMachine, command: bytes) -> dict[int, str]:
         """Return the members whose code cannot apply a command, each with what it lacks."""
         lacks = getattr(hosted.machine, "lacks", lambda command, features: "")
-        verdicts: dict[frozenset[str] | None, str] = {None: f"the state machine {hosted.name!r}"}
+        lacks_by_features: dict[frozenset[str] | None, str] = {
+            None: f"the state machine {hosted.name!r}"
+        }
         found = {}
         for node_id, machines in self._known_features().items():
             features = machines.get(hosted.name)
-            if features not in verdicts:
-                verdicts[features] = lacks(command, features)
-            if verdicts[features]:
-                found[node_id] = verdicts[features]
+            if features not in lacks_by_features:
+                lacks_by_features[features] = lacks(command, features)
+            if lacks_by_features[features]:
+                found[node_id] = lacks_by_features[features]
         return found
 
-    def _guard(self) -> None:
-        """Have `check` see the proposals that it could refuse; the others cost nothing."""
+    def _install_check(self) -> None:
+        """Route proposals through `check`, but only for state machines that it could refuse."""
         applier = self._applier
         names = applier.hosted.keys() if self.current < CLUSTER_VERSION_MAX else self._features
         checked = {"" if name == applier.default.name else name for name in names}
@@ -207,16 +209,16 @@ class Versions:
     # --- the leader ---------------------------------------------------------------------------
 
     def reconsider(self) -> None:
-        """The leader, the members, their code or this node's settings have changed."""
+        """Check again after the leader, the members, their code or the settings changed."""
         self._changed = True
         self.consider()
 
     def consider(self) -> None:
-        """Propose what is due; called after entries were applied."""
+        """Propose a new version or changed features. Called after entries are applied."""
         if self._seen != self.current:
             self._seen, self._changed = self.current, True
             self._node.log.info("cluster version raised", version=self.current)
-            self._guard()
+            self._install_check()
         if not self._changed or self._in_flight or not self._node.is_leader:
             return
         self._changed = False
@@ -236,12 +238,12 @@ class Versions:
                     command.set_support.members.add(id=node_id, machines=_machines(features))
         if command.WhichOneof("command") is None:
             return
-        # Ahead of the clients' proposals, so that a new cluster applies none at version 1.
+        # Queued before client proposals, so that a new cluster applies none at version 1.
         refused = self._node.proposals.propose_control(
             CallbackClient(self._answered),
             0,
             command.SerializeToString(),
-            _ANSWER_SECONDS,
+            _TIMEOUT_SECONDS,
             local=True,
             first=True,
         )

@@ -1,4 +1,4 @@
-"""This node's connections to the other members: which to dial, and what takes their frames."""
+"""This node's connections to the other members: whom to dial, and who handles their frames."""
 
 import asyncio
 import errno
@@ -44,39 +44,39 @@ from raftwire.proto.peer_pb2 import Announce, SetAddr
 from raftwire.values import split_address
 
 _RETRY_SECONDS: Final = 0.5
-"""Time between two attempts to listen at this node's own name."""
+"""Interval between attempts to listen while this node's own name does not resolve to it."""
 
-_LOOK_SECONDS: Final = 1.0
-"""Time between two looks at whether peers are silent or have moved."""
+_CHECK_SECONDS: Final = 1.0
+"""Interval of status reports, and of checks for silent or moved peers."""
 
 _REPLACED_SECONDS: Final = 5.0
-"""How long a connection stays open after another has replaced it: it may still deliver frames."""
+"""How long a replaced connection stays open, to deliver its remaining frames."""
 
-_FAREWELL_SECONDS: Final = 0.5
+_REMOVED_GRACE_SECONDS: Final = 0.5
 """How long removed members stay connected, to receive the entry that removes them."""
 
 
 class Snapshots(Protocol):
-    """What sends and receives snapshots."""
+    """Sends and receives snapshots."""
 
     def send(self, message: Message) -> None:
-        """Send the snapshot that a message of the core names."""
+        """Send the snapshot that a Raft message refers to."""
 
     def session(self, peer_id: int, wire: Connection) -> Session:
-        """Return what receives a snapshot on a connection."""
+        """Return the session for an incoming snapshot connection."""
 
 
 class RequestServer(Protocol):
-    """What serves requests."""
+    """Serves the requests that members relay."""
 
     def for_member(self, peer_id: int) -> RelayedRequests:
-        """Return what serves the requests that a member passes on over a new connection."""
+        """Return the request handler for a member's new connection."""
 
 
 class Peers:
-    """The connections to other members, in both directions.
+    """The incoming and outgoing connections to other members.
 
-    It is the `raftd.consensus.context.Network` of the node's loop, and transport reports to it.
+    Implements `raftd.consensus.context.Network`, and receives the transport's callbacks.
     """
 
     def __init__(
@@ -99,9 +99,8 @@ class Peers:
         self._log = log
         self._known_data = KnownData(store.kv)
         self.timeline = load_timeline(store.kv)
-        # While restored voters agree on a timeline: why one takes no part, and what to do.
+        # During the agreement on a timeline: why each missing voter is absent, and advice.
         self.absent: dict[int, tuple[str, str]] = {}
-        # Where members listen.
         self.book = AddressBook(config.node_id, config.advertise, config.peers)
         self._addresses = applier.addresses
         self.book.replicated = dict(self._addresses)
@@ -109,33 +108,32 @@ class Peers:
             self, log, security=security, patience=Patience.between_members(config.election_timeout)
         )
         self.inbound = Inbound(self, log, security)
-        # Bound here: all messages pass through them.
+        # Bound directly, because every message passes through them.
         self.send = self.outbound.send
         self.send_frame = self.outbound.send_frame
         self.reachable = self.outbound.reachable
-        # Requests to other members that wait for an answer.
         self.relays = Relays(self.send_frame, incarnation)
-        self._waits = "this node does not listen yet"
-        """Why this node neither listens nor connects yet."""
+        self._not_listening = "this node does not listen yet"
+        """Why this node is not listening or dialing yet; empty once it is."""
         self.heard: dict[int, float] = {}  # When each peer was last heard from, in loop time.
         self.changed_at = self.loop.time()  # When the configuration last changed, in loop time.
         self._is_new = store.is_new and config.bootstrap != "new"
-        self._looks: asyncio.TimerHandle | None = None
+        self._check_timer: asyncio.TimerHandle | None = None
         self._announcing: list[asyncio.Task[None]] = []
         self._dropped: set[int] = set()
-        # As each peer said in its last hello.
+        # The creation time of each peer's data, from its last hello.
         self._data_made: dict[int, int] = {}
         self._members: tuple[int, ...] = ()
         self.connections: dict[int, Connection] = {}
         self._incarnations: dict[int, int] = {}
-        # Incarnations with protocol 1 that have shown that they are not of the first release.
+        # Protocol 1 incarnations that have proved not to be release 8f384db.
         self.vetted: dict[int, int] = {}
-        # Incarnations that the present one has taken the place of, and that run beside it.
+        # Each peer's previous incarnation, and duplicate processes that run under its id.
         self._replaced: dict[int, int] = {}
-        self._doubles: dict[int, int] = {}
-        # Connections that another one of the same peer has replaced.
-        self._former: dict[int, Connection] = {}
-        # By member; they continue when another connection of the same process replaces theirs.
+        self._duplicates: dict[int, int] = {}
+        # Replaced connections that are still draining.
+        self._draining: dict[int, Connection] = {}
+        # Relayed requests by member. They survive a reconnection of the same process.
         self.requests: dict[int, RelayedRequests] = {}
 
     def attach(
@@ -146,13 +144,13 @@ class Peers:
         versions: Versions,
         requests: RequestServer,
     ) -> None:
-        """Take what frames are for; before `listen` and `connect`."""
+        """Set the components that handle frames. Must precede `connect`."""
         self.node = node
         if self._is_new:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
         self.conditions = conditions
-        conditions.tell = self._tell
+        conditions.tell = self._send_reports
         self.versions = versions
         self._request_server = requests
 
@@ -172,12 +170,12 @@ class Peers:
         ]
 
     def listening(self) -> None:
-        """Others can connect to this node: connect to them."""
-        self._waits = ""
-        self._look()
+        """Start dialing the peers, now that they can connect to this node."""
+        self._not_listening = ""
+        self._check_peers()
 
     async def _listen(self) -> None:
-        """Accept peers as soon as this node's own name leads to it."""
+        """Listen for peers, waiting until this node's host name resolves to a local address."""
         name = split_address(self._config.listen)[0]
         while True:
             try:
@@ -187,17 +185,17 @@ class Peers:
                 if _is_number(name) or not (unknown or error.errno == errno.EADDRNOTAVAIL):
                     raise
                 reason = "does not resolve" if unknown else "leads to another host"
-                if reason not in self._waits:
+                if reason not in self._not_listening:
                     self._log.warning("own address is not known yet", addr=name, reason=reason)
-                self._waits = f"this node does not listen yet: its own name {name} {reason}"
+                self._not_listening = f"this node does not listen yet: its own name {name} {reason}"
             await asyncio.sleep(_RETRY_SECONDS)
 
     def close(self) -> None:
         """Close all connections."""
         for task in self._announcing:
             task.cancel()
-        if self._looks is not None:
-            self._looks.cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
         self.inbound.close()
         self.outbound.close()
 
@@ -219,7 +217,7 @@ class Peers:
                     group=known or "absent",
                 )
 
-    # --- what this node tells and expects -----------------------------------------------------
+    # --- handshakes and links -----------------------------------------------------------------
 
     def mine(self) -> Expectations:
         """Return this node's identity, and what it expects of a hello."""
@@ -233,17 +231,17 @@ class Peers:
             version=__version__,
             advertise=self._config.advertise,
             client_url=self._config.client_url,
-            # Any id of this cluster is accepted: a node that lags behind a membership change must
-            # still vote for members that it does not know yet.
+            # Accept any id of this cluster: a node that lags behind a membership change must still
+            # vote for members that it does not know yet.
             members=None,
             removed=prs.removed,
             addrs=self.book.replicated,
             config=prs.to_conf_state() if member else None,
             data_made_ms=identity.created_ms,
             data_known=self._known_data.made,
-            doubles=self._doubles,
+            doubles=self._duplicates,
             timeline=self._timeline_facts(),
-            # A node that lacks the cluster version could not apply what it would be sent.
+            # Refuse releases that could not apply entries of the current cluster version.
             protocol_min=self._applier.settings.cluster_version,
         )
 
@@ -259,7 +257,7 @@ class Peers:
         return TimelineFacts(origin, timeline_id, state.timeline.begun_ms, state.encode(), serving)
 
     async def ask_timeline(self, peer_id: int) -> HelloReply:
-        """Return a restored voter's answer with its state; OSError or RemoteError if none."""
+        """Ask a restored voter for its timeline state; OSError or RemoteError on failure."""
         addresses = self.book.replicated.get(peer_id), self._config.peers.get(peer_id)
         connect = partial(
             dial,
@@ -274,7 +272,7 @@ class Peers:
         return reply
 
     def timeline_begun(self, founders: Sequence[tuple[int, int]]) -> None:
-        """The restored voters have agreed: remember their data, and connect to them."""
+        """Record the data of the timeline's founders, and start connecting to the members."""
         for peer_id, made_ms in founders:
             if peer_id != self.node.id:
                 self._known_data.note(peer_id, made_ms)
@@ -282,42 +280,42 @@ class Peers:
         self.update_links()
 
     def configuration_changed(self) -> None:
-        """Another configuration is in force."""
+        """Update the links after a new configuration has been applied."""
         self.changed_at = self.loop.time()
         self.update_links()
-        self._note_data()
-        prs, former = self.node.raft.prs, self._members
+        self._record_data_times()
+        prs, previous = self.node.raft.prs, self._members
         self._members = prs.ids()
-        # They learn of it from the log, or else when they connect again. Those that were added and
-        # removed while this node lagged behind were never members here.
-        gone = {*former, *prs.removed} - {*self._members}
-        self.loop.call_later(_FAREWELL_SECONDS, self._hang_up_removed, gone)
+        # Removed nodes learn of it from the log, or when they reconnect. ``prs.removed`` also
+        # covers nodes that were added and removed while this node lagged.
+        gone = {*previous, *prs.removed} - {*self._members}
+        self.loop.call_later(_REMOVED_GRACE_SECONDS, self._disconnect_removed, gone)
 
     def entries_applied(self) -> None:
-        """Entries were applied: addresses may have changed."""
+        """Update the links if applied entries have changed an address."""
         if self._applier.addresses is not self._addresses:
             self._addresses = self._applier.addresses
             self.update_links()
 
     def update_links(self) -> None:
-        """Link to the members and to callers; without a leader, also to all nodes in --peers."""
-        if self._waits or self.node.held:
+        """Dial the members and all connected peers; without a leader, also those in --peers."""
+        if self._not_listening or self.node.held:
             return
         self.book.replicated = dict(self._applier.addresses)
         state = self.node.raft.prs.to_conf_state()
-        # A leader that this node does not know cannot call it if this node has moved.
+        # If this node has moved, a leader that joined meanwhile cannot find it, so dial out.
         named = () if self.node.raft.leader_id else self._config.peers
         links = self.book.links(state, self.loop.time(), {*self.connections, *named})
         if self.node.cluster.turned_away:
-            # To dial members again and again would only disturb them. One that connects has lost
-            # the end of the change in a crash, and may need this node's vote.
+            # A removed node stops dialing, except to members that connect to it: such a member has
+            # lost the end of the change in a crash, and may need this node's vote.
             links = {peer_id: links[peer_id] for peer_id in links.keys() & self.connections.keys()}
         self.outbound.set_peers(links)
 
     # --- links: see `raftd.transport.links.LinkOwner` -------------------------------------------
 
     def message_dropped(self, peer_id: int) -> None:
-        """Tell the core after the present turn: it is in the middle of one."""
+        """Report a dropped message to the core after the current turn, as it is not reentrant."""
         if not self._dropped:
             self.loop.call_soon(self._report_dropped)
         self._dropped.add(peer_id)
@@ -328,22 +326,22 @@ class Peers:
             self.node.unreachable(peer_id)
 
     def send_snapshot(self, message: Message) -> None:
-        """Send the snapshot that the message names."""
+        """Send the snapshot that a Raft message refers to."""
         self._snapshots.send(message)
 
     def link_up(self, peer_id: int) -> None:
-        """A member has accepted this node and its data; a majority may be connected now."""
+        """Handle a new link, on which a member has accepted this node's identity and data."""
         unmet = self.node.cluster.unmet
         if peer_id in unmet:
             unmet.discard(peer_id)
             if not unmet:
                 self._log.info("all first members have answered")
-                self._note_data()
-        self._tell()
+                self._record_data_times()
+        self._send_reports()
         self.node.links_changed()
 
-    def _tell(self) -> None:
-        """Tell every peer how this node is, and what it supports."""
+    def _send_reports(self) -> None:
+        """Send every peer this node's status report and supported versions."""
         support = self.versions.own()
         for link in self.outbound.links():
             condition = self.conditions.own(link.peer_id)
@@ -353,21 +351,22 @@ class Peers:
         """Return whether a process with protocol 1 is known to be compatible."""
         return self.vetted.get(peer_id) == incarnation
 
-    def _look(self) -> None:
-        """Once a second, tell every peer how this node is, and see which of them are silent."""
-        self._looks = self.loop.call_later(_LOOK_SECONDS, self._look)
+    def _check_peers(self) -> None:
+        """Once a second: update the links, send reports, and check for silent or moved peers."""
+        self._check_timer = self.loop.call_later(_CHECK_SECONDS, self._check_peers)
         self.update_links()
         self.versions.reconsider()  # The settings may have been reloaded.
-        self._tell()
+        self._send_reports()
         for link in self.outbound.links():
             link.listen(self.heard.get(link.peer_id, 0.0))
-        self._correct_addresses()
+        self._replicate_moved_addresses()
 
-    def _correct_addresses(self) -> None:
-        """Have the cluster agree on where members listen that have moved.
+    def _replicate_moved_addresses(self) -> None:
+        """Propose the new addresses of members that have moved.
 
-        That is done for a member that was not found at the agreed address, but at the one that it
-        says itself: by the leader, and by followers for the leader and those it does not reach.
+        A member has moved if it answers at its self-reported address instead of the replicated one.
+        The leader proposes this. Followers do so for the leader, and for members that the leader
+        cannot reach.
         """
         node, leader_id = self.node, self.node.raft.leader_id
         for_followers = {leader_id, *self.conditions.unreached().get(leader_id, ())}
@@ -377,24 +376,24 @@ class Peers:
                 continue
             found = link.found_elsewhere(agreed)
             if found and found == self.book.said.get(peer_id):
-                self._log.info("a member has moved", peer=peer_id, addr=found, former=agreed)
+                self._log.info("a member has moved", peer=peer_id, addr=found, previous=agreed)
                 command = ControlCommand(set_addr=SetAddr(id=peer_id, addr=found))
-                node.proposals.submit(command, _LOOK_SECONDS)
+                node.proposals.submit(command, _CHECK_SECONDS)
 
     def link_lost(self, peer_id: int) -> None:
-        """Requests to the peer will not be answered."""
+        """Handle a lost link: fail the requests that were relayed over it."""
         self.relays.lost(peer_id)
         self.node.links_changed()
-        self._tell()
+        self._send_reports()
 
     def left_out(self, config: ConfState) -> None:
-        """A member's configuration does not contain this node."""
+        """Handle a member's report of a configuration without this node."""
         self.node.left_out(config)
 
     def refused(self, error: RefusedByPeer) -> None:
-        """Stop the node, or note that it was removed, if that is why a member refuses it."""
-        # A removed node keeps its data, for its operator to look at. An empty disk under a removed
-        # id, or under one that other data belongs to, is a mistake: the operator must know at once.
+        """Handle a refused hello: stop the node, or record that it was removed."""
+        # A removed node keeps running, so that its operator can inspect it. But an empty disk under
+        # a removed id, or under an id known with other data, is a mistake to report at once.
         empty = self._last_index() <= BOOTSTRAP_INDEX
         if error.code == Code.DATA_LOST or (error.code == Code.REMOVED_MEMBER and empty):
             self.node.fail(error)
@@ -403,8 +402,8 @@ class Peers:
             self.update_links()
 
     def remedy(self, peer_id: int) -> str:
-        """Return what to do about a peer that refuses this node; empty: it does not."""
-        if self._waits:
+        """Return advice for an unreachable peer; empty if there is none."""
+        if self._not_listening:
             return "correct that name in DNS or /etc/hosts; then this node continues by itself"
         if peer_id in self.absent:
             return self.absent[peer_id][1]
@@ -417,18 +416,18 @@ class Peers:
             return self.absent[peer_id][0]
         link = self.outbound.link(peer_id)
         if link is None:
-            return self._waits or "its address is not known"
+            return self._not_listening or "its address is not known"
         seconds = self.loop.time() - link.state.since
         return f"{link.state.error or 'not connected'} for {seconds:.0f} s"
 
     def misbehaved(self, peer_id: int) -> None:
-        """A peer has sent what no correct member sends: after a few of these it is disconnected."""
+        """Count a peer's protocol violation. After a few, it is disconnected."""
         connection = self.connections.get(peer_id)
         if connection is not None:
             connection.strike()
 
     async def probe(self, peer_id: int, address: str) -> None:
-        """Connect to a node; OSError if none answers there, RemoteError if it is another one."""
+        """Test an address; OSError if nothing answers, RemoteError if another node does."""
         dialer, _ = await dial(
             address,
             self.mine(),
@@ -440,7 +439,7 @@ class Peers:
         dialer.abort()
 
     async def dial_for_snapshot(self, peer_id: int, on_frame: OnFrame) -> Dialer:
-        """Open a connection for a snapshot where the link leads; OSError, RemoteError if not."""
+        """Open a snapshot connection to the link's address; OSError or RemoteError on failure."""
         link = self.outbound.link(peer_id)
         if link is None or not link.state.reachable:
             raise ConnectionError(self.why_unreachable(peer_id))
@@ -452,7 +451,7 @@ class Peers:
     # --- accepted connections: see `raftd.transport.inbound.Receiver` ---------------------------
 
     def session(self, hello: Hello, connection: Connection) -> Session:
-        """Return what handles the frames of a connection with this hello."""
+        """Return the session that handles a new connection's frames."""
         if hello.kind == Hello.JOIN:
             return JoinSession(self, hello.node_id)
         if hello.kind == Hello.RESTORED:
@@ -461,7 +460,7 @@ class Peers:
             self._forget_others()
         self.heard[hello.node_id] = self.loop.time()
         self._data_made[hello.node_id] = hello.data_made_ms
-        self._note_data()
+        self._record_data_times()
         if self.book.hint(hello.node_id, hello.advertise, connection.host):
             self.update_links()
         link = self.outbound.link(hello.node_id)
@@ -472,16 +471,16 @@ class Peers:
             return Session()
         if is_snapshot:
             return self._snapshots.session(hello.node_id, connection)
-        self._replace(hello, connection)
-        self.update_links()  # It may be a caller only; see `AddressBook.links`.
+        self._adopt_connection(hello, connection)
+        self.update_links()  # A non-member needs a link for replies; see `AddressBook.links`.
         if hello.protocol_max < 2:
             return Protocol1Session(self, hello, connection)
         return PeerSession(self, hello.node_id, connection)
 
     def _forget_others(self) -> None:
-        """Forget what was said under ids that are neither connected nor members."""
+        """Forget peers that are neither connected nor members, to bound memory."""
         kept = {*self.connections, *self.node.raft.prs.ids()}
-        for said in (
+        for table in (
             self.heard,
             self._data_made,
             self._incarnations,
@@ -490,40 +489,40 @@ class Peers:
             self.book.seen,
             self.vetted,
         ):
-            for peer_id in said.keys() - kept:
-                del said[peer_id]
+            for peer_id in table.keys() - kept:
+                del table[peer_id]
 
-    def _replace(self, hello: Hello, connection: Connection) -> None:
-        """Use a connection instead of the peer's former one."""
+    def _adopt_connection(self, hello: Hello, connection: Connection) -> None:
+        """Make ``connection`` the peer's current one."""
         peer_id = hello.node_id
-        former = self.connections.get(peer_id)
+        previous = self.connections.get(peer_id)
         present = self._incarnations.get(peer_id, 0)
         known = present == hello.incarnation
-        if former is not None and not known:
+        if previous is not None and not known:
             if self._replaced.get(peer_id) == hello.incarnation:
-                # It was not restarted: both run. The one that came later is refused from now on.
-                self._doubles[peer_id] = present
+                # The previous process is back, so both are running. Refuse the newer one.
+                self._duplicates[peer_id] = present
                 self._log.warning("two processes run as one node", peer=peer_id)
             self._replaced[peer_id] = present
         self.connections[peer_id], self._incarnations[peer_id] = connection, hello.incarnation
-        if former is None or not known:
+        if previous is None or not known:
             self.versions.lost(peer_id)
             self._end_requests(peer_id)
             self.requests[peer_id] = self._request_server.for_member(peer_id)
-        if former is None:
+        if previous is None:
             return
         if not known:
-            # The peer was restarted: what the old connection still delivers is out of date.
-            former.hang_up()
+            # The peer has restarted, so anything left on the old connection is stale.
+            previous.hang_up()
             return
-        # The same process connects again, for example because this node's address changed, and
-        # closes the old connection after what it had written. Closing it here would lose that, and
-        # the client of a forwarded proposal would never get its answer.
-        older = self._former.get(peer_id)
+        # The same process has reconnected, for example because this node's address changed. It
+        # closes the old connection after its last frame. Closing it here would lose those frames,
+        # and the client of a forwarded proposal would never get its answer.
+        older = self._draining.get(peer_id)
         if older is not None:
             older.hang_up()
-        self._former[peer_id] = former
-        self.loop.call_later(_REPLACED_SECONDS, former.hang_up)
+        self._draining[peer_id] = previous
+        self.loop.call_later(_REPLACED_SECONDS, previous.hang_up)
 
     def _end_requests(self, peer_id: int) -> None:
         requests = self.requests.pop(peer_id, None)
@@ -536,24 +535,25 @@ class Peers:
 
     def lost(self, peer_id: int, connection: Connection) -> None:
         """Forget a closed connection."""
-        for kept in (self.connections, self._former):
+        for kept in (self.connections, self._draining):
             if kept.get(peer_id) is connection:
                 del kept[peer_id]
         if peer_id not in self.connections:
-            self._doubles.pop(peer_id, None)
+            self._duplicates.pop(peer_id, None)
             self.versions.lost(peer_id)
             self._end_requests(peer_id)
-            self.update_links()  # It may have been linked to as a caller only.
+            self.update_links()  # Drop the link if it only served this connection.
 
-    def _hang_up_removed(self, gone: set[int]) -> None:
-        """Close the connections of removed members: when they connect again, they are told."""
+    def _disconnect_removed(self, gone: set[int]) -> None:
+        """Disconnect removed members. The refusal of their next hello tells them why."""
         for peer_id in self.connections.keys() & gone - {*self.node.raft.prs.ids()}:
             self.connections[peer_id].hang_up()
 
-    def _note_data(self) -> None:
-        """Remember when the data of each member was made. A node that only joins may change it.
+    def _record_data_times(self) -> None:
+        """Persist the creation time of each member's data.
 
-        So may all first members until they have met.
+        Nodes that are still joining, and first members that have not all met, may replace their
+        data, so nothing is recorded for them.
         """
         if self.node.cluster.unmet:
             return
@@ -564,7 +564,7 @@ class Peers:
             self.node.fail(error)
 
     def announced(self, announce: Announce, direct: bool) -> bool:
-        """Take the announcement of a node that waits to be added; False if it is malformed."""
+        """Record and forward a joining node's announcement; return False if it is malformed."""
         if not 0 < announce.id < 2**53 or not 0 < len(announce.addr.encode()) <= ADDR_BYTES_MAX:
             return False
         if self.book.announced(announce, self.loop.time()):

@@ -1,8 +1,8 @@
-"""The planned change of membership: replicated, and carried out by whichever node leads.
+"""Carries out a planned membership change, on whichever node leads.
 
-A change is recorded by one control entry (``PlanChange``). From then on every leader takes the next
-step towards it: new voters join as learners and catch up, then one joint change brings the target
-into force, then the core leaves the joint state and hands leadership over if the leader leaves.
+A change is recorded by one control entry (``PlanChange``). From then on, each leader takes the next
+step: new voters join as learners and catch up, one joint change moves to the target, and the core
+then leaves the joint configuration and hands over leadership if the leader is leaving.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo, PlanChange
 
 LOOK_SECONDS: Final = 0.02
-"""Time between two looks at how far the members are, while a change waits for them."""
+"""Interval for polling the members' progress while a change waits for them."""
 
 _PERMANENT: Final = frozenset(
     {ConfChangeReason.REMOVED_ID, ConfChangeReason.INVALID, ConfChangeReason.UNKNOWN_MEMBER}
 )
-"""Refusals of the core that no waiting changes."""
+"""Refusals of the core that retrying cannot fix."""
 
 
 class PlannedChange:
@@ -40,9 +40,8 @@ class PlannedChange:
 
     Args:
         applier: Its settings hold the planned change.
-        cluster_id: A change that was planned in another cluster is not continued: data that was
-            recovered or restored belongs to a new one.
-        lag_max: Entries that a new voter may lack.
+        cluster_id: A change planned in another cluster, before a restore or recovery, is ignored.
+        lag_max: How many entries a new voter may lag behind.
     """
 
     def __init__(
@@ -52,22 +51,22 @@ class PlannedChange:
         self._applier = applier
         self._cluster_id = cluster_id
         self._timer: Timer | None = None
-        self._given_up_at = -math.inf
+        self._cleared_at = -math.inf
         self.lag_max = lag_max
-        # What the change waits for, by member; only the leader knows.
+        # The members that the change waits for, with reasons; known only on the leader.
         self.waits_for: dict[int, str] = {}
 
     def consider(self) -> None:
-        """Begin to carry out a planned change, if this node leads; after entries were applied."""
+        """Start on the planned change if this node leads. Called after entries are applied."""
         if self._timer is None and self._node.is_leader and self._applier.settings.planned_change:
-            self._timer = self._loop.call_at(self._loop.time(), self._look)
+            self._timer = self._loop.call_at(self._loop.time(), self._poll)
 
     def close(self) -> None:
-        """Carry out nothing more; the next leader continues."""
+        """Stop working on the change. The next leader continues it."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         request = self.request if self._node.is_leader else None
         if request is None:
@@ -78,15 +77,15 @@ class PlannedChange:
                 self._step(request, self._node.raft.prs.to_conf_state())
         except ConfChangeError as error:
             if error.reason in _PERMANENT:
-                self._give_up(str(error))
+                self._clear_plan(str(error))
         except (AdminError, Error) as error:
-            # An election, say: the step is taken again, here or by the next leader.
+            # For example during an election. This leader or the next one retries the step.
             self._log.debug("a change of membership waits", reason=str(error))
-        self._timer = self._loop.call_at(self._loop.time() + LOOK_SECONDS, self._look)
+        self._timer = self._loop.call_at(self._loop.time() + LOOK_SECONDS, self._poll)
 
     @property
     def request(self) -> MemberChangeRequest | None:
-        """The change that is recorded and has not begun; None: there is none."""
+        """The recorded change, until its last step is applied; None if there is none."""
         text = self._applier.settings.planned_change
         plan = PlanChange.FromString(bytes.fromhex(text))
         if not text or plan.cluster_id != self._cluster_id:
@@ -94,7 +93,7 @@ class PlannedChange:
         return MemberChangeRequest.FromString(plan.request)
 
     def target(self) -> ConfState | None:
-        """Return the configuration that the planned change leads to; None: there is none."""
+        """Return the target configuration of the planned change; None if there is none."""
         request, now = self.request, self._node.raft.prs.to_conf_state()
         if request is None or now.voters_outgoing:
             return None
@@ -104,32 +103,32 @@ class PlannedChange:
             return None
 
     async def record(self, request: MemberChangeRequest | None, seconds: float) -> int:
-        """Record what every leader carries out from now on, None: nothing; return the index."""
+        """Record a change, or cancel the planned one with None; return the entry's index."""
         hit("change.propose")
         # Under a later leader the configuration may no longer be the one that was checked.
         command, checked = self.command(request), request is not None
         return (await self._node.proposals.control(command, seconds, local=checked)).index
 
     def command(self, request: MemberChangeRequest | None) -> ControlCommand:
-        """Return the command that records a change; None: that gives it up."""
+        """Return the command that records a change, or cancels it if None."""
         command = ControlCommand(plan_change=PlanChange())
         if request is not None:
             command.plan_change.request = request.SerializeToString(deterministic=True)
             command.plan_change.cluster_id = self._cluster_id
         return command
 
-    def _give_up(self, reason: str) -> None:
-        """End a change that is complete already, or that became impossible for a reason."""
+    def _clear_plan(self, reason: str) -> None:
+        """Clear the plan, because it is already complete or, for ``reason``, impossible."""
         now, patience = self._loop.time(), self._node.election_timeout
-        if now < self._given_up_at + patience:
+        if now < self._cleared_at + patience:
             return
-        self._given_up_at = now
+        self._cleared_at = now
         if reason:
             self._log.warning("a change of membership became impossible", reason=reason)
         self._node.proposals.submit(self.command(None), patience, local=True)
 
     def lag(self, node_id: int) -> str:
-        """Return why a member does not hold the log closely enough to count; empty: it does."""
+        """Return why a member lags too much to count as a voter; empty if it does not."""
         raft = self._node.raft
         if node_id == raft.id:
             return ""
@@ -138,8 +137,8 @@ class PlannedChange:
             return "is not a member yet"
         last = raft.raft_log.last_index()
         behind = last - progress.matched
-        follows = progress.state is ProgressState.Replicate and progress.recent_active
-        if follows and behind <= self.lag_max:
+        replicating = progress.state is ProgressState.Replicate and progress.recent_active
+        if replicating and behind <= self.lag_max:
             return ""
         doing = ", and takes a snapshot" if progress.state is ProgressState.Snapshot else ""
         silent = "" if progress.recent_active else ", and has not been heard from lately"
@@ -148,14 +147,14 @@ class PlannedChange:
         )
 
     def waits_in_words(self) -> str:
-        """Return what the change waits for, as the end of a sentence; empty: not known."""
+        """Describe what the change waits for, as a suffix for a message; empty if unknown."""
         words = "; ".join(f"node {node_id} {why}" for node_id, why in self.waits_for.items())
         return f"; it waits: {words}" if words else ""
 
     def is_settled(self) -> bool:
-        """Return whether all that an earlier leader has left in this one's log is applied.
+        """Return whether all entries of earlier leaders and all membership entries are applied.
 
-        A joint state is seen at once: with the new majority dead nothing more is applied in it.
+        A joint configuration counts as settled: if the new majority is down, nothing more commits.
         """
         raft = self._node.raft
         return raft.prs.is_in_membership_change() or (
@@ -167,38 +166,38 @@ class PlannedChange:
     def _step(self, request: MemberChangeRequest, now: ConfState) -> None:
         node = self._node
         if now.voters_outgoing:
-            follow = self._follow(frozenset(now.voters), frozenset()) or request.unsafe
-            if request.kind == Kind.FINALIZE and follow and not node.raft.leave_joint.requested:
+            ready = self._follow(frozenset(now.voters), frozenset()) or request.unsafe
+            if request.kind == Kind.FINALIZE and ready and not node.raft.leave_joint.requested:
                 context = self._context(MemberInfo(ends_plan=True))
                 node.call(lambda: node.raw.propose_finalize(context))
             return
         if reached(request, now):
-            self._give_up("")
+            self._clear_plan("")
             return
         try:
             target = target_of(request, now)
         except AdminError as error:
-            self._give_up(error.message)
+            self._clear_plan(error.message)
             return
         new = target.voters - {*now.voters}
-        strangers = new - member_ids(now)
-        if strangers and not request.unsafe:
-            first = Target(frozenset(now.voters), frozenset(now.learners) | strangers)
-            self._propose(first, MemberInfo(addrs={k: request.addrs[k] for k in strangers}))
+        non_members = new - member_ids(now)
+        if non_members and not request.unsafe:
+            first = Target(frozenset(now.voters), frozenset(now.learners) | non_members)
+            self._propose(first, MemberInfo(addrs={k: request.addrs[k] for k in non_members}))
             return
         if self._follow(target.voters, new) or request.unsafe:
             info = MemberInfo(addrs=request.addrs, ends_plan=True)
             self._propose(target, info, request.successor)
 
     def _follow(self, voters: frozenset[int], new: frozenset[int]) -> bool:
-        """Return whether all new voters, and a majority of all, hold the log; note the others."""
+        """Return whether all new voters and a majority have caught up; update ``waits_for``."""
         lags = {node_id: lag for node_id in sorted(voters) if (lag := self.lag(node_id))}
         ready = len(voters) - len(lags) >= majority(len(voters))
         self.waits_for = {k: lag for k, lag in lags.items() if k in new or not ready}
         return not self.waits_for
 
     def _propose(self, target: Target, info: MemberInfo, successor: int = 0) -> None:
-        """Propose a joint change; the core ends it by itself unless it is to be held."""
+        """Propose a joint change. The core finalizes it automatically unless it is held."""
         node = self._node
         change = ConfChange(
             change_type=BeginMembershipChange,
@@ -215,7 +214,7 @@ class PlannedChange:
 
 
 def in_words(request: MemberChangeRequest) -> str:
-    """Return what a request asks for, nearly as an operator types it."""
+    """Format a request roughly as the operator's command line."""
     kind = Kind.Kind.Name(request.kind).lower().replace("_", "-")
     if request.kind in (Kind.BEGIN, Kind.CHANGE):
         listed = request.learners or request.no_learners
@@ -225,11 +224,11 @@ def in_words(request: MemberChangeRequest) -> str:
 
 
 _CAMPAIGN_ELECTIONS: Final = 6
-"""Election timeouts for which a node campaigns to take a change back."""
+"""How many election timeouts a node campaigns for a rollback."""
 
 
 async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
-    """Campaign until a Rollback is in the log here; AdminError if this node is not elected."""
+    """Campaign until a rollback is in this node's log; AdminError if it is not elected."""
     loop, prs = asyncio.get_running_loop(), node.raft.prs
     give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
 
@@ -246,7 +245,7 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
         except ConfChangeError as error:
             if error.reason is not ConfChangeReason.UNAPPLIED:
                 raise
-        # Others may have voted already in this term, or still believe in a leader that died.
+        # Retry: others may have voted in this term already, or still follow a dead leader.
         patience = min(give_up, loop.time() + random.uniform(0.5, 1.0) * node.election_timeout)  # noqa: S311
         if not await node.until(decided, patience) and loop.time() >= give_up:
             raise _not_elected(node, old)

@@ -1,6 +1,6 @@
-"""Making a snapshot file beside the node's other work.
+"""Creates snapshot files in the background.
 
-It reads a view (``KeyValueStore.view``), which stays at its moment while the node writes on.
+The records come from a view (``KeyValueStore.view``), which later writes do not change.
 """
 
 import asyncio
@@ -21,12 +21,11 @@ from raftd.telemetry.timing import now_ms
 from raftwire.errors import AdminError, Code
 
 RETRY_SECONDS: Final = 10.0
-"""Wait after a snapshot that could not be written, before a member that needs one has it tried
-again: it asks with every heartbeat."""
+"""Delay before retrying a failed snapshot for a member, which asks again at every heartbeat."""
 
 
 def header_of(log_store: LogStore, applier: Applier, created_ms: int = 0) -> SnapshotHeader:
-    """Return the header of a snapshot of the state as applied now; it must be saved."""
+    """Return the snapshot header for the applied state, which must have been saved."""
     if applier.unsaved:
         raise InvariantViolation(
             "a snapshot of state that is not in the store yet",
@@ -44,17 +43,17 @@ def header_of(log_store: LogStore, applier: Applier, created_ms: int = 0) -> Sna
 
 
 class SnapshotWriter(PartialFile):
-    """Makes one snapshot file: ``step`` until it returns False, then ``finish``.
+    """Writes one snapshot file: call ``step`` until it returns False, then ``finish``.
 
-    A step takes well under a millisecond, so run steps between the node's other work rather than in
-    a thread, which would contend for the interpreter lock. ``settle`` and ``finish`` wait for the
-    disk: run those in a worker thread, and no step beside them.
+    A step takes well under a millisecond, so steps run in the event loop; a thread would contend
+    for the GIL. ``settle`` and ``finish`` wait for the disk. Run them in a worker thread, and never
+    at the same time as a step.
     """
 
     def __init__(
         self, directory: Path, log_store: LogStore, applier: Applier, created_ms: int = 0
     ) -> None:
-        """Begin with the state as applied and written now. Call it between two writes."""
+        """Capture the applied and saved state. Call this between two writes."""
         self._header = header = header_of(log_store, applier, created_ms)
         super().__init__(directory / f"making-{header.index}-{header.term}.tmp")
         self._view = log_store.kv.view(*FAMILIES)
@@ -62,18 +61,18 @@ class SnapshotWriter(PartialFile):
         self.step = self._content.step
 
     def finish(self) -> SnapshotFile:
-        """Make the file durable under its name and return it. Blocks."""
+        """Sync and rename the file, and return it. Blocks."""
         self._view.close()
         return self.complete_as(self._content.sha256, self._header)
 
     def abort(self) -> None:
-        """Give up and remove what there is."""
+        """Delete the unfinished file."""
         self._view.close()
         super().abort()
 
 
 class Making:
-    """Makes snapshots when they are due or asked for, one at a time."""
+    """Creates snapshots, one at a time, when they are due or requested."""
 
     def __init__(
         self, node: RaftLoop, replica: Replica, files: SnapshotStore, threads: Threads
@@ -85,7 +84,7 @@ class Making:
         self._task: asyncio.Task[SnapshotFile] | None = None
         self._index = 0
         self._make_after = 0.0
-        # Where the last one was made, as an index and as bytes written since the start.
+        # The index and the total bytes written at the last snapshot.
         newest = files.latest()
         self._last_index = max(self._store.first_index() - 1, newest.header.index if newest else 0)
         self._last_bytes = replica.bytes_written
@@ -100,16 +99,16 @@ class Making:
             self.make()
 
     def make(self) -> asyncio.Task[SnapshotFile]:
-        """Begin a snapshot of the state as applied now, or return the one that is being made."""
+        """Start a snapshot of the applied state, or return the task that is already running."""
         if self._task is None:
             self._last_index = self._index = self._applier.index
             self._last_bytes = self._replica.bytes_written
             self._task = asyncio.create_task(self._make())
-            self._task.add_done_callback(self._made)
+            self._task.add_done_callback(self._on_done)
         return self._task
 
     async def fresh(self) -> SnapshotFile:
-        """Return a snapshot of all that is applied now; AdminError if it cannot be made."""
+        """Return a snapshot of everything applied so far; AdminError if it cannot be created."""
         if not self._applier.index:
             raise AdminError(
                 Code.PRECONDITION,
@@ -120,7 +119,7 @@ class Making:
         if newest is not None:
             return newest
         try:
-            # One that is being made may be older.
+            # A snapshot in progress may have started at an earlier index.
             file = await asyncio.shield(self.make())
             return file if file.header.index >= wanted else await asyncio.shield(self.make())
         except OSError as error:
@@ -131,16 +130,16 @@ class Making:
     async def _make(self) -> SnapshotFile:
         started = self._node.loop.time()
         newest = self._files.latest()
-        # What is saved for it needs room too, and a write that fails would stop the node.
-        coming = newest.size if newest is not None else 0
-        self._require_room(coming + self._applier.unsaved_bytes)
+        # Saving the state needs space too, and a failed database write would stop the node.
+        expected_size = newest.size if newest is not None else 0
+        self._require_space(expected_size + self._applier.unsaved_bytes)
         hit("snapshot.begin")
         self._replica.save()
         writer = SnapshotWriter(self._files.directory, self._store, self._applier, now_ms())
 
         def settle() -> None:
             writer.settle()
-            self._require_room(0)
+            self._require_space(0)
 
         try:
             await self._threads.in_steps(writer.step, writer.stream, settle)
@@ -155,49 +154,49 @@ class Making:
         self._node.log.info("snapshot made", index=file.header.index, bytes=file.size, ms=took_ms)
         return file
 
-    def _require_room(self, size: int) -> None:
-        """Refuse (OSError) to fill the disk with ``size`` bytes more: the log needs it more."""
-        least = self._config.min_free_disk
+    def _require_space(self, size: int) -> None:
+        """Raise OSError unless ``size`` more bytes leave --min-free-disk free for the log."""
+        min_free = self._config.min_free_disk
         free = self._store.kv.free_bytes()
-        if free < size + least:
+        if free < size + min_free:
             raise OSError(
-                f"it takes about {size} bytes more, the disk has {free} free, and {least} of them"
-                " are to stay so (--min-free-disk)"
+                f"it needs about {size} more bytes, the disk has {free} free, and {min_free} must"
+                " stay free (--min-free-disk)"
             )
 
-    def _made(self, task: asyncio.Task[SnapshotFile]) -> None:
+    def _on_done(self, task: asyncio.Task[SnapshotFile]) -> None:
         self._task = None
         if task.cancelled():
             return
         error = task.exception()
         if isinstance(error, OSError) and not isinstance(error, StoreError):
-            # A file that cannot be written costs the file; the state is not touched.
+            # Only the file is lost; the state is unaffected.
             self._node.log.error("snapshot not made", reason=str(error))
             self._make_after = self._node.loop.time() + RETRY_SECONDS
         elif error is not None:
             self._node.fail(error)
         elif self._node.is_leader:
-            # Followers that wait for it are offered it with their next answer to a heartbeat.
+            # Waiting followers are offered the snapshot when they answer this heartbeat.
             self._node.call(self._node.raw.ping)
 
     def ask(self) -> None:
-        """Begin one for a member that needs it, unless the last attempt has just failed."""
+        """Start a snapshot for a member, unless an attempt has just failed."""
         if self._node.loop.time() >= self._make_after:
             self.make()
 
     def installed(self) -> None:
-        """Another node's snapshot has become the state: count from there."""
+        """Restart the count to the next periodic snapshot, after installing a received one."""
         self._last_index = max(self._last_index, self._applier.index)
         self._last_bytes = self._replica.bytes_written
 
     def next_index(self) -> int:
-        """Return the index of the snapshot that a member which needs one now will be given."""
+        """Return the index of the snapshot that a member would be sent now."""
         if self._task is not None:
             return self._index
         newest = self._files.latest()
         return self._applier.index if newest is None else newest.header.index
 
     def close(self) -> None:
-        """Stop."""
+        """Cancel the snapshot in progress."""
         if self._task is not None:
             self._task.cancel()

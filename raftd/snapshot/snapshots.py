@@ -1,7 +1,7 @@
-"""A node's snapshots: which members need one, and what they need after it.
+"""Coordinates a node's snapshots: creating, sending and receiving them.
 
-State is kept without them, so one is made only when a member needs it, by command, or every so many
-entries or bytes if the settings say so.
+The state is durable without snapshots. One is created only when a member needs it, on request, or
+periodically if configured.
 """
 
 import os
@@ -23,7 +23,7 @@ from raftwire.proto.admin_pb2 import SnapshotInfo
 
 
 class Snapshots:
-    """The snapshots of one node; for `fresh` see `Making`, for `send`, `transfers` see `Sender`."""
+    """A node's snapshots. ``fresh`` comes from `Making`; ``send``, ``transfers`` from `Sender`."""
 
     def __init__(self, node: RaftLoop, replica: Replica, dial: Dial, threads: Threads) -> None:
         self._node = node
@@ -42,7 +42,7 @@ class Snapshots:
         self._store.snapshot_provider = self._provide
 
     def consider(self) -> None:
-        """See what is due, after entries were applied."""
+        """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""
         if self._sender.busy and self._node.raft.leader_id not in (0, self._node.id):
             self._sender.forget_all()
         if not self._receiving.busy:
@@ -50,26 +50,26 @@ class Snapshots:
         self._making.consider()
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
-        """Return a snapshot for member ``to``; begin to make one if there is none that serves."""
+        """Return a snapshot for member ``to``, or start creating one if none is suitable."""
         at_least = max(request_index, self._store.first_index() - 1)
         file = self._sender.unfinished(to, at_least) or self.files.latest(at_least)
-        # A new member must find itself in the configuration, or it could not take the snapshot.
+        # A member refuses a snapshot whose configuration does not include it.
         if file is not None and to in member_ids(file.header.conf_state):
             return file.message()
         self._making.ask()
         raise SnapshotTemporarilyUnavailable
 
     def info(self) -> SnapshotInfo | None:
-        """Return the newest snapshot as clients read it."""
+        """Describe the newest snapshot for clients."""
         file = self.files.latest()
         return None if file is None else info_of(file)
 
     def session(self, peer_id: int, wire: Connection) -> SnapshotSession:
-        """Return what receives a snapshot on a connection of a member."""
+        """Return the session for a member's incoming snapshot connection."""
         return SnapshotSession(self._receiving, peer_id, wire)
 
     def needed_from(self) -> int:
-        """Return the first entry that a member which is given a snapshot will ask for; 0: none."""
+        """Return the first entry that a snapshot's receiver will need; 0 if none."""
         near = self._applier.index - self._node.config.compact_trailing // 2
         return self._hold.needed_from(self._store.first_index(), near)
 
@@ -81,7 +81,7 @@ class Snapshots:
 
 
 def info_of(file: SnapshotFile) -> SnapshotInfo:
-    """Return a snapshot file as clients read it."""
+    """Convert a snapshot file to the admin protocol's SnapshotInfo."""
     state = file.header.conf_state
     return SnapshotInfo(
         id=file.id,

@@ -1,4 +1,4 @@
-"""Connecting to a node: hello, its answer, and when to give up."""
+"""Outgoing peer connections: the handshake (hello and reply), and its timeouts."""
 
 import asyncio
 import random
@@ -26,10 +26,10 @@ from raftwire.values import split_address
 
 _BACKOFF_FIRST: Final = 0.05
 _HEAD_START: Final = 0.1
-"""Seconds after which a node's next address is tried too."""
+"""Delay before a node's next address is tried in parallel."""
 
-_BY_THE_NODE: Final = (Code.REMOVED_MEMBER, Code.DATA_LOST)
-"""Refusals that only a member of this cluster makes: they are about this node, not the address."""
+_MEMBER_REFUSALS: Final = (Code.REMOVED_MEMBER, Code.DATA_LOST)
+"""Refusals that only a member of this cluster sends, so they cannot be due to a wrong address."""
 
 
 def _clamp(value: float, low: float, high: float) -> float:
@@ -38,35 +38,34 @@ def _clamp(value: float, low: float, high: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Patience:
-    """How long a connection may be silent before it is closed, in seconds.
+    """The timeouts of a connection, in seconds.
 
-    The defaults suit a single connection. A link between members has times that depend on the
-    election timeout: TCP doubles its pauses while nothing gets through, so after a network failure
-    of some seconds it stays silent for as long again. So a link that gets no answer is closed and
-    dialed again.
+    The defaults suit a one-off connection. Links between members derive theirs from the election
+    timeout. TCP backs off exponentially, so after an outage of a few seconds it stays silent for as
+    long again; it is faster to close the link and dial again.
     """
 
-    connect: float = 3.0  # Until a connection stands, TLS included.
-    hello: float = HELLO_TIMEOUT_MS / 1000  # Until the hello is answered.
-    # That sent bytes may go without an acknowledgement, or a window stay shut.
+    connect: float = 3.0  # For the TCP connection and the TLS handshake.
+    hello: float = HELLO_TIMEOUT_MS / 1000  # For the reply to the hello.
+    # For sent data to be acknowledged, or a zero window to open.
     unanswered: float = 10.0
-    pause_max: float = 2.0  # Between two attempts, on average.
+    pause_max: float = 2.0  # The longest average delay between attempts.
 
     @classmethod
     def between_members(cls, election_timeout: float) -> "Patience":
-        """Return that of a link: what it loses by waiting is less than one election takes."""
-        usual = cls()
+        """Return the timeouts of a member link, which are shorter than an election takes."""
+        defaults = cls()
         return cls(
-            connect=_clamp(election_timeout, 0.5, usual.connect),
-            hello=_clamp(2 * election_timeout, 1.0, usual.hello),
-            unanswered=_clamp(election_timeout, 0.5, usual.unanswered),
-            pause_max=_clamp(election_timeout / 2, 0.1, usual.pause_max),
+            connect=_clamp(election_timeout, 0.5, defaults.connect),
+            hello=_clamp(2 * election_timeout, 1.0, defaults.hello),
+            unanswered=_clamp(election_timeout, 0.5, defaults.unanswered),
+            pause_max=_clamp(election_timeout / 2, 0.1, defaults.pause_max),
         )
 
     def pauses(self, rng: random.Random) -> Iterator[float]:
-        """Yield the pauses between attempts, growing, with jitter.
+        """Yield the delays between attempts, with exponential backoff and jitter.
 
-        Without it a restarted node would be dialed by all its peers in step.
+        Without jitter, all peers would dial a restarted node at the same moment.
         """
         pause = _BACKOFF_FIRST
         while True:
@@ -75,11 +74,11 @@ class Patience:
 
 
 ONCE: Final = Patience()
-"""For a single connection, whose failure is reported."""
+"""The timeouts of a one-off connection that is not retried."""
 
 
 def tune(transport: asyncio.BaseTransport, unanswered: float = ONCE.unanswered) -> None:
-    """Send without delay, and close after ``unanswered`` seconds without an acknowledgement."""
+    """Disable Nagle's algorithm, and close after ``unanswered`` seconds without an ACK."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family == socket.AF_UNIX:
         return
@@ -89,7 +88,7 @@ def tune(transport: asyncio.BaseTransport, unanswered: float = ONCE.unanswered) 
         ("TCP_KEEPIDLE", 5),
         ("TCP_KEEPINTVL", 2),
         ("TCP_KEEPCNT", 3),
-        # Also bounds how long a peer may leave its window shut.
+        # Also limits how long a peer may advertise a zero window.
         ("TCP_USER_TIMEOUT", round(unanswered * 1000)),
     ):
         if hasattr(socket, name):
@@ -97,22 +96,22 @@ def tune(transport: asyncio.BaseTransport, unanswered: float = ONCE.unanswered) 
 
 
 def in_words(error: BaseException) -> str:
-    """Return what went wrong with a connection."""
+    """Describe a connection error without its errno."""
     if isinstance(error, OSError) and error.strerror:
         return error.strerror.lower()
     return str(error) or type(error).__name__
 
 
 OnFrame = Callable[[bytes], None]
-"""Takes each later frame of a connection, encoded."""
+"""Receives each encoded frame after the handshake."""
 
 
 class Dialer(asyncio.Protocol):
-    """The dialing end of one connection: says hello, waits for the answer, then may be written to.
+    """The client side of a peer connection: sends the hello, awaits the reply, then writes.
 
     Args:
         to: The node to reach; 0 in a JOIN.
-        on_frame: Called with each later frame's bytes; None: the other side has nothing to say.
+        on_frame: Called with each frame after the reply; None ignores them.
     """
 
     def __init__(
@@ -135,13 +134,13 @@ class Dialer(asyncio.Protocol):
         self._decoder = FrameDecoder(HELLO_REPLY_BYTES_MAX)
         self.accepted: asyncio.Future[HelloReply] = loop.create_future()
         self.closed: asyncio.Future[str] = loop.create_future()
-        """Done when the connection is gone; tells why."""
+        """Resolves to the reason when the connection closes."""
         self.transport: asyncio.Transport | None = None
         self._writable = asyncio.Event()
         self._writable.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Say hello."""
+        """Check the peer's certificate and send the hello."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
         self.transport = transport
         tune(transport, self._patience.unanswered)
@@ -152,24 +151,24 @@ class Dialer(asyncio.Protocol):
             return
         transport.write(self._hello)
 
-    def _refuse(self, words: str) -> None:
-        """Close the connection: the other side is not, or no longer, allowed."""
+    def _refuse(self, reason: str) -> None:
+        """Close the connection because the peer's certificate is not, or no longer, accepted."""
         code = Code.CERTIFICATE_MISMATCH
         if not self.accepted.done():
-            self.accepted.set_exception(HelloRefused(code, words, code.facts.hint))
+            self.accepted.set_exception(HelloRefused(code, reason, code.facts.hint))
         self.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Take the answer to the hello, then what the other side has to say."""
+        """Handle the reply to the hello, and pass on all later frames."""
         try:
             for frame in self._decoder.feed(data):
                 if not self.accepted.done():
                     self._decoder.bytes_max = PEER_FRAME_BYTES_MAX
                     reply = parse_hello_reply(frame)
                     check_hello_reply(reply, self._mine, self._to)
-                    shown = self._admission.name if self._admission is not None else None
-                    if shown is not None and reply.node_id != shown.node_id:
-                        self._refuse(f"node {reply.node_id} shows {shown}")
+                    certified = self._admission.name if self._admission is not None else None
+                    if certified is not None and reply.node_id != certified.node_id:
+                        self._refuse(f"node {reply.node_id} shows {certified}")
                         return
                     self.accepted.set_result(reply)
                 elif self._on_frame is not None:
@@ -184,33 +183,33 @@ class Dialer(asyncio.Protocol):
         self._writable.clear()
 
     def resume_writing(self) -> None:
-        """There is room again."""
+        """The send buffer has drained."""
         self._writable.set()
 
     def write(self, frame: PeerFrame) -> None:
         """Send a frame; ConnectionError if the connection is gone."""
-        # A closed handle raises at whatever is asked of it, before anybody hears that it closed.
+        # A closed uvloop handle raises on any call, before connection_lost is delivered.
         if self.transport is None or self.transport.is_closing():
             raise ConnectionResetError("the peer closed the connection")
         self.transport.write(encode_frame(frame.SerializeToString()))
 
     async def drain(self) -> None:
-        """Wait until there is room to write; ConnectionError if the connection is gone."""
+        """Wait for space in the send buffer; ConnectionError if the connection is closed."""
         await self._writable.wait()
         if self.closed.done():
             raise ConnectionResetError("the peer closed the connection")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Wake all who wait."""
+        """Wake all waiters."""
         if self._admission is not None:
             self._security.forget(self._admission)
         self._writable.set()
         if not self.accepted.done():
-            words = "closed before it answered the hello"
+            reason = "closed before it answered the hello"
             if self._security.client is None:
-                words += ", as by a node with --tls-cert"
-            self.accepted.set_exception(ConnectionResetError(str(exc) if exc else words))
-            # The dialer may have given up already.
+                reason += ", as by a node with --tls-cert"
+            self.accepted.set_exception(ConnectionResetError(str(exc) if exc else reason))
+            # Mark the exception as retrieved: the caller may have timed out.
             self.accepted.exception()
         if not self.closed.done():
             self.closed.set_result(in_words(exc) if exc else "the peer closed the connection")
@@ -230,7 +229,7 @@ async def dial(
     security: Security = PLAINTEXT,
     patience: Patience = ONCE,
 ) -> tuple[Dialer, HelloReply]:
-    """Connect, say hello and return the connection and its answer.
+    """Connect and send a hello; return the connection and the reply.
 
     Raises:
         OSError: No node answers there in time.
@@ -240,7 +239,7 @@ async def dial(
     loop = asyncio.get_running_loop()
     host, port = split_address(address)
     context = security.client
-    # The server's name is in its certificate as an id, not as a host.
+    # Certificates identify nodes by id, so there is no host name to check.
     name = None if context is None else ""
     try:
         async with asyncio.timeout(patience.connect):
@@ -273,14 +272,13 @@ async def dial(
 async def dial_first(
     addresses: Sequence[str], connect: Callable[[str], Awaitable[tuple[Dialer, HelloReply]]]
 ) -> tuple[str, Dialer, HelloReply]:
-    """Connect to a node that listens at one of ``addresses``; return the one that led to it.
+    """Connect to a node at any of ``addresses``; return that address, connection and reply.
 
-    They are tried in order. The next one does not wait until the one before has failed: an address
-    that the node has left may not answer at all.
+    Attempts start in order but overlap, because an outdated address may never answer.
 
     Raises:
-        OSError, RemoteError: None led to it; the reason is that of the first address, or a refusal
-            by the node itself.
+        OSError, RemoteError: All attempts failed. This is the node's own refusal if there was one,
+            otherwise the first error.
     """
     waiting = list(addresses)
     running: dict[asyncio.Task[tuple[Dialer, HelloReply]], str] = {}
@@ -301,12 +299,12 @@ async def dial_first(
     finally:
         for task in running:
             task.cancel()
-            task.add_done_callback(_hang_up)
-    refusals = [e for e in errors if isinstance(e, RefusedByPeer) and e.code in _BY_THE_NODE]
+            task.add_done_callback(_close_unused)
+    refusals = [e for e in errors if isinstance(e, RefusedByPeer) and e.code in _MEMBER_REFUSALS]
     raise (refusals or errors)[0]
 
 
-def _hang_up(task: "asyncio.Task[tuple[Dialer, HelloReply]]") -> None:
-    """Close a connection that came too late."""
+def _close_unused(task: "asyncio.Task[tuple[Dialer, HelloReply]]") -> None:
+    """Close a connection that lost the race."""
     if not task.cancelled() and task.exception() is None:
         task.result()[0].abort()

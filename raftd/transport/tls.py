@@ -1,16 +1,16 @@
-"""Mutual TLS 1.3 between members: the certificate names the cluster and the node.
+"""Mutual TLS 1.3 between members, whose certificates name their cluster and node.
 
-A certificate names its node in a URI among its alternative names: ``raftd://CLUSTER/ID``. CLUSTER
-is a name that the operator gave (``raftctl tls init --cluster NAME``), not the 128-bit cluster id:
-that is derived when the cluster is made, after the certificates are. Both ends of a connection
-accept only certificates with the cluster's name in their own, and with the node id that the hello
-says and that was dialed. The cluster id in the hello is compared as well, as it is without TLS.
+The name is a URI in the subject alternative names: ``raftd://CLUSTER/ID``. CLUSTER is the name that
+the operator chose (``raftctl tls init --cluster NAME``), not the 128-bit cluster id, which does not
+exist yet when certificates are issued. Each end requires the same cluster name as in its own
+certificate, and the node id from the hello or the one it dialed. The hello's cluster id is checked
+too, as without TLS.
 
-Clients on other hosts have certificates of a CA of their own; see `raftd.config.certificates`. A
-client's certificate is not accepted for a member, nor a member's for a client.
+Client certificates come from a separate CA; see `raftd.config.certificates`. A client's certificate
+is not accepted for a member, nor a member's for a client.
 
-Each open connection has the generation of the files that it was accepted by, and is closed when
-another CA or revocation list takes their place, or when its certificate expires.
+Each connection records the generation of the TLS files that verified it. It is closed when the CA
+certificates or the revocation list change, or when its certificate expires.
 """
 
 import asyncio
@@ -56,19 +56,19 @@ _REFUSAL_LOG_SECONDS: Final = 60.0
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Admission:
-    """What an open connection was accepted by."""
+    """The credentials with which an open connection was accepted."""
 
-    name: PeerName | None  # The node that its certificate names; None: it is a client's.
-    generation: int  # Of the files that the certificate was checked against.
+    name: PeerName | None  # The node that its certificate names; None for a client.
+    generation: int  # The generation of the files that verified it.
     not_after_ms: int  # When the certificate, or the first of its CAs, expires.
     client: ClientName | None = None  # The client that its certificate names, if any.
 
 
 class Security:
-    """How connections are protected: by mutual TLS 1.3, or without TLS files not at all.
+    """Holds the TLS contexts and tracks the connections they admitted; plaintext if unconfigured.
 
     Raises:
-        SecurityError: The files cannot be used.
+        SecurityError: The TLS files cannot be used.
     """
 
     def __init__(
@@ -77,20 +77,20 @@ class Security:
         self._config = config if config is not None and config.tls else None
         self._log = log
         self._now_ms = now_ms
-        self._looked_at = 0.0
+        self._checked_at = 0.0
         self._warned_at = -_DAY_SECONDS
-        # What closes each open connection. The connection has the admission: if that had this too,
-        # 50 KB of each would wait for the garbage collector.
+        # The close function of each open connection. Storing it in the Admission would make a
+        # reference cycle that keeps 50 KB per connection until the next garbage collection.
         self._open: dict[Admission, Callable[[str], None]] = {}
-        # For accepted and for dialed connections of members; None: plaintext.
+        # Contexts for incoming and outgoing peer connections; None for plaintext.
         self.server: ssl.SSLContext | None = None
         self.client: ssl.SSLContext | None = None
-        # For connections of clients on other hosts; None: plaintext.
+        # Context for the client port; None for plaintext.
         self.clients: ssl.SSLContext | None = None
-        self.material: Material | None = None  # What the files hold; None: there are none.
-        self.error = ""  # Why newer files are not used; empty: they are.
+        self.material: Material | None = None  # The loaded files; None without TLS.
+        self.error = ""  # Why the last reload failed; empty if it succeeded.
         self.is_denied: Callable[[ClientName], bool] = lambda _: False
-        """Says whether the cluster denies a client."""
+        """Returns whether a client is on the cluster's deny list."""
         self._denied_since: dict[Admission, float] = {}
         self.refused_clients = 0
         """Connections to the client port that failed in the handshake."""
@@ -120,15 +120,15 @@ class Security:
     def admit(
         self, transport: asyncio.BaseTransport, node_id: int, close: Callable[[str], None]
     ) -> Admission | None:
-        """Return what allows a new connection; None: it needs nothing.
+        """Check and register a new peer connection; return None if TLS is not in use.
 
         Args:
-            transport: The connection, after its handshake.
-            node_id: The member that is meant; 0: any.
-            close: Closes the connection when it is no longer allowed.
+            transport: The connection, after its TLS handshake.
+            node_id: The expected member; 0 accepts any.
+            close: Called to close the connection when it is no longer allowed.
 
         Raises:
-            SecurityError: Its certificate is of another cluster or another node.
+            SecurityError: Its certificate is for another cluster or another node.
         """
         if self.material is None:
             return None
@@ -149,24 +149,24 @@ class Security:
         close: Callable[[str], None],
         member: PeerName | None = None,
     ) -> Admission:
-        """Return what allows a new TLS connection of a client, or of a ``member``; as `admit`."""
+        """Check and register a new TLS connection of a client, or of ``member``; see `admit`."""
         connection = transport.get_extra_info("ssl_object")
         chain = verified_chain(connection)
         client = None
         if member is None and self.material is not None:
-            with contextlib.suppress(SecurityError):  # Each of its requests is refused with that.
+            with contextlib.suppress(SecurityError):  # Its requests are refused later.
                 client = client_in(chain[0], self.material.name.cluster)
         until_ms = min(validity_of(each).not_after_ms for each in chain)
         admission = Admission(member, connection.context.generation, until_ms, client)
-        if why := self._why_not(admission):
-            raise SecurityError(why)
+        if reason := self._rejection(admission):
+            raise SecurityError(reason)
         self._open[admission] = close
         return admission
 
     async def accept_client(
         self, sock: socket.socket, protocol: Callable[[], asyncio.Protocol], seconds: float
     ) -> None:
-        """Serve an accepted connection of the client port, after its TLS handshake if there is one.
+        """Serve a connection accepted on the client port, after the TLS handshake if any.
 
         Raises:
             OSError: The handshake failed, or took more than ``seconds``.
@@ -191,23 +191,23 @@ class Security:
             )
 
     def forget(self, admission: Admission) -> None:
-        """The connection is closed."""
+        """Unregister a closed connection."""
         self._open.pop(admission, None)
 
-    def _why_not(self, admission: Admission) -> str:
+    def _rejection(self, admission: Admission) -> str:
         if self.material is None or admission.generation != self.material.generation:
             return "CA certificates or revocation list were replaced: it has to connect again"
         return "its certificate has expired" if admission.not_after_ms <= self._now_ms() else ""
 
-    def _check_open(self) -> None:
+    def _close_disallowed(self) -> None:
         """Close the connections that are no longer allowed."""
         for admission, close in list(self._open.items()):
-            if why := self._why_not(admission):
+            if reason := self._rejection(admission):
                 del self._open[admission]
-                close(why)
+                close(reason)
 
     def _close_denied(self, now: float) -> None:
-        """Close the connections of denied clients, after their protocol had time to tell them."""
+        """Close denied clients' connections, after a grace period in which they get the error."""
         self._denied_since = {
             admission: self._denied_since.get(admission, now)
             for admission in self._open
@@ -218,7 +218,7 @@ class Security:
                 close("this client was denied")
 
     def reload(self) -> None:
-        """Read the files again; ValueError if that fails, and the former stay in use."""
+        """Reload the files. On failure, raise ValueError and keep the previous ones."""
         if self._config is None:
             return
         try:
@@ -231,24 +231,24 @@ class Security:
         self.error = ""
         self._warned_at = -_DAY_SECONDS
         self._use(material)
-        self._check_open()
+        self._close_disallowed()
 
     def look(self, now: float) -> None:
-        """Use files that have changed, close connections, and warn before certificates expire.
+        """Reload changed files, close disallowed connections, and warn of expiring certificates.
 
-        Call it once a second; ``now`` is the loop's time.
+        Call this once a second, with the event loop's time.
         """
         config = self._config
         if config is None or self.material is None:
             return
-        if config.tls_reload and now - self._looked_at >= config.tls_reload:
-            self._looked_at = now
+        if config.tls_reload and now - self._checked_at >= config.tls_reload:
+            self._checked_at = now
             if self.error or stamps_of(config) != self.material.stamps:
-                # Tried again until it works: files that belong together arrive one by one.
+                # Retry until it works, because a certificate and its key may be copied separately.
                 with contextlib.suppress(ValueError):
                     self.reload()
         material = self.material
-        self._check_open()
+        self._close_disallowed()
         self._close_denied(now)
         due = material.due(self._now_ms())
         if not due:
@@ -276,7 +276,7 @@ def _certificate(transport: asyncio.BaseTransport) -> dict[str, Any]:
 
 
 def why_not(error: BaseException) -> str:
-    """Return in words why a handshake failed."""
+    """Describe a failed TLS handshake."""
     if isinstance(error, (TimeoutError, ConnectionAbortedError)):
         return "the TLS handshake was not finished in time"
     if isinstance(error, ssl.SSLError):
