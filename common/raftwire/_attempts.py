@@ -11,12 +11,11 @@ from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from time import monotonic
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
-from raftwire.admin import Call, Response
+from raftwire._route import Scope
+from raftwire.admin import Call
 from raftwire.errors import AdminError, Code, ExitCode, Outcome, RemoteError, facts_of
-
-T = TypeVar("T")
 
 _BACKOFF_FIRST_S: Final = 0.01
 _BACKOFF_MAX_S: Final = 0.5
@@ -47,6 +46,8 @@ earlier would turn an outcome that is about to be definite into an unknown one."
 class Patience(NamedTuple):
     """When a request leaves a silent node for another one. All in seconds."""
 
+    #: The time between two checks.
+    step: float
     #: Silence after which the node is pinged.
     ping_after: float
     #: How long the answer to the ping may take.
@@ -56,27 +57,22 @@ class Patience(NamedTuple):
     #: The ping is a linearizable read.
     reads: bool = False
 
-    @property
-    def step(self) -> float:
-        """The time between two checks."""
-        return self.ping_after / 2
 
-
-STREAM_PATIENCE: Final = Patience(2.0, 2.0, 0.0, reads=True)
+STREAM_PATIENCE: Final = Patience(1.0, 2.0, 2.0, 0.0, reads=True)
 
 
 @lru_cache(maxsize=64)
-def patience_of(timeout: float, rounds: int, *, writes: bool, needs_leader: bool) -> Patience:
+def patience_of(timeout: float, rounds: int, writes: bool, scope: Scope) -> Patience:
     """Return the patience of a call. It doubles with each round: all members may just be slow."""
     ping_after = min(max(timeout / 8, 0.15), 0.5) * 2 ** min(rounds, 10)
-    if rounds or not needs_leader:
+    if rounds or scope is not Scope.LEADER:
         # Once every member was asked, only a node's own verdict says more.
         leaderless_after = inf
     elif writes:
         leaderless_after = min(max(_VERDICT_S, timeout / 2), 3 * _VERDICT_S)
     else:
         leaderless_after = min(_ELECTION_S, timeout / 2)
-    return Patience(ping_after, 2 * ping_after, leaderless_after)
+    return Patience(ping_after / 2, ping_after, 2 * ping_after, leaderless_after)
 
 
 def connect_seconds(left: float, attempts: Attempts | None) -> float:
@@ -275,14 +271,6 @@ class Reading:
             if ended and now + _RECONNECT_S < self.attempts.deadline:
                 return _RECONNECT_S
         return min(self.attempts.after(error, now), self.deadline - now)
-
-
-def read_answer(call: Call[T], response: Response) -> T:
-    """Return the result that an answer holds, or raise its AdminError."""
-    try:
-        return call.read(response)
-    except RemoteError as error:
-        raise wrong_answer(call, error) from None
 
 
 def timed_out(call: Call[Any], timeout_s: float) -> AdminError:

@@ -15,14 +15,14 @@ from raftwire._attempts import (
     Reading,
     connect_seconds,
     patience_of,
-    read_answer,
+    wrong_answer,
 )
 from raftwire._channel import Channel
 from raftwire._route import Route, Scope, scope_of
 from raftwire._waits import Waits
 from raftwire.admin import Call, Response, Stream
 from raftwire.endpoints import SocketPath, is_url, listed, parse_url
-from raftwire.errors import AdminError, Code, LocalError, Outcome
+from raftwire.errors import AdminError, Code, LocalError, Outcome, RemoteError
 from raftwire.limits import REQUEST_TIMEOUT_MS
 
 if TYPE_CHECKING:
@@ -112,7 +112,7 @@ class BaseClient:
         if not (call.repeatable and self.retries and self._route.has_choice):
             return None
         rounds = attempts.rounds if attempts else 0
-        return patience_of(timeout, rounds, writes=call.writes, needs_leader=scope is Scope.LEADER)
+        return patience_of(timeout, rounds, call.writes, scope)
 
     def _stream_patience(self, *, resumable: bool = True) -> Patience | None:
         return STREAM_PATIENCE if resumable and self._route.has_choice else None
@@ -134,7 +134,9 @@ class BaseClient:
         if route.discovers and response.leader != route.leader:
             route.note_leader(response)
         try:
-            return read_answer(call, response)
+            return call.read(response)
+        except RemoteError as error:
+            raise wrong_answer(call, error) from None
         except AdminError as error:
             raise channel.unless_renewed(error) from None
 

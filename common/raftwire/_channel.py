@@ -28,6 +28,8 @@ lasts, and stops reading at its limit."""
 _PROBE_AFTER: Final = 200
 """After so many requests, asking for the daemon's version is cheaper than parsing each command."""
 
+_DEADLINE_MAX_S: Final = 10**9
+
 _TLS_RECORD_TYPES: Final = (b"\x15\x03", b"\x16\x03")
 
 
@@ -40,6 +42,8 @@ class Channel:
         self.closed = False
         self.heard_at = 0.0
         """When bytes last arrived."""
+        self.queued: list[bytes] = []
+        """The frames that `outgoing` has not returned yet."""
         self._route = route
         self._tls: Session | None = None
         if self.url is not None and self.url.secure:
@@ -48,7 +52,6 @@ class Channel:
             assert certificates is not None
             self._tls = _tls.Session(certificates, endpoint, self.url.host)
         self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
-        self._frames: list[bytes] = []
         self._last_id = 0
         self._cancels = 0
         self._first_bytes = b""
@@ -73,10 +76,15 @@ class Channel:
     def send(self, request: Request, seconds: float | None, *, no_forward: bool = False) -> int:
         """Queue a request and return its id; ``seconds``: how long its answer is waited for."""
         request.id = self._last_id = self._last_id + 1
-        request.deadline_ms = 0 if seconds is None else max(1, int(min(seconds, 1e9) * 1000))
+        if seconds is None:
+            request.deadline_ms = 0
+        elif 0.001 < seconds < _DEADLINE_MAX_S:
+            request.deadline_ms = int(seconds * 1000)
+        else:
+            request.deadline_ms = _DEADLINE_MAX_S * 1000 if seconds > 1 else 1
         request.protocol = admin.PROTOCOL_MAX
         request.no_forward = no_forward
-        self._frames.append(encode_frame(request.SerializeToString()))
+        self.queued.append(encode_frame(request.SerializeToString()))
         return self._last_id
 
     def send_call(self, call: Call[Any], seconds: float, no_forward: bool) -> int:
@@ -93,15 +101,10 @@ class Channel:
     def _ask(self, call: Call[Any], then: Callable[[Response], None], seconds: float = 5) -> None:
         self._own[self.send(call.request, seconds)] = then
 
-    @property
-    def queued(self) -> int:
-        """Requests that `outgoing` has not returned yet."""
-        return len(self._frames)
-
     def outgoing(self) -> bytes:
         """Return the bytes to write. There may be some after `incoming` and `check`, too."""
-        data = b"".join(self._frames)
-        self._frames.clear()
+        data = b"".join(self.queued)
+        self.queued.clear()
         return data if self._tls is None else self._tls.encrypt(data)
 
     @property

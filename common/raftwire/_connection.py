@@ -41,6 +41,7 @@ class Connection:
         self.pid = getpid()  # After a fork the child must not use it.
         self.inbox: deque[Response] = deque()
         self._sock: socket.socket | None = None
+        self._timeout: float | None = None  # Of the socket; setting it takes a system call.
 
     def open(self, deadline: float, waits: Waits, *, unproven: bool) -> None:
         """Connect, or raise an AdminError."""
@@ -99,15 +100,18 @@ class Connection:
         sock = self._sock
         assert sock is not None
         view = memoryview(self.channel.outgoing())
+        seconds = 0.0  # Nearly every request fits the socket's buffer at once.
         while view:
             try:
-                sock.settimeout(_WRITE_SLICE_S)
+                if seconds != self._timeout:
+                    sock.settimeout(seconds)
+                self._timeout, seconds = seconds, _WRITE_SLICE_S
                 view = view[sock.send(view) :]
             except OSError as error:
                 if not _is_wait_over(error):
                     # What the node said before it closed the connection is still to be read.
                     return False
-                if monotonic() >= deadline:
+                if self._timeout and monotonic() >= deadline:
                     raise not_taken(self.channel.endpoint) from None
                 self.read(0.0)
         return True
@@ -116,8 +120,11 @@ class Connection:
         """Wait for bytes, and add the answers in them to the inbox; or note that it is closed."""
         sock, channel = self._sock, self.channel
         assert sock is not None
+        seconds = min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0
         try:
-            sock.settimeout(min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0)
+            if seconds != self._timeout:
+                sock.settimeout(seconds)
+                self._timeout = seconds
             data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
             if _is_wait_over(error):

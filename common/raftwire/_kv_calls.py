@@ -9,8 +9,8 @@ from typing import Protocol
 from raftwire import admin, compat, kv
 from raftwire.admin import Call, Consistency
 from raftwire.errors import AdminError, Code
-from raftwire.kv import Fence, KvQueryResult, KvResult
-from raftwire.proto.admin_pb2 import ProposeReply
+from raftwire.kv import Fence, KeyValue, KvQueryResult, KvResult
+from raftwire.proto.admin_pb2 import ProposeReply, QueryReply
 
 
 class HasFence(Protocol):
@@ -41,23 +41,25 @@ def write(
         both_forms: The result has ``prev.value`` and ``current``; see ``raftwire.compat``.
     """
     convert: Callable[[ProposeReply], KvResult] = _plain_result
-    held = fence if fence is None or isinstance(fence, Fence) else fence.fence
-    if held is not None:
-        command = kv.fenced(command, held)
-    if held is not None or both_forms:
-        convert = partial(_result, held, both_forms)
-    call = admin.propose(command, key, state_machine="kv", timeout=timeout)
-    return call.returning(convert)
+    if fence is not None:
+        held = fence if isinstance(fence, Fence) else fence.fence
+        command, convert = kv.fenced(command, held), partial(_fenced_result, held, both_forms)
+    elif both_forms:
+        convert = _result_in_both_forms
+    request = admin.propose_request(command, key, "kv")
+    return Call(request, "propose", True, bool(key), timeout, convert)
 
 
 def _plain_result(reply: ProposeReply) -> KvResult:
     return kv.parse_result(reply.result)
 
 
-def _result(fence: Fence | None, both_forms: bool, reply: ProposeReply) -> KvResult:
-    result = kv.parse_result(reply.result)
-    if fence is not None:
-        result = kv.unfenced(result, fence)
+def _result_in_both_forms(reply: ProposeReply) -> KvResult:
+    return kv.read_result(reply.result)
+
+
+def _fenced_result(fence: Fence, both_forms: bool, reply: ProposeReply) -> KvResult:
+    result = kv.unfenced(kv.parse_result(reply.result), fence)
     return compat.both_forms(result) if both_forms else result
 
 
@@ -68,8 +70,25 @@ def read(
     max_stale_ms: int = 0,
 ) -> Call[KvQueryResult]:
     """Ask ``kv``."""
-    call = admin.query(query, consistency, max_stale_ms, state_machine="kv", timeout=timeout)
-    return call.returning(lambda reply: kv.read_query(reply.result))
+    request = admin.query_request(query, consistency, max_stale_ms, "kv")
+    return Call(request, "query", False, True, timeout, _query_result)
+
+
+def read_pair(
+    key: bytes | str, consistency: Consistency, timeout: float | None, max_stale_ms: int
+) -> Call[KeyValue | None]:
+    """Return the call that reads one key."""
+    request = admin.query_request(kv.get(key), consistency, max_stale_ms, "kv")
+    return Call(request, "query", False, True, timeout, _only_pair)
+
+
+def _query_result(reply: QueryReply) -> KvQueryResult:
+    return kv.read_query(reply.result)
+
+
+def _only_pair(reply: QueryReply) -> KeyValue | None:
+    pairs = kv.read_query(reply.result).kvs
+    return pairs[0] if pairs else None
 
 
 def check_revision(result: KvQueryResult) -> None:

@@ -200,7 +200,7 @@ class Link(asyncio.Protocol):
 
     def flush_soon(self) -> None:
         """Write the queued frames together, at the end of this turn of the loop."""
-        if self.channel.queued >= _WRITE_FRAMES:
+        if len(self.channel.queued) >= _WRITE_FRAMES:
             self.flush()
         elif not self._flush_due:
             self._flush_due = True
@@ -234,7 +234,7 @@ class Link(asyncio.Protocol):
     def expect(
         self, request_id: int, deadline: float, patience: Patience | None, since: float
     ) -> Answer:
-        """Return what will be the next answer to a request; `forget` it afterwards."""
+        """Return a future of the next response to a request; `forget` it afterwards."""
         answer: Answer = self.loop.create_future()
         self._waiters[request_id] = answer, deadline, patience, since
         wake_at = deadline if patience is None else min(deadline, since + patience.step)

@@ -31,7 +31,9 @@ class Scope(IntEnum):
     LEADER = auto()
 
 
+# Bound once, because every request needs them and the members of enums are slow to look up.
 _STALE: Final = QueryRequest.STALE
+_LEADER: Final = Scope.LEADER
 
 _SCOPES: Final = {
     "read_index": Scope.LEADER,
@@ -52,11 +54,11 @@ def scope_of(call: Call[Any]) -> Scope:
     """Return who can answer a call."""
     body = call.body
     if body == "propose":
-        return Scope.LEADER
+        return _LEADER
     request = call.request
     if body == "query":
         anywhere = request.query.consistency == _STALE and not call.prefers_leader
-        return Scope.MEMBER if anywhere else Scope.LEADER
+        return Scope.MEMBER if anywhere else _LEADER
     if request.member_change.campaign or request.log_read.uncommitted:
         return Scope.NODE
     return _SCOPES.get(body, Scope.NODE)

@@ -13,7 +13,8 @@ from raftwire.endpoints import InProcess, Url, is_url
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
-RECEIVE_BYTES: Final = 256 * 1024
+RECEIVE_BYTES: Final = 64 * 1024
+"""Each ``recv`` allocates this much. From 128 KiB on, malloc needs three system calls for that."""
 
 _UNPROVEN_CONNECT_S: Final = 0.3
 """How long to wait for an advertised address that never worked: it may be behind a firewall."""

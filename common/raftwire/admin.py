@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
-from typing import Any, Final, Generic, Literal, NamedTuple, Self, TypedDict, TypeVar, Unpack, cast
+from typing import Any, Final, Generic, Literal, NamedTuple, Self, TypedDict, TypeVar, Unpack
 
-from raftwire.encoding import parse
+from google.protobuf.message import DecodeError
+
 from raftwire.envelope import check_key
 from raftwire.errors import AdminError, Code, LocalError, MessageError, Outcome
 from raftwire.limits import NUMBER_MAX
@@ -47,6 +48,10 @@ MemberKind = Literal[
 
 _ID_TAG: Final = 0x08
 """How protobuf begins a ``Request``: its field 1, a number."""
+
+# Bound once: looking up an attribute of a message class takes longer than parsing a short message.
+_parse_request: Final = Request.FromString
+_parse_response: Final = Response.FromString
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -84,8 +89,8 @@ class Call(NamedTuple, Generic[T]):
                 raise error_from_response(response, writes=self.writes)
             found = response.WhichOneof("body") or "nothing"
             raise MessageError(f"the node answered a {self.body} request with {found}")
-        body = getattr(response, self.body)
-        return cast(T, body) if self.convert is None else self.convert(body)
+        body: T = getattr(response, self.body)
+        return body if self.convert is None else self.convert(body)
 
     def for_machine(self, kind: str) -> Self:
         """Address the request to a state machine; a cluster without it refuses the request."""
@@ -94,8 +99,10 @@ class Call(NamedTuple, Generic[T]):
 
     def returning(self, convert: Callable[[Any], R]) -> Call[R]:
         """Return the same call with another way to make its result."""
-        request, body, writes, repeatable, timeout, _, *routing = self
-        return Call(request, body, writes, repeatable, timeout, convert, *cast(Any, routing))
+        request, body, writes, repeatable, timeout, _, preceded_by, prefers_leader = self
+        return Call(
+            request, body, writes, repeatable, timeout, convert, preceded_by, prefers_leader
+        )
 
 
 class Stream(ABC, Generic[T]):
@@ -246,18 +253,24 @@ def propose(
         AdminError: ``outcome`` tells whether it is certain that it was not applied.
         LocalError: The key is too long or not valid text.
     """
+    request = propose_request(data, key, state_machine)
+    if expect_index or noop or wait != "applied":
+        body: Any = request.propose
+        body.expect_index, body.noop, body.wait = expect_index, noop, f"WAIT_{wait.upper()}"
+    return Call(request, "propose", True, bool(key), timeout)
+
+
+def propose_request(data: bytes, key: str | None, state_machine: str) -> Request:
+    """Return the request of ``propose``."""
+    # Setting fields takes half as long as constructors with keywords.
+    request = Request()
+    request.propose.data = data
     if key:
         check_key(key)
-    # Field by field takes half as long as constructors with keywords.
-    request = Request()
-    body: Any = request.propose
-    body.data = data
-    if key or expect_index or noop or wait != "applied":
-        body.key, body.expect_index, body.noop = key or "", expect_index, noop
-        body.wait = f"WAIT_{wait.upper()}"
+        request.propose.key = key
     if state_machine:
         request.state_machine = state_machine
-    return Call(request, "propose", True, bool(key), timeout)
+    return request
 
 
 def query(
@@ -277,6 +290,14 @@ def query(
         max_stale_ms: With "stale": refuse a state older than this; 0: any.
         state_machine: The one to ask; empty: the cluster's default.
     """
+    request = query_request(data, consistency, max_stale_ms, state_machine)
+    return Call(request, "query", False, True, timeout)
+
+
+def query_request(
+    data: bytes, consistency: Consistency, max_stale_ms: int, state_machine: str
+) -> Request:
+    """Return the request of ``query``."""
     request = Request()
     body: Any = request.query
     body.data = data
@@ -284,7 +305,7 @@ def query(
         body.consistency, body.max_stale_ms = consistency.upper(), max_stale_ms
     if state_machine:
         request.state_machine = state_machine
-    return Call(request, "query", False, True, timeout)
+    return request
 
 
 def read_index(*, timeout: float | None = None) -> Call[pb.ReadIndexReply]:
@@ -576,7 +597,10 @@ def member_role(config: pb.Configuration, node_id: int) -> str:
 
 def parse_request(frame: bytes) -> Request:
     """Read a client's frame; a MessageError says that it does not parse or has no id."""
-    request = parse(Request, frame, "a request does not parse")
+    try:
+        request = _parse_request(frame)
+    except DecodeError:
+        raise MessageError("a request does not parse") from None
     if not request.id:
         raise MessageError("a request carries no id")
     return request
@@ -600,7 +624,11 @@ def read_id(head: bytes) -> int:
 
 def parse_response(frame: bytes) -> Response:
     """Read a node's frame, or raise MessageError."""
-    return parse(Response, frame, "the node's answer does not parse: is this raftd's admin socket?")
+    try:
+        return _parse_response(frame)
+    except DecodeError:
+        problem = "the node's answer does not parse: is this raftd's admin socket?"
+        raise MessageError(problem) from None
 
 
 def error_to_message(error: AdminError) -> pb.Error:

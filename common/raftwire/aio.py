@@ -188,7 +188,8 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         now, scope = monotonic(), scope_of(call)
         deadline = now + timeout
         attempts: Attempts | None = None
-        waits.check()
+        if waits.ended:
+            raise cancelled()
         while True:
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
             link = self._link_to(endpoint, now)

@@ -10,9 +10,11 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from raftwire.compat import both_forms
 from raftwire.encoding import parse
-from raftwire.errors import LocalError, LockLost
+from raftwire.errors import LocalError, LockLost, MessageError
 from raftwire.proto import kv_pb2 as pb
 
 KeyValue = pb.KeyValue
@@ -32,6 +34,10 @@ KvPut = pb.KvPut
 KvRange = pb.KvRange
 
 _NOT_KV = "the answer is not the key-value state machine's: see `state_machine` in the status"
+
+# Bound once: looking up an attribute of a message class takes longer than parsing a short message.
+_parse_result = KvResult.FromString
+_parse_query_result = KvQueryResult.FromString
 
 
 class Fence(NamedTuple):
@@ -66,10 +72,11 @@ def put(key: bytes | str, value: bytes | str, *, prev: bool = False, lease: int 
 
     The key is deleted when ``lease`` ends. Without one it stays, also if it had one before.
     """
-    # Field by field takes half as long as constructors with keywords.
-    command = pb.KvCommand()
+    # Here and below, setting fields takes half as long as constructors with keywords.
+    command = KvCommand()
     request = command.put
-    request.key, request.value = _raw(key), _raw(value)
+    request.key = key.encode() if isinstance(key, str) else key
+    request.value = value.encode() if isinstance(value, str) else value
     if prev or lease:
         request.prev_kv, request.lease = prev, lease
     return command.SerializeToString()
@@ -102,20 +109,28 @@ def cas(
 
     ``current`` tells what the key is afterwards.
     """
-    raw = _raw(key)
-    expectations = []
+    given = (expect_value is not None) + (expect_revision is not None)
+    given += bool(expect_absent) + bool(expect_present)
+    if given != 1:
+        raise LocalError(f"compare-and-swap takes exactly one expectation, not {given}")
+    command, raw = KvCommand(), _raw(key)
+    request = command.txn
+    compare, success = request.compare.add(), request.success
+    compare.key = raw
     if expect_value is not None:
-        expectations.append(KvCompare(key=raw, value=_raw(expect_value)))
-    if expect_revision is not None:
-        expectations.append(KvCompare(key=raw, mod_revision=expect_revision))
-    if expect_absent:
-        expectations.append(KvCompare(key=raw, version=0))
-    if expect_present:
-        expectations.append(KvCompare(key=raw, relation=KvCompare.GREATER, version=0))
-    if len(expectations) != 1:
-        raise LocalError(f"compare-and-swap takes exactly one expectation, not {len(expectations)}")
-    then = delete(raw) if value is None else put(raw, value, lease=lease)
-    return txn(expectations, [then, look(raw)], [look(raw)])
+        compare.value = _raw(expect_value)
+    elif expect_revision is not None:
+        compare.mod_revision = expect_revision
+    else:
+        compare.version = 0
+        compare.relation = KvCompare.GREATER if expect_present else KvCompare.EQUAL
+    if value is None:
+        success.add().delete_range.key = raw
+    else:
+        write = success.add().put
+        write.key, write.value, write.lease = raw, _raw(value), lease
+    success.add().range.key = request.failure.add().range.key = raw
+    return command.SerializeToString()
 
 
 def current(result: KvResult) -> KeyValue | None:
@@ -148,7 +163,7 @@ def txn(
     for branch, commands in ((request.success, success), (request.failure, failure)):
         for command in commands:
             branch.add().MergeFromString(command)
-    return pb.KvCommand(txn=request).SerializeToString()
+    return KvCommand(txn=request).SerializeToString()
 
 
 def fenced(command: bytes, fence: Fence) -> bytes:
@@ -208,7 +223,7 @@ def claims(name: str, *, up_to: int = 0, descending: bool = False, limit: int = 
 
 def get(key: bytes | str, *, rev: int = 0) -> bytes:
     """Read one key; with ``rev``, as it was at that revision."""
-    query = pb.KvQuery()
+    query = KvQuery()
     query.get.key = _raw(key)
     if rev:
         query.get.revision = rev
@@ -260,7 +275,10 @@ def watch(
 
 def parse_result(data: bytes) -> KvResult:
     """Read a command's answer; a MessageError says that the cluster runs another state machine."""
-    return parse(KvResult, data, _NOT_KV)
+    try:
+        return _parse_result(data)
+    except DecodeError:
+        raise MessageError(_NOT_KV) from None
 
 
 def read_result(data: bytes) -> KvResult:
@@ -270,7 +288,10 @@ def read_result(data: bytes) -> KvResult:
 
 def read_query(data: bytes) -> KvQueryResult:
     """Read a query's answer; errors as for ``parse_result``."""
-    return parse(KvQueryResult, data, _NOT_KV)
+    try:
+        return _parse_query_result(data)
+    except DecodeError:
+        raise MessageError(_NOT_KV) from None
 
 
 def read_events(data: bytes) -> pb.KvWatchEvents:

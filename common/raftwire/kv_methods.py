@@ -7,14 +7,13 @@ from math import ceil, isfinite
 from typing import Any
 
 from raftwire import admin, kv
-from raftwire._kv_calls import Fenced, check_revision, read, write
+from raftwire._kv_calls import Fenced, check_revision, read, read_pair, write
 from raftwire._kv_delete import delete_any_size
 from raftwire.admin import Call, Consistency, Steps, Stream, Whole
 from raftwire.errors import LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
 from raftwire.limits import COUNT_MAX, LEASES_PER_REQUEST_MAX, NUMBER_MAX
 from raftwire.methods import Asyncio, Blocking, Method, StreamMethod
-from raftwire.proto.admin_pb2 import QueryReply
 from raftwire.proto.kv_pb2 import KvQuery, KvWatch, KvWatchEvents
 
 __all__ = ["AsyncKv", "Kv", "Text", "read", "write"]
@@ -232,8 +231,7 @@ def _get(
     """
     if rev:
         return _get_at(read(kv.get(key, rev=_revision(rev)), consistency, timeout, max_stale_ms))
-    call = admin.query(kv.get(key), consistency, max_stale_ms, timeout=timeout)
-    return call.for_machine("kv").returning(_only_pair)
+    return read_pair(key, consistency, timeout, max_stale_ms)
 
 
 def _get_at(call: Call[KvQueryResult]) -> Steps[KeyValue | None]:
@@ -249,11 +247,6 @@ def _revision(rev: int) -> int:
     if not 0 <= rev <= NUMBER_MAX:
         raise LocalError(f"a revision is 1 to 2^53-1, or 0 for the newest, not {rev}")
     return rev
-
-
-def _only_pair(reply: QueryReply) -> KeyValue | None:
-    pairs = kv.read_query(reply.result).kvs
-    return pairs[0] if pairs else None
 
 
 def _range(

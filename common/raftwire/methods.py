@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from types import FunctionType, MethodType, UnionType
 from typing import (
+    TYPE_CHECKING,
     Any,
     Generic,
     ParamSpec,
@@ -88,7 +89,7 @@ class _Method(Generic[P]):
         if self._build.__name__.startswith("_"):
             self._build.__qualname__ = name  # A TypeError about its arguments has this name.
 
-    def _bind(self, client: object, owner: type) -> Any:
+    def __get__(self, client: Any, owner: Any) -> Any:
         is_async = issubclass(owner, Asyncio)
         function = self._functions.get(is_async)
         if function is None:
@@ -122,14 +123,15 @@ class Method(_Method[P], Generic[P, T]):
     def __init__(self, build: Callable[P, Call[T] | Whole[T] | Steps[T]]) -> None:
         super().__init__(build)
 
-    @overload
-    def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
-    @overload
-    def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
-    @overload
-    def __get__(self, client: Asyncio, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
-    def __get__(self, client: Any, owner: type) -> Any:
-        return self._bind(client, owner)
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
+        @overload
+        def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
+        @overload
+        def __get__(self, client: Asyncio, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
+        def __get__(self, client: Any, owner: Any) -> Any: ...
 
     def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
         build: Callable[..., Any] = self._build
@@ -163,14 +165,15 @@ class StreamMethod(_Method[P], Generic[P, T]):
         self._stream: Callable[[Any], Stream[T]] = stream
         self._item = item
 
-    @overload
-    def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
-    @overload
-    def __get__(self, client: Blocking, owner: type) -> Callable[P, Items[T]]: ...
-    @overload
-    def __get__(self, client: Asyncio, owner: type) -> Callable[P, AsyncItems[T]]: ...
-    def __get__(self, client: Any, owner: type) -> Any:
-        return self._bind(client, owner)
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
+        @overload
+        def __get__(self, client: Blocking, owner: type) -> Callable[P, Items[T]]: ...
+        @overload
+        def __get__(self, client: Asyncio, owner: type) -> Callable[P, AsyncItems[T]]: ...
+        def __get__(self, client: Any, owner: Any) -> Any: ...
 
     def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
         build: Callable[..., Any] = self._build

@@ -15,7 +15,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, TypeVar
 
 from raftwire import AdminError, Client, Code
-from raftwire._attempts import connection_lost, read_answer, timed_out
+from raftwire._attempts import connection_lost, timed_out
 from raftwire._route import Scope
 from raftwire.admin import Call
 from raftwire.errors import LockLost, WireError
@@ -107,7 +107,7 @@ class GrpcClient(JsonClient):
         try:
             with grpc_client.GrpcClient(self._reach(endpoint)) as client:
                 if call.body != "watch":
-                    yield read_answer(call, client.ask(call.request, timeout))
+                    yield call.read(client.ask(call.request, timeout))
                     return
                 with closing(client.watch(call.request, timeout)) as responses:
                     yield from _results(call, responses)
@@ -132,7 +132,7 @@ def _results(call: Call[T], responses: Iterable[dict[str, Any]]) -> Iterator[T]:
             details = {"first_index": int(found["compact_revision"])}
             raise AdminError(Code.COMPACTED, found.get("cancel_reason", ""), details=details)
         if "header" in found and not {"created", "canceled"} & found.keys():
-            yield read_answer(call, answered(call.request, found))
+            yield call.read(answered(call.request, found))
 
 
 class Visitors(Threads):
