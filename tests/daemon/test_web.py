@@ -30,6 +30,7 @@ from raftd.telemetry.events import Event, EventLog
 from raftd.telemetry.logger import new_log
 from raftd.telemetry.timing import Durations
 from raftd.web import metrics
+from raftd.web.connection import ConnectionPool
 from raftd.web.overview import is_public, public_event
 from raftd.web.pages import load_page
 from raftd.web.server import Answer, HttpServer, Limits, Request
@@ -358,9 +359,10 @@ def test_bodies_streams_and_limits() -> None:
 
 
 def test_a_client_with_many_busy_connections_keeps_no_other_out() -> None:
-    server = HttpServer(Mock(), Limits(connections=3), new_log())
-    made = [Mock(client=name, busy=True, held=0) for name in ("many", "one", "many", "many", "new")]
-    assert [server.admit(each) for each in made] == [True, True, True, False, True]
+    pool = ConnectionPool(Limits(connections=3), Mock(), b"")
+    names = ("many", "one", "many", "many", "new")
+    made = [Mock(client=name, busy=True, held=0, idle_since=0) for name in names]
+    assert [pool.admit(each) for each in made] == [True, True, True, False, True]
     assert [each.abort.called for each in made] == [True, False, False, False, False]
 
 

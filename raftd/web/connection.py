@@ -1,0 +1,254 @@
+"""The connections of one port, in any protocol, and the limits that they share.
+
+When all connections are taken, a new one replaces one of the client that has the most, so no client
+can keep others out. Each connection has a deadline, and a share of the port's memory.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, cast
+
+from raftd.transport.dial import tune
+from raftd.transport.tls import Admission, Security, SecurityError
+from raftwire.limits import KIB, MIB
+
+HTTP1: Final = "http/1.1"
+HTTP2: Final = "h2"
+RAFTWIRE: Final = "raftwire"
+"""The protocols of a port, by their names in ALPN. HTTP/1.1 is preferred, so curl keeps JSON."""
+
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0"
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """The limits of a server's clients; times are in seconds."""
+
+    connections: int = 64
+    head_bytes: int = 8 * KIB
+    body_bytes: int = 0
+    request: float = 5.0  # From the first byte of a request, or the connection, to its last.
+    body_rate: int = 4 * KIB  # So many bytes of a body extend that time by a second.
+    idle: float = 15.0  # Between two requests.
+    write: float = 10.0  # For the client to read more of its queued answers.
+    held_bytes: int = 128 * MIB  # Of requests and answers in flight, of all clients together.
+
+
+class ConnectionPool:
+    """The admitted connections of a port.
+
+    Attributes:
+        protocols: The factory of each protocol, by its name. A `Connection` passes all calls of the
+            transport on to its protocol, beginning with ``connection_made``.
+        held: Bytes of requests and answers in flight on all connections.
+    """
+
+    def __init__(self, limits: Limits, security: Security, full_answer: bytes) -> None:
+        self.limits, self.security = limits, security
+        self.full_answer = full_answer
+        """Sent to a client of HTTP/1.1 that is not admitted."""
+        self.protocols: dict[str, Callable[[Connection], asyncio.Protocol]] = {}
+        self.held = 0
+        self._connections: dict[Connection, None] = {}
+
+    def admit(self, connection: "Connection") -> bool:
+        """Add a connection; if the pool is full, in place of another, preferably an idle one."""
+        if len(self._connections) >= self.limits.connections:
+            greediest = Counter(one.client for one in self._connections).most_common(1)[0][0]
+            candidates = (one for one in self._connections if one.client == greediest)
+            evicted = min(candidates, key=lambda one: (one.busy, one.idle_since))
+            if evicted.busy and greediest == connection.client:
+                return False
+            evicted.abort()
+            self.forget(evicted)
+        self._connections[connection] = None
+        connection.admitted = True
+        return True
+
+    def free_memory(self) -> None:
+        """Abort the connections that have held memory the longest, until the limit is met."""
+        while self.held > self.limits.held_bytes:
+            holders = (one for one in self._connections if one.held)
+            slowest = min(holders, key=lambda one: one.held_since)
+            slowest.abort()
+            self.forget(slowest)
+
+    def forget(self, connection: "Connection") -> None:
+        """Remove a connection that is closed or aborted."""
+        if connection.admitted:
+            connection.admitted = False
+            del self._connections[connection]
+            self.held -= connection.held
+
+    def close(self) -> None:
+        """Shut down all connections."""
+        for connection in list(self._connections):
+            connection.shut_down()
+
+
+class Connection(asyncio.Protocol):
+    """One client's connection. It is closed when its certificate expires or its CA is replaced.
+
+    Attributes:
+        certificate: As from ``getpeercert``; None without TLS.
+        busy: Whether requests are in flight. Idle connections are evicted first.
+        held: Bytes of its requests and answers in flight; it has held some since ``held_since``.
+        on_shutdown: Called when the server closes; by default the connection is aborted.
+    """
+
+    transport: asyncio.Transport
+
+    def __init__(self, pool: ConnectionPool) -> None:
+        self._pool, self.limits = pool, pool.limits
+        self._loop = asyncio.get_running_loop()
+        self.certificate: Mapping[str, Any] | None = None
+        self.admitted = self.busy = False
+        self.idle_since = self._loop.time()
+        self.held, self.held_since = 0, 0.0
+        self.on_shutdown: Callable[[], None] | None = None
+        self._protocol: asyncio.Protocol | None = None
+        self._first_bytes = b""
+        self._admission: Admission | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._deadline = self._timer_due = math.inf
+
+    @property
+    def client(self) -> object:
+        """The names in its certificate; None without one."""
+        return self.certificate and self.certificate.get("subjectAltName")
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        pool = self._pool
+        tune(transport, self.limits.write)  # To notice a client whose host is gone.
+        tls = transport.get_extra_info("ssl_object")
+        name = HTTP1
+        if tls is not None:
+            self.certificate = tls.getpeercert()
+            name = tls.selected_alpn_protocol() or HTTP1
+        if not pool.admit(self):
+            if name == HTTP1:
+                self.transport.write(pool.full_answer)
+            self.close()
+            return
+        self.abort_after(self.limits.request)
+        if tls is not None:
+            try:
+                self._admission = pool.security.admit_client(transport, lambda _: self.abort())
+            except SecurityError:  # The files have changed since the handshake began.
+                self.abort()
+                return
+            self._start_protocol(name)
+
+    def _start_protocol(self, name: str) -> asyncio.Protocol:
+        if name != HTTP1:
+            self.mark_busy()  # The other protocols set their own deadlines.
+        protocol = self._protocol = self._pool.protocols[name](self)
+        protocol.connection_made(self.transport)
+        return protocol
+
+    def data_received(self, data: bytes) -> None:
+        protocol = self._protocol
+        if protocol is None:
+            if self.transport.is_closing():
+                return
+            data, self._first_bytes = self._first_bytes + data, b""
+            name = _protocol_of(data)
+            if name is None:
+                self._first_bytes = data
+                return
+            protocol = self._start_protocol(name if name in self._pool.protocols else HTTP1)
+        protocol.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self._protocol is not None and self._protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._protocol is not None:
+            self._protocol.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._admission is not None:
+            self._pool.security.forget(self._admission)
+        self._pool.forget(self)
+        protocol, self._protocol, self.on_shutdown = self._protocol, None, None
+        if protocol is not None:
+            protocol.connection_lost(exc)
+        self._set_timer(math.inf)
+
+    def hold(self, size: int) -> None:
+        """Note that requests and answers of this client take ``size`` bytes more, or less."""
+        if self.admitted:
+            if not self.held:
+                self.held_since = self._loop.time()
+            self.held += size
+            pool = self._pool
+            pool.held += size
+            if pool.held > self.limits.held_bytes:
+                pool.free_memory()
+
+    def mark_busy(self) -> None:
+        """Note that the client waits for the server, and so has no deadline."""
+        self.busy, self._deadline = True, math.inf
+
+    def mark_idle(self) -> None:
+        """Note that all requests are answered: the client must send another in time."""
+        self.busy = False
+        self.idle_since = self._loop.time()
+        self._deadline = self.idle_since + self.limits.idle
+        if self._deadline < self._timer_due:
+            self._set_timer(self._deadline)
+
+    def shut_down(self) -> None:
+        """End the connection because the server closes."""
+        (self.on_shutdown or self.abort)()
+
+    def close(self) -> None:
+        """Close once the client has read everything; abort if it reads too slowly."""
+        if not self.transport.is_closing():
+            self.transport.close()
+            self.abort_after(self.limits.write)
+
+    def abort(self) -> None:
+        """Close at once."""
+        self.transport.abort()
+
+    def abort_after(self, seconds: float) -> None:
+        """Set the deadline. It moves with each request, so the timer follows it lazily."""
+        self._deadline = self._loop.time() + seconds
+        if self._deadline < self._timer_due:
+            self._set_timer(self._deadline)
+
+    def extend_deadline(self, seconds: float) -> None:
+        """Give a client that makes progress more time, but no more than a request has."""
+        if self._deadline != math.inf:
+            latest = self._loop.time() + self.limits.request
+            self._deadline = max(self._deadline, min(self._deadline + seconds, latest))
+
+    def _set_timer(self, when: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_due = when
+        self._timer = None if when == math.inf else self._loop.call_at(when, self._timer_fired)
+
+    def _timer_fired(self) -> None:
+        if self._deadline <= self._timer_due:
+            self.abort()
+        else:
+            self._set_timer(self._deadline)
+
+
+def _protocol_of(first_bytes: bytes) -> str | None:
+    """Return the protocol of a connection without TLS; None if more bytes are needed to tell."""
+    if first_bytes.startswith(b"\x00"):  # The length of a frame: less than 16 MiB.
+        return RAFTWIRE
+    if first_bytes.startswith(_HTTP2_PREFACE):
+        return HTTP2
+    return None if _HTTP2_PREFACE.startswith(first_bytes) else HTTP1
