@@ -6,10 +6,10 @@ their configuration with that configuration, and refuse the ids of removed membe
 is later than what this node has applied.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from raft import StateRole
+from raft import Progress, StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.context import NodeContext
 from raftd.consensus.health import Facts, MemberStatus, Refusal, in_words, why_no_leader
@@ -41,6 +41,25 @@ class Position(NamedTuple):
     applied: int
     uncommitted_bytes: int
     read_rounds: int  # Heartbeat rounds made for reads since the start.
+
+
+class Members(Protocol):
+    """The part of `raft.ProgressSet` that only reads; progress is kept on the leader alone."""
+
+    def ids(self) -> tuple[int, ...]:
+        """Return all members in ascending order."""
+
+    def voter_ids(self) -> frozenset[int]:
+        """Return the voters of all configurations in force."""
+
+    def learner_ids(self) -> frozenset[int]:
+        """Return the members that do not vote."""
+
+    def iter(self) -> Iterator[tuple[int, Progress]]:
+        """Yield each member with its progress."""
+
+    def to_conf_state(self) -> ConfState:
+        """Return the configuration as a message."""
 
 
 class Reports(Protocol):
@@ -120,6 +139,35 @@ class ClusterView:
     def last_leader(self) -> int:
         """The leader of that term, connected or not; 0: none is known."""
         return self._raft.leader_id
+
+    @property
+    def vote(self) -> int:
+        """The node that this one voted for in that term; 0: none."""
+        return self._raft.vote
+
+    @property
+    def transferee(self) -> int:
+        """The node to which this leader is transferring its leadership; 0: none."""
+        return self._raft.lead_transferee
+
+    @property
+    def promotable(self) -> bool:
+        """Whether this node may stand for election."""
+        return self._raft.promotable()
+
+    @property
+    def applied(self) -> int:
+        """The index of the last applied entry."""
+        return self._raft.raft_log.applied
+
+    @property
+    def members(self) -> Members:
+        """The members of the applied configuration."""
+        return self._raft.prs
+
+    def unapplied_changes(self) -> list[int]:
+        """Return the indexes of the membership changes that are in the log but not applied."""
+        return [change.index for change in self._raft.membership_log]
 
     def configuration(self) -> ConfState:
         """Return the latest configuration that this node has applied or been told of."""

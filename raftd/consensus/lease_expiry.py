@@ -15,7 +15,7 @@ from typing import Final
 
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import CallbackClient, FutureClient
+from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.kv.records import keys_of
 from raftwire.errors import AdminError, Code, Outcome
@@ -97,17 +97,24 @@ class LeaseKeeper:
         if self._timer is not None:
             self._timer.cancel()
 
-    async def renew(self, leases: Iterable[int], seconds: float) -> dict[int, float]:
-        """Give leases their full time again; return it, and 0 for those that have ended.
+    def renew(
+        self,
+        leases: Iterable[int],
+        seconds: float,
+        done: Callable[[dict[int, float] | AdminError], None],
+    ) -> None:
+        """Give leases their full time again. Most often ``done`` is called before this returns.
 
         This node must have been confirmed as the leader since the request arrived.
 
-        Raises:
-            AdminError: The renewal does not count; it may be repeated.
+        Args:
+            done: Gets the seconds of each lease, 0 for those that have ended; or an error, and
+                then the renewal does not count and may be repeated.
         """
         self._update()
         if not self._term:
-            raise self._not_leading()
+            done(self._not_leading())
+            return
         now, known = self._loop.time(), self._holder.leases
         deadlines = self._applier.lease_deadlines.deadlines
         command = ControlCommand()
@@ -119,15 +126,21 @@ class LeaseKeeper:
                 self._record_later(lease)
                 if lease in deadlines or lease in self._recording:
                     command.lease_deadlines.renewed.append(lease)
-        if command.lease_deadlines.renewed:
-            # The next leader would end these at their recorded deadline.
-            command.lease_deadlines.term = self._term
-            client, data = FutureClient(), command.SerializeToString()
-            refused = self._node.proposals.propose_control(client, 0, data, seconds, local=True)
-            applied: Applied = await client.result(refused)
-            if applied.outcome is not ApplyOutcome.APPLIED:
-                raise self._not_leading()
-        return found
+        if not command.lease_deadlines.renewed:
+            done(found)
+            return
+
+        def answered(result: Applied | AdminError) -> None:
+            if isinstance(result, AdminError):
+                done(result)
+            else:
+                done(found if result.outcome is ApplyOutcome.APPLIED else self._not_leading())
+
+        # The next leader would end these at their recorded deadline.
+        command.lease_deadlines.term = self._term
+        client, data = CallbackClient(answered), command.SerializeToString()
+        if refused := self._node.proposals.propose_control(client, 0, data, seconds, local=True):
+            done(refused)
 
     def _not_leading(self) -> AdminError:
         return AdminError(Code.NOT_LEADER, f"node {self._node.id} has stopped leading")

@@ -1,8 +1,8 @@
 """One call of etcd's API, in any protocol: its client, its turns on the event loop, its end.
 
-Short calls have no task. The node tells a call directly when its proposal is applied or its read is
+Short calls have no task. The node notifies a call when its proposal is applied or its read is
 confirmed, and the call continues in the clients' next turn. Longer work is a generator that yields
-between its steps; only what waits for other clients, as a watch or a lock does, is a task.
+between its steps. Only calls that wait for other clients, such as watches and locks, are tasks.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service.access import User
 from raftd.service.answers import refused_by_machine
 from raftd.service.budget import Account
-from raftd.service.handler import Caller, seconds_of
+from raftd.service.handler import Caller, seconds_within
 from raftd.service.service import Service
 from raftd.service.watch import WatchNotifier, removed_error
 from raftd.state_machine.applier import Applied, ApplyOutcome
@@ -42,7 +42,11 @@ LEADERLESS_ELECTIONS: Final = 2
 """Election timeouts without a leader after which calls that require one are ended."""
 
 _CHECK_SECONDS: Final = 0.5
-"""How often it is checked whether the calls that wait may go on."""
+"""Interval of the check whether waiting calls may continue."""
+
+# Bound once: attributes of enums and of protobuf's classes are slow to look up.
+_APPLIED: Final = ApplyOutcome.APPLIED
+_parse_result: Final = KvResult.FromString
 
 
 class Responder(Protocol):
@@ -52,13 +56,13 @@ class Responder(Protocol):
         """Send a response; return the remaining steps if encoding it takes long."""
 
     def end(self, error: EtcdError | None) -> None:
-        """End the call after what was sent; the last thing that is called."""
+        """End the call after its responses; nothing is called after this."""
 
     async def drain(self) -> None:
-        """Return when the client has taken enough of what was sent; at once if it has."""
+        """Wait until the client has read enough of the queued responses."""
 
 
-class _Nobody:
+class _NullResponder:
     """The responder of a call that has ended."""
 
     def send(self, message: Message) -> None:
@@ -71,19 +75,20 @@ class _Nobody:
         return
 
 
-_NOBODY: Final = _Nobody()
+_NULL_RESPONDER: Final = _NullResponder()
 
 
 class Backend:
-    """What all calls on one node share."""
+    """The state that all calls on one node share."""
 
     def __init__(self, service: Service, machine: KvMachine) -> None:
         self.service, self.member, self.machine = service, service.member, machine
         self.notifier = WatchNotifier(self.member)
         self.waiting: set[Call] = set()
-        """The calls that may wait without end."""
+        """The calls that may wait indefinitely."""
         self.long_reads: defaultdict[Account, deque[Call]] = defaultdict(deque)
-        """The calls of each client that want to read much; the first `LONG_READS_MAX` may."""
+        """The long reads of each client; the first `LONG_READS_MAX` run, the others wait."""
+        self._view = self.member.consensus.cluster
         self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
         self._timer: Timer | None = None
         self._leader_seen = 0.0
@@ -100,12 +105,13 @@ class Backend:
 
     def stamp(self, header: pb.ResponseHeader, revision: int = 0) -> None:
         """Fill in the header of a response; ``revision`` 0: the newest."""
-        view = self.member.consensus.cluster
-        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, view.id, view.term
+        header.cluster_id = self._cluster_id
+        header.member_id = self._view.id
+        header.raft_term = self._view.term
         header.revision = revision or self.machine.revision
 
     def supervise(self, call: "Call") -> None:
-        """End a call that waits as soon as its client, or this node, may no longer go on."""
+        """End a waiting call if its client is revoked, or this node is removed or has no leader."""
         self.waiting.add(call)
         if self._timer is None:
             self._leader_seen = self.member.loop.time()
@@ -127,80 +133,85 @@ class Backend:
 
 
 class Call(Caller):
-    """One call. It asks the node one thing at a time.
+    """One call. It makes one request to the node at a time.
 
     Attributes:
-        deadline_ms: For each thing that it asks of the node; 0: the node's default.
+        deadline_ms: Of each request to the node; 0: the node's default.
         requires_leader: It fails rather than wait while this node has no leader.
         gone: It has ended; nothing more is sent.
     """
 
     deadline_ms = 0
     requires_leader = False
+    _then: Callable[..., object] | None = None  # Continues the call with the node's answer.
+    _proposed: KvCommand | None = None
+    _long_read: Steps[Message] | None = None
+    _own_tasks: "set[asyncio.Task[None]] | None" = None
 
-    def __init__(self, backend: Backend, user: User, responder: Responder) -> None:
-        service = backend.service
-        super().__init__(service.answers, user, service.access.account(user))
-        self.backend, self.responder = backend, responder
-        self._then: Callable[..., object] | None = None
-        self._proposed: KvCommand | None = None
-        self._long_read: Steps[Message] | None = None
-        self._own_tasks: set[asyncio.Task[None]] = set()
+    def __init__(
+        self, backend: Backend, user: User, account: Account, responder: Responder
+    ) -> None:
+        self._service = service = backend.service
+        self.backend = backend
+        self.responder = responder
+        super().__init__(service.answers, user, account)
 
     # --- turns --------------------------------------------------------------------------------
 
-    def start(self, work: Callable[[], object], *, costly: bool = False) -> None:
+    def start(self, work: Callable[..., object], *arguments: object, costly: bool = False) -> None:
         """Do the first step, now if it is this client's turn."""
-        if self.backend.service.rounds.over():
-            self.later(work)
+        if self._service.rounds.over():
+            self.later(work, *arguments, costly=costly)
         else:
-            self._step(work, costly)
+            self._step(work, arguments, costly)
 
-    def later(self, work: Callable[[], object], *, costly: bool = False) -> None:
+    def later(self, work: Callable[..., object], *arguments: object, costly: bool = False) -> None:
         """Do a step in the clients' next turn, which is never inside a turn of the Raft loop."""
-        self.backend.service.rounds.later(partial(self._step, work, costly))
+        self._service.rounds.later(partial(self._step, work, arguments, costly))
 
-    def _step(self, work: Callable[[], object], costly: bool) -> None:
+    def _step(
+        self, work: Callable[..., object], arguments: tuple[object, ...], costly: bool
+    ) -> None:
         if self.gone:
             return
-        account, rounds = self.account, self.backend.service.rounds
         try:
-            if not (costly or account.limited):
-                work()  # Measuring a short step would take as long as the step.
-            elif pause := account.pause():
-                rounds.later(partial(self._step, work, costly), pause)
+            if not (costly or self.account.limited):
+                work(*arguments)  # Measuring a short step would take as long as the step.
+            elif pause := self.account.pause():
+                self._service.rounds.later(partial(self._step, work, arguments, costly), pause)
             else:
-                rounds.measured(work, account)
+                self._service.rounds.measured(partial(work, *arguments), self.account)
         except Exception as error:
             self.fail(error)
 
     def admit(self) -> None:
-        """Refuse the call if its client is no longer accepted, or requires a leader in vain."""
-        service = self.backend.service
-        if (refused := service.access.revoked(self.user)) is not None:
-            service.record.refused(self.user, "connect")
+        """Refuse the call if its client is revoked, or it requires a leader and there is none."""
+        if (refused := self._service.access.revoked(self.user)) is not None:
+            self._service.record.refused(self.user, "connect")
             raise refused
         if self.requires_leader and not self.backend.has_leader:
             raise EtcdError(*errors.NO_LEADER)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(
+        self, work: Callable[..., Coroutine[Any, Any, None]], *arguments: object
+    ) -> "asyncio.Task[None]":
         """Run ``work`` as a task that ends with the call, and ends the call if it fails."""
-        rounds = self.backend.service.rounds
+        tasks = self._own_tasks = self._own_tasks or set()
 
         async def run() -> None:
             try:
-                await rounds.run(work, self.account)
+                # The coroutine is made here: a task can end before it has begun.
+                await self._service.rounds.run(work(*arguments), self.account)
             except Exception as error:
                 self.fail(error)
 
         def ended(task: "asyncio.Task[None]") -> None:
-            work.close()  # It may never have begun.
             self.account.running -= 1
-            self._own_tasks.remove(task)
+            tasks.remove(task)
 
         task = self.backend.member.loop.create_task(run())
         task.add_done_callback(ended)
-        self._own_tasks.add(task)
+        tasks.add(task)
         self.account.running += 1
         self.backend.supervise(self)
         return task
@@ -216,10 +227,9 @@ class Call(Caller):
         return request
 
     def authorize(self, request: Request) -> None:
-        """Refuse what the client may not ask for."""
-        service = self.backend.service
-        if (refused := service.access.check(self.user, request)) is not None:
-            service.record.refused(self.user, request.WhichOneof("body") or "")
+        """Refuse a request that the client may not make."""
+        if (refused := self._service.access.check(self.user, request)) is not None:
+            self._service.record.refused(self.user, request.WhichOneof("body") or "")
             raise refused
 
     def authorize_query(self, query: KvQuery) -> None:
@@ -233,10 +243,10 @@ class Call(Caller):
         request = self.request()
         request.propose.data = command.SerializeToString()
         self._then, self._proposed = then, command
-        self.backend.service.serve(self, request)
+        self._service.serve(self, request)
 
     def read(self, then: Callable[[], object], *, stale: bool = False) -> None:
-        """Continue once the state holds all that was acknowledged; authorize the reads first."""
+        """Continue once the state has every acknowledged write; authorize the reads first."""
         consensus = self.backend.member.consensus
         if stale:
             if (removed := removed_error(self.backend.member)) is not None:
@@ -245,25 +255,25 @@ class Call(Caller):
             then()
             return
         self._then = then
-        if (refused := consensus.read(self, 0, None, seconds_of(self.request()))) is not None:
+        if (refused := consensus.read(self, 0, None, seconds_within(self.deadline_ms))) is not None:
             raise refused
 
     def ask(self, request: Request, then: Callable[[Response], object]) -> None:
         """Have the node serve any other request, and continue with its answer."""
         request.id = max(self.tasks, default=0) + 1
         self._then = then
-        self.backend.service.serve(self, request)
+        self._service.serve(self, request)
 
     def _continue(self, *arguments: object) -> None:
         then, self._then = self._then, None
         if then is not None:
-            self.later(partial(then, *arguments))
+            self._service.rounds.later(partial(self._step, then, arguments, False))
 
     def proposal_applied(self, request_id: int, applied: Applied) -> None:
-        if applied.outcome != ApplyOutcome.APPLIED:
+        if applied.outcome != _APPLIED:
             self.request_failed(request_id, refused_by_machine(applied))
             return
-        result = KvResult.FromString(applied.result or b"")
+        result = _parse_result(applied.result or b"")
         self._audit_proposal("ok", result.revision)
         self._continue(result)
 
@@ -284,25 +294,30 @@ class Call(Caller):
             self._proposed = None  # The service has logged the refusal.
         self._audit_proposal(str(error.code), 0)
         self._then = None
-        self.later(partial(self.fail, error))
+        self.later(self.fail, error)
 
     def _audit_proposal(self, result: str, revision: int) -> None:
         command, self._proposed = self._proposed, None
-        if command is not None:
+        if command is not None and (log := self._service.record.sampled(self.user)):
             verb = command.WhichOneof("command") or ""
-            self.audit(verb, getattr(command, verb), result, revision)
+            self._audit(log, verb, getattr(command, verb), result, revision)
 
-    def audit(self, verb: str, wanted: Message, result: str, revision: int) -> None:
-        """Log a write or a bulk read, with its keys but never its values."""
-        user = self.user
-        if (log := self.backend.service.record.sampled(user)) is not None:
-            keys = {
-                name: getattr(wanted, name)[:800].decode("utf-8", "backslashreplace")[:200]
-                for name in ("key", "range_end")
-                if getattr(wanted, name, b"")
-            }
-            facts = {"verb": verb, "result": result, "revision": revision}
-            log(role=user.role, serial=user.serial, **facts, **keys)
+    def audit_range(self, wanted: Message, revision: int) -> None:
+        """Log a bulk read."""
+        if log := self._service.record.sampled(self.user):
+            self._audit(log, "range", wanted, "ok", revision)
+
+    def _audit(
+        self, log: Callable[..., None], verb: str, wanted: Message, result: str, revision: int
+    ) -> None:
+        """Log a request with its keys, but never its values."""
+        keys = {
+            name: getattr(wanted, name)[:800].decode("utf-8", "backslashreplace")[:200]
+            for name in ("key", "range_end")
+            if getattr(wanted, name, b"")
+        }
+        facts = {"verb": verb, "result": result, "revision": revision}
+        log(role=self.user.role, serial=self.user.serial, **facts, **keys)
 
     # --- answering ----------------------------------------------------------------------------
 
@@ -312,7 +327,7 @@ class Call(Caller):
         if rest is None:
             self.end()
         else:
-            self.later(partial(self._run_steps, rest, lambda _: self.end()), costly=True)
+            self.later(self._run_steps, rest, lambda _: self.end(), costly=True)
 
     def answer_header(self, result: KvResult) -> None:
         """Answer with nothing but the revision of a command's result."""
@@ -321,7 +336,7 @@ class Call(Caller):
         self.answer(response)
 
     def answer_in_steps(self, steps: Steps[Message], *, reads: bool = True) -> None:
-        """Answer with what some steps return; if it ``reads``, once `LONG_READS_MAX` allows."""
+        """Answer with the result of ``steps``; with ``reads``, within `LONG_READS_MAX`."""
         if reads:
             self._long_read = steps
             queue = self.backend.long_reads[self.account]
@@ -336,7 +351,7 @@ class Call(Caller):
         except StopIteration as done:
             result = done.value
         else:
-            self.later(partial(self._run_steps, steps, then), costly=True)
+            self.later(self._run_steps, steps, then, costly=True)
             return
         then(result)
 
@@ -354,24 +369,24 @@ class Call(Caller):
         elif isinstance(error, EtcdError):
             self.end(error)
         else:
-            self.backend.service.contain(error)
+            self._service.contain(error)
             self.end(EtcdError(Status.INTERNAL, f"the request failed: {type(error).__name__}"))
 
     def end(self, error: EtcdError | None = None) -> None:
-        """End the call, and tell its client."""
+        """End the call, and notify its client."""
         if not self.gone:
             responder = self.responder
             self.cancel()
             responder.end(error)
 
     def cancel(self) -> None:
-        """End the call in silence: its client is gone. A proposal may still be applied."""
+        """End the call without an answer: its client is gone. A proposal may still be applied."""
         self.gone = True
         self._then = None
         # The two refer to each other, and a large answer must not wait for the garbage collector.
-        self.responder = _NOBODY
+        self.responder = _NULL_RESPONDER
         if self.tasks or self._own_tasks:
-            for task in (*self.tasks.values(), *self._own_tasks):
+            for task in (*self.tasks.values(), *(self._own_tasks or ())):
                 task.cancel()
         self.backend.waiting.discard(self)
         if self._long_read is not None:
@@ -387,28 +402,28 @@ class Call(Caller):
         elif was_running and len(reads) >= LONG_READS_MAX:
             following = reads[LONG_READS_MAX - 1]
             assert following._long_read is not None
-            work = partial(following._run_steps, following._long_read, following.answer)
-            following.later(work, costly=True)
+            steps = following._long_read
+            following.later(following._run_steps, steps, following.answer, costly=True)
 
     # --- for tasks ----------------------------------------------------------------------------
 
     def invoke(
         self, method: Callable[["Call", Any], None], request: Message
     ) -> "asyncio.Future[Any]":
-        """Make another call for the same client; it goes on whatever becomes of this one."""
-        awaited = _Awaited(self.backend.member.loop.create_future())
-        call = Call(self.backend, self.user, awaited)
+        """Make another call for the same client; it continues even if this one ends."""
+        responder = _FutureResponder(self.backend.member.loop.create_future())
+        call = Call(self.backend, self.user, self.account, responder)
         call.deadline_ms = self.deadline_ms
-        call.later(partial(method, call, request))
-        return awaited.future
+        call.later(method, call, request)
+        return responder.future
 
 
-class _Awaited(_Nobody):
+class _FutureResponder(_NullResponder):
     """A responder that completes a future."""
 
     def __init__(self, future: "asyncio.Future[Any]") -> None:
         self.future = future
-        # Nobody may be left to look at its error.
+        # Retrieve its error: the awaiting task may have been cancelled.
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def send(self, message: Message) -> None:

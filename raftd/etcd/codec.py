@@ -33,10 +33,10 @@ _DECODER: Final = json.JSONDecoder(parse_int=lambda digits: int(digits[:21]))
 _NOT_SPACE: Final = re.compile(r"\S")
 _NUMBER: Final = re.compile(r"-?\d{1,20}", re.ASCII)
 
-_ALWAYS_LISTED: Final = {
-    "TxnResponse": b',"responses":[]',
-    "LeaseLeasesResponse": b',"leases":[]',
-    "LeaseTimeToLiveResponse": b',"keys":[]',
+_ALWAYS_LISTED: Final[dict[type[Message], str]] = {
+    pb.TxnResponse: "responses",
+    pb.LeaseLeasesResponse: "leases",
+    pb.LeaseTimeToLiveResponse: "keys",
 }
 """Lists that are written even when empty: programs made for earlier releases index them."""
 
@@ -50,16 +50,18 @@ def decode(kind: type[Message], body: bytes | bytearray) -> list[Message]:
         return [kind()]
     if len(body) > ITEMS_MAX and sum(map(body.count, (b"{", b"[", b","))) > ITEMS_MAX:
         raise EtcdError(*errors.TOO_LARGE, f"it has more than {ITEMS_MAX} objects, lists and items")
-    messages, end = [], 0
+    messages, start = [], 0
     try:
         text = body.decode().strip() or "{}"
-        while end < len(text) and (start := _NOT_SPACE.search(text, end)):
-            found, end = _DECODER.raw_decode(text, start.start())
+        while True:
+            found, end = _DECODER.raw_decode(text, start)
             messages.append(message := kind())
             _read_message(found, message, 1)
+            if (following := _NOT_SPACE.search(text, end)) is None:
+                return messages
+            start = following.start()
     except (ValueError, RecursionError) as error:
         raise invalid(f"the request is not valid JSON: {error}") from None
-    return messages
 
 
 class _Field(NamedTuple):
@@ -169,22 +171,25 @@ _READERS: Final[dict[int, Callable[[str, Any], Any]]] = {
 
 def encode(message: Message) -> bytes:
     """Return a message in JSON, in one step."""
-    if type(message) is pb.ResponseHeader and message.raft_term:  # It is in every answer.
-        return b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}' % (
-            message.cluster_id,
-            message.member_id,
-            message.revision,
-            message.raft_term,
-        )
     parts = []
     for field, value in message.ListFields():
         label, write, repeated = _writer_of(field)
         parts.append(label + (b"[%b]" % b",".join(map(write, value)) if repeated else write(value)))
-    return b"{%b%b}" % (b",".join(parts), _empty_list(message))
+    if type(message) in _ALWAYS_LISTED:
+        return b"{%b%b}" % (b",".join(parts), _empty_list(message))
+    return b"{%b}" % b",".join(parts)
+
+
+def _encode_header(header: pb.ResponseHeader) -> bytes:
+    """Like `encode`, which would take most of the time of a short answer."""
+    fields = header.cluster_id, header.member_id, header.revision, header.raft_term
+    if not all(fields):
+        return encode(header)
+    return b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}' % fields
 
 
 def encode_in_steps(message: Message, out: bytearray) -> Generator[None]:
-    """Append to ``out`` what `encode` returns."""
+    """Append the result of `encode` to ``out``, and yield between its parts."""
     step_ends = len(out) + _STEP_BYTES
     for part in _parts(message):
         out += part
@@ -213,16 +218,18 @@ _LONG: Final = (pb.TxnResponse, pb.RangeResponse, pb.DeleteRangeResponse)
 """Messages inside others that can be long. None of them is ever empty."""
 
 
-def _empty_list(message: Any) -> bytes:
-    written = _ALWAYS_LISTED.get(type(message).__name__)
-    return written if written and not getattr(message, written[2:-4].decode()) else b""
+def _empty_list(message: Message) -> bytes:
+    name = _ALWAYS_LISTED.get(type(message))
+    return b',"%b":[]' % name.encode() if name and not getattr(message, name) else b""
 
 
 @cache
 def _writer_of(field: FieldDescriptor) -> tuple[bytes, Callable[[Any], bytes], bool]:
-    """Return the name of a field in JSON, what writes one value of it, and whether it is a list."""
+    """Return a field's name in JSON, the encoder of one value, and whether it is a list."""
     write = _WRITERS.get(field.type, encode)
-    if field.enum_type is not None:
+    if field.message_type is pb.ResponseHeader.DESCRIPTOR:
+        write = _encode_header
+    elif field.enum_type is not None:
         words = {value.number: b'"%b"' % value.name.encode() for value in field.enum_type.values}
         write = words.__getitem__
     return b'"%b":' % field.name.encode(), write, field.is_repeated

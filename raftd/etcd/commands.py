@@ -15,6 +15,15 @@ TXN_DEPTH_MAX: Final = 8
 _UINT64_MAX: Final = 2**64 - 1
 _COMPARED: Final = ("version", "create_revision", "mod_revision", "value", "lease")
 """The field of a comparison, by its target."""
+_RELATIONS: Final = {
+    number: getattr(kv.KvCompare, name) for name, number in pb.Compare.CompareResult.items()
+}
+"""The relation of ``kv``, by the result that etcd's comparison names."""
+_SORT_OPTIONS: Final = {
+    "sort_order": pb.RangeRequest.SortOrder.values(),
+    "sort_target": pb.RangeRequest.SortTarget.values(),
+}
+_DESCEND: Final = pb.RangeRequest.DESCEND
 
 
 def lease_id(number: int) -> int:
@@ -23,12 +32,12 @@ def lease_id(number: int) -> int:
 
 
 def put(request: pb.PutRequest, wanted: kv.KvPut) -> None:
-    """Set ``wanted`` to what a request asks for."""
-    key, lease = request.key, request.lease
-    if not key:
+    """Translate a request into ``wanted``."""
+    if not (key := request.key):
         raise EtcdError(*errors.NO_KEY)
-    wanted.key, wanted.value = key, request.value
-    if lease:
+    wanted.key = key
+    wanted.value = request.value
+    if lease := request.lease:
         wanted.lease = lease_id(lease)
     if request.prev_kv:
         wanted.prev_kv = True
@@ -43,22 +52,22 @@ def put(request: pb.PutRequest, wanted: kv.KvPut) -> None:
 
 
 def delete_range(request: pb.DeleteRangeRequest, wanted: kv.KvDeleteRange) -> None:
-    """Set ``wanted`` to what a request asks for."""
+    """Translate a request into ``wanted``."""
     if not request.key:
         raise EtcdError(*errors.NO_KEY)
     wanted.key, wanted.range_end, wanted.prev_kv = request.key, request.range_end, request.prev_kv
 
 
 def range_(request: pb.RangeRequest, wanted: kv.KvRange) -> None:
-    """Set ``wanted`` to what a request asks for; a negative number means what 0 does."""
+    """Translate a request into ``wanted``; a negative number means the same as 0."""
     if not request.key:
         raise EtcdError(*errors.NO_KEY)
     for field, value in request.ListFields():
         name = field.name
-        if field.enum_type is not None and value not in field.enum_type.values_by_number:
+        if name in _SORT_OPTIONS and value not in _SORT_OPTIONS[name]:
             raise invalid("etcdserver: invalid sort option")
         if name == "sort_order":
-            wanted.descending = value == pb.RangeRequest.DESCEND
+            wanted.descending = value == _DESCEND
         elif name == "limit":
             wanted.limit = min(max(value, 0), 2**32 - 1)
         elif name != "serializable":
@@ -68,7 +77,7 @@ def range_(request: pb.RangeRequest, wanted: kv.KvRange) -> None:
 
 
 def txn(request: pb.TxnRequest, wanted: kv.KvTxn) -> None:
-    """Set ``wanted`` to what a request asks for."""
+    """Translate a request into ``wanted``."""
     if _length(request, 1) > 2 * TXN_COMMANDS_MAX:  # Only one of two branches counts.
         raise too_many_operations()
     _txn(request, wanted)
@@ -79,21 +88,22 @@ def _length(request: pb.TxnRequest, depth: int) -> int:
     if depth > TXN_DEPTH_MAX:
         raise invalid(f"at most {TXN_DEPTH_MAX} transactions can be inside each other")
     length = len(request.compare) + len(request.success) + len(request.failure)
-    for branch in (request.success, request.failure):
-        for step in branch:
+    if length > 2 * TXN_COMMANDS_MAX:
+        return length
+    for step in request.success[:] + request.failure[:]:
+        if step.HasField("request_txn"):
+            length += _length(step.request_txn, depth + 1)
             if length > 2 * TXN_COMMANDS_MAX:
-                return length
-            if step.HasField("request_txn"):
-                length += _length(step.request_txn, depth + 1)
+                break
     return length
 
 
 def _txn(request: pb.TxnRequest, wanted: kv.KvTxn) -> None:
     wanted.SetInParent()
-    for compare in request.compare:
+    for compare in request.compare[:]:  # A slice iterates faster than protobuf's container.
         _compare(compare, wanted.compare.add())
     for steps, branch in ((request.success, wanted.success), (request.failure, wanted.failure)):
-        for step in steps:
+        for step in steps[:]:
             kind, command = step.WhichOneof("request"), branch.add()
             if kind == "request_put":
                 put(step.request_put, command.put)
@@ -114,15 +124,16 @@ def _txn(request: pb.TxnRequest, wanted: kv.KvTxn) -> None:
 def _compare(compare: pb.Compare, wanted: kv.KvCompare) -> None:
     if not compare.key:
         raise EtcdError(*errors.NO_KEY)
-    if not (0 <= compare.target < len(_COMPARED) and 0 <= compare.result <= pb.Compare.NOT_EQUAL):
+    if not (0 <= compare.target < len(_COMPARED) and compare.result in _RELATIONS):
         raise invalid("a comparison has an unknown target or result")
     wanted.key, wanted.range_end = compare.key, compare.range_end
     name = _COMPARED[compare.target]
-    value, relation = getattr(compare, name), pb.Compare.CompareResult.Name(compare.result)
+    value, relation = getattr(compare, name), _RELATIONS[compare.result]
     if name != "value" and value < 0:
         # Every number of a pair is greater, so this holds always or never.
-        value, relation = _UINT64_MAX if relation in ("GREATER", "NOT_EQUAL") else 0, "LESS"
-    wanted.relation = getattr(kv.KvCompare, relation)
+        always = relation in (kv.KvCompare.GREATER, kv.KvCompare.NOT_EQUAL)
+        value, relation = _UINT64_MAX if always else 0, kv.KvCompare.LESS
+    wanted.relation = relation
     setattr(wanted, name, value)
 
 

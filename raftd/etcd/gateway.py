@@ -4,7 +4,6 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Mapping
-from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -16,6 +15,7 @@ from raftd.etcd.call import Backend, Call
 from raftd.etcd.cluster import ETCD_CLUSTER_VERSION, ETCD_VERSION
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.service.access import User
+from raftd.service.budget import Account
 from raftd.web.server import Answer, Pending, Request
 from raftwire.errors import AdminError
 from raftwire.limits import KIB
@@ -23,7 +23,7 @@ from raftwire.limits import KIB
 _KIND: Final = "application/json"
 
 _SHORT_BYTES: Final = 8 * KIB
-"""Requests and responses up to this size are read and written without regard to the time."""
+"""Requests and responses up to this size are converted in one step, which is not timed."""
 
 _STEP_MESSAGES: Final = 100
 
@@ -63,10 +63,7 @@ class Gateway:
         try:
             if "origin" in request.headers:
                 raise EtcdError(Status.PERMISSION_DENIED, "requests of web pages are refused")
-            user = request.session.get("user")
-            if user is None:
-                user = self._backend.service.access.client(request.certificate)
-                request.session["user"] = user
+            user, account = request.session.get("client") or self._identify(request)
             method = _PATHS.get(request.path.rstrip("/"))
             if method is None or request.method != "POST":
                 return self._page(request, user, method)
@@ -76,7 +73,15 @@ class Gateway:
             return _refusal(errors.from_admin(error))
         except EtcdError as error:
             return _refusal(error)
-        return (_Stream if method.endless else _Exchange)(self._backend, user, method, request)
+        kind = _Stream if method.endless else _Exchange
+        return kind(self._backend, user, account, method, request)
+
+    def _identify(self, request: Request) -> tuple[User, Account]:
+        """Return the user of a connection and its budget, and keep both for later requests."""
+        access = self._backend.service.access
+        user = access.client(request.certificate)
+        client = request.session["client"] = user, access.account(user)
+        return client
 
     def _check_size(self, size: int) -> None:
         most = self._backend.member.config.max_entry_bytes
@@ -102,15 +107,21 @@ class Gateway:
 class _Exchange(Pending):
     """A call whose responses are sent together, when it ends."""
 
-    def __init__(self, backend: Backend, user: User, method: Method, request: Request) -> None:
+    def __init__(
+        self, backend: Backend, user: User, account: Account, method: Method, request: Request
+    ) -> None:
         self._method = method
         self.waits = method.endless or method.blocks
+        self.reply = self._reply_soon
         self._body = bytearray()
-        self._call = call = Call(backend, user, self)
-        call.requires_leader = request.headers.get("grpc-metadata-hasleader") == "true"
-        self._starting = True
-        call.start(partial(self._begin, request.body), costly=len(request.body) > _SHORT_BYTES)
-        self._starting = False
+        self._call = call = Call(backend, user, account, self)
+        if "grpc-metadata-hasleader" in request.headers:
+            call.requires_leader = request.headers["grpc-metadata-hasleader"] == "true"
+        call.start(self._begin, request.body, costly=len(request.body) > _SHORT_BYTES)
+
+    def _reply_soon(self, answer: Answer) -> None:
+        """Stand in for `reply` until the server has set it."""
+        self._call.backend.member.loop.call_soon(lambda: self.reply(answer))
 
     def _begin(self, body: bytes | bytearray) -> None:
         call, method = self._call, self._method
@@ -127,7 +138,7 @@ class _Exchange(Pending):
         for message in messages[:_STEP_MESSAGES]:
             receiver.receive(message)
         if rest := messages[_STEP_MESSAGES:]:
-            self._call.later(partial(self._deliver, receiver, rest), costly=True)
+            self._call.later(self._deliver, receiver, rest, costly=True)
         else:
             receiver.requests_ended()
 
@@ -148,27 +159,23 @@ class _Exchange(Pending):
         self._body += b"\n"
 
     def end(self, error: EtcdError | None) -> None:
-        self._reply(Answer(200, self._body, _KIND) if error is None else _refusal(error))
+        self.reply(Answer(200, self._body, _KIND) if error is None else _refusal(error))
 
     async def drain(self) -> None:
         return
-
-    def _reply(self, answer: Answer) -> None:
-        if self._starting:
-            self._call.backend.member.loop.call_soon(lambda: self.reply(answer))
-        else:
-            self.reply(answer)
 
 
 class _Stream(_Exchange):
     """A call whose responses are sent as they come, one on each line."""
 
-    def __init__(self, backend: Backend, user: User, method: Method, request: Request) -> None:
+    def __init__(
+        self, backend: Backend, user: User, account: Account, method: Method, request: Request
+    ) -> None:
         self._lines: deque[bytes | bytearray] = deque()
         self._queued = 0
         self._begun = self._ended = False
-        self._has_lines, self._has_room = asyncio.Event(), asyncio.Event()
-        super().__init__(backend, user, method, request)
+        self._has_lines, self._drained = asyncio.Event(), asyncio.Event()
+        super().__init__(backend, user, account, method, request)
 
     def send(self, message: Message) -> Iterator[None] | None:
         if message.ByteSize() > _SHORT_BYTES:
@@ -188,7 +195,7 @@ class _Stream(_Exchange):
         self._has_lines.set()
         if not self._begun:
             self._begun = True
-            self._reply(Answer(200, self._chunks(), _KIND))
+            self.reply(Answer(200, self._chunks(), _KIND))
 
     def end(self, error: EtcdError | None) -> None:
         self._ended = True
@@ -196,15 +203,15 @@ class _Stream(_Exchange):
             self._queue(b"")
         elif self._begun:
             status = _HTTP_STATUS[error.status]
-            said = {"grpc_code": error.status, "http_code": status, "http_status": status.phrase}
-            self._queue(_line({"error": said | {"message": error.text}}))
+            fields = {"grpc_code": error.status, "http_code": status, "http_status": status.phrase}
+            self._queue(_line({"error": fields | {"message": error.text}}))
         else:
-            self._reply(_refusal(error))
+            self.reply(_refusal(error))
 
     async def drain(self) -> None:
         while self._queued > _QUEUED_BYTES_MAX:
-            self._has_room.clear()
-            await self._has_room.wait()
+            self._drained.clear()
+            await self._drained.wait()
 
     async def _chunks(self) -> AsyncGenerator[bytes]:
         """Yield each line by itself: some clients take a chunk for a message."""
@@ -216,7 +223,7 @@ class _Stream(_Exchange):
                 size = len(self._lines[0])
                 yield bytes(self._lines.popleft())
                 self._queued -= size
-                self._has_room.set()
+                self._drained.set()
         finally:
             self._call.cancel()
 
@@ -226,6 +233,6 @@ def _line(found: Mapping[str, object]) -> bytes:
 
 
 def _refusal(error: EtcdError) -> Answer:
-    said = {"error": error.text, "code": error.status, "message": error.text}
+    fields = {"error": error.text, "code": error.status, "message": error.text}
     reason = {"reason": error.reason} if error.reason else {}
-    return Answer(_HTTP_STATUS[error.status], _line(said | reason), _KIND)
+    return Answer(_HTTP_STATUS[error.status], _line(fields | reason), _KIND)

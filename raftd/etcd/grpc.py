@@ -88,10 +88,10 @@ class GrpcConnection(asyncio.Protocol):
         self.h2 = _Http2()
         self.user: User | None = None
         self._refusal: EtcdError | None = None
-        self._account = Account(limited=True)
+        self.account = Account(limited=True)
         try:
             self.user = backend.service.access.client(connection.certificate)
-            self._account = backend.service.access.account(self.user)
+            self.account = backend.service.access.account(self.user)
         except AdminError as error:
             self._refusal = errors.from_admin(error)
         self._transport, self._rounds = connection.transport, backend.service.rounds
@@ -107,7 +107,7 @@ class GrpcConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.connection.on_shutdown = self._shut_down
         self.connection.busy = False
-        self.connection.abort_after(self.connection.server.limits.request)
+        self.connection.abort_after(self.connection.limits.request)
         self.h2.initiate_connection()
         self.h2.increment_flow_control_window(WINDOW_BYTES)
         self._transport.write(self.h2.data_to_send())
@@ -122,7 +122,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._writable = False
-        self.connection.abort_after(self.connection.server.limits.write)
+        self.connection.abort_after(self.connection.limits.write)
 
     def resume_writing(self) -> None:
         self._writable = True
@@ -141,9 +141,9 @@ class GrpcConnection(asyncio.Protocol):
         if self._streams:
             self.connection.busy = True
             if self._writable:
-                self.connection.abort_after(None)
+                self.connection.mark_busy()
         elif self._writable and self._greeted:
-            self.connection.idle()  # Pings count as use.
+            self.connection.mark_idle()  # Pings count as use.
 
     def _shut_down(self) -> None:
         """Tell every call that the node stops, so that its client goes to another at once."""
@@ -167,12 +167,12 @@ class GrpcConnection(asyncio.Protocol):
     def _read_later(self) -> None:
         if self._unread and not self._read_due:
             self._read_due = True
-            self._rounds.later(self._read, self._account.pause())
+            self._rounds.later(self._read, self.account.pause())
 
     def _read(self) -> None:
         """Read frames as long as it is this client's turn, and it reads what they cause."""
         self._read_due = False
-        account, rounds = self._account, self._rounds
+        account, rounds = self.account, self._rounds
         while self._unread and self._writable and not self._closed:
             if rounds.over() or account.pause():
                 self._read_later()
@@ -246,12 +246,12 @@ class GrpcConnection(asyncio.Protocol):
             self._sending[stream] = None
         if not self._write_due:
             self._write_due = True
-            self._rounds.later(self._write_in_turn, self._account.pause())
+            self._rounds.later(self._write_in_turn, self.account.pause())
 
     def _write_in_turn(self) -> None:
         self._write_due = False
-        if self._account.limited:
-            self._rounds.measured(self._write, self._account)
+        if self.account.limited:
+            self._rounds.measured(self._write, self.account)
         else:
             self._write()
 
@@ -320,7 +320,7 @@ class _Stream:
         elif method is None or headers.get(b":method") != b"POST":
             self.end(unimplemented(path.decode("latin-1")))
         else:
-            call = self._call = Call(owner.backend, owner.user, self)
+            call = self._call = Call(owner.backend, owner.user, owner.account, self)
             call.requires_leader = headers.get(b"hasleader") == b"true"
             try:
                 self._set_deadline(call, headers.get(b"grpc-timeout"))

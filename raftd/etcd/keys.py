@@ -48,25 +48,28 @@ def range_(call: Call, request: pb.RangeRequest) -> None:
     commands.range_(request, wanted)
     call.authorize_query(query)
 
+    # Most reads name nothing but a key.
+    answer = _answer_key if len(wanted.ListFields()) == 1 else _answer_range
+    call.read(partial(answer, call, wanted), stale=request.serializable)
+
+
+def _answer_key(call: Call, wanted: kv.KvRange) -> None:
+    response = pb.RangeResponse()
+    stored, _ = span(wanted.key)
+    if (record := call.backend.reader.get(stored)) is not None:
+        commands.fill_pair(stored, record, response.kvs.add())
+        response.count = 1
+    call.backend.stamp(response.header)
+    call.answer(response)
+
+
+def _answer_range(call: Call, wanted: kv.KvRange) -> None:
     def steps() -> Steps[Message]:
-        response, reading = pb.RangeResponse(), _Reading(call)
-        yield from reading.range(wanted, response, may_cut=True)
+        response = pb.RangeResponse()
+        yield from _Reader(call).range(wanted, response, may_cut=True)
         return response
 
-    def one_key() -> None:
-        backend, response = call.backend, pb.RangeResponse()
-        stored, _ = span(wanted.key)
-        if (record := backend.reader.get(stored)) is not None:
-            commands.fill_pair(stored, record, response.kvs.add())
-            response.count = 1
-        backend.stamp(response.header)
-        call.answer(response)
-
-    # Most reads name nothing but a key.
-    plain = len(wanted.ListFields()) == 1
-    call.read(
-        one_key if plain else partial(call.answer_in_steps, steps()), stale=request.serializable
-    )
+    call.answer_in_steps(steps())
 
 
 def put(call: Call, request: pb.PutRequest) -> None:
@@ -89,7 +92,7 @@ def delete_range(call: Call, request: pb.DeleteRangeRequest) -> None:
 
     def steps(result: kv.KvResult) -> Steps[Message]:
         response = pb.DeleteRangeResponse()
-        yield from _Written(call, result).deleted(result, response)
+        yield from _ResultTranslator(call, result).deleted(result, response)
         return response
 
     call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
@@ -103,11 +106,11 @@ def txn(call: Call, request: pb.TxnRequest) -> None:
         stale = bool(steps_given) and all(each.request_range.serializable for each in steps_given)
         _read_only_txn(call, command.txn, stale=stale)
         return
-    cuts = call.backend.member.versions.current < 2
+    truncates = call.backend.member.versions.current < 2
 
     def steps(result: kv.KvResult) -> Steps[Message]:
         response = pb.TxnResponse()
-        yield from _Written(call, result, cuts).txn(command.txn, result, response)
+        yield from _ResultTranslator(call, result, truncates).txn(command.txn, result, response)
         return response
 
     call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
@@ -120,14 +123,14 @@ def _read_only_txn(call: Call, wanted: kv.KvTxn, *, stale: bool) -> None:
     def steps() -> Steps[Message]:
         attempts = _READ_ATTEMPTS
         while True:
-            response, reading = pb.TxnResponse(), _Reading(call)
+            response, reader = pb.TxnResponse(), _Reader(call)
             try:
-                yield from reading.txn(wanted, response)
+                yield from reader.txn(wanted, response)
                 return response
             except CommandRefused as error:
                 # The revision at which it began may have been compacted between its steps.
                 attempts -= 1
-                moved = call.backend.machine.revision != reading.revision
+                moved = call.backend.machine.revision != reader.revision
                 if not (error.reason == Reason.COMPACTED and moved and attempts):
                     raise
 
@@ -155,7 +158,7 @@ def compact(call: Call, request: pb.CompactionRequest) -> None:
     call.read(confirmed)
 
 
-class _Work:
+class _StepCounter:
     """Divides work into steps of about the same cost."""
 
     def __init__(self) -> None:
@@ -169,8 +172,8 @@ class _Work:
         return True
 
 
-class _Reading(_Work):
-    """Reads that are all of the revision at which they began, and share one answer."""
+class _Reader(_StepCounter):
+    """Reads ranges for one answer, all at the revision at which it began."""
 
     def __init__(self, call: Call, revision: int = 0) -> None:
         super().__init__()
@@ -205,7 +208,7 @@ class _Reading(_Work):
         response.count, response.more = selection.count, selection.more
         pairs, keys_only = selection.pairs, wanted.keys_only
         if len(pairs) >= BULK_PAIRS:
-            self._call.audit("range", wanted, "ok", self.revision)
+            self._call.audit_range(wanted, self.revision)
         pairs.reverse()
         while pairs:  # Freeing many pairs takes long, too: each goes in its step.
             stored, record = pairs.pop()
@@ -233,7 +236,7 @@ class _Reading(_Work):
         self._operations += 1
         if self._operations >= TXN_COMMANDS_MAX:
             raise too_many_operations()
-        # What a range reads and does not return is not known here.
+        # A range may read many more pairs than it returns.
         if self._step_ends(_STEP_COST if keys.range_end else _OPERATION_COST):
             yield
 
@@ -249,16 +252,16 @@ class _Reading(_Work):
         return bool(selection.pairs) or test(None)
 
 
-class _Written(_Work):
+class _ResultTranslator(_StepCounter):
     """Translates the result of a command that went through the log.
 
     Args:
-        cuts: It may have been applied at cluster version 1, which cuts long ranges short.
+        truncates: It may have been applied at cluster version 1, which truncates long ranges.
     """
 
-    def __init__(self, call: Call, result: kv.KvResult, cuts: bool = False) -> None:
+    def __init__(self, call: Call, result: kv.KvResult, truncates: bool = False) -> None:
         super().__init__()
-        self._call, self._backend, self._cuts = call, call.backend, cuts
+        self._call, self._backend, self._truncates = call, call.backend, truncates
         self._revision = result.revision
         self._changes = self._changes_left = 0
         self._counted = 0
@@ -309,18 +312,18 @@ class _Written(_Work):
         self._stamp(response.header)
         self._counted += page.count
         whole = wanted.limit and len(page.kvs) == wanted.limit and self._counted < DELETE_KEYS_MAX
-        if self._cuts and page.more and not whole:
+        if self._truncates and page.more and not whole:
             yield from self._read_again(wanted, response)
             return
         response.count, response.more = max(page.count, len(page.kvs)), page.more
         yield from self._copy(page.kvs, response.kvs.add)
 
     def _read_again(self, wanted: kv.KvRange, response: pb.RangeResponse) -> Steps[None]:
-        """Read a range that was cut short, from the revision that it saw, if it saw a whole one."""
+        """Read a truncated range again, unless it saw only a part of the transaction's changes."""
         why = "the range stands between two changes"
         if self._changes_left in (0, self._changes):
             try:
-                yield from _Reading(self._call, response.header.revision).range(wanted, response)
+                yield from _Reader(self._call, response.header.revision).range(wanted, response)
                 return
             except CommandRefused as error:
                 why = str(error)

@@ -1,5 +1,6 @@
 """etcd's Lease service."""
 
+import math
 from itertools import islice
 from typing import Final
 
@@ -49,7 +50,7 @@ def revoke(call: Call, request: pb.LeaseRevokeRequest) -> None:
     call.propose(command, applied)
 
 
-def _times(call: Call, ids: list[int], *, renew: bool) -> Request:
+def _lease_request(call: Call, ids: list[int], *, renew: bool) -> Request:
     request = call.request()
     request.leases.ids.extend(map(lease_id, ids))
     request.leases.renew = renew
@@ -74,11 +75,11 @@ def time_to_live(call: Call, request: pb.LeaseTimeToLiveRequest) -> None:
                 yield
         return response
 
-    def told(times: Response) -> None:
-        # The leader has told the time, but this node may not have applied the lease yet.
+    def leader_answered(times: Response) -> None:
+        # The leader has reported the time, but this node may not have applied the lease yet.
         call.read(lambda: call.answer_in_steps(steps(times.leases.leases[0].left_ms)))
 
-    call.ask(_times(call, [request.ID], renew=False), told)
+    call.ask(_lease_request(call, [request.ID], renew=False), leader_answered)
 
 
 def leases(call: Call, request: pb.Empty) -> None:
@@ -122,13 +123,14 @@ class KeepAlive:
         call = self._call
         ids = self._waiting[:LEASES_PER_REQUEST_MAX]
         del self._waiting[:LEASES_PER_REQUEST_MAX]
-        call.ask(_times(call, ids, renew=True), lambda times: self._renewed(ids, times))
+        call.ask(_lease_request(call, ids, renew=True), lambda times: self._renewed(ids, times))
 
     def _renewed(self, ids: list[int], times: Response) -> None:
         call = self._call
-        left_ms = {each.id: each.left_ms for each in times.leases.leases}
+        left_ms = {each.id: each.left_ms for each in times.leases.leases[:]}
         for lease in ids:
-            response = pb.LeaseKeepAliveResponse(ID=lease, TTL=-(-left_ms[lease_id(lease)] // 1000))
+            response = pb.LeaseKeepAliveResponse()
+            response.ID, response.TTL = lease, math.ceil(left_ms[lease_id(lease)] / 1000)
             call.backend.stamp(response.header)
             call.responder.send(response)
         self._busy = bool(self._waiting)

@@ -32,7 +32,7 @@ def lock(call: Call, request: pb.LockRequest) -> None:
         call.backend.stamp(response.header)
         call.answer(response)
 
-    call.spawn(run())
+    call.spawn(run)
 
 
 def unlock(call: Call, request: pb.UnlockRequest) -> None:
@@ -48,7 +48,7 @@ def campaign(call: Call, request: pb.CampaignRequest) -> None:
         call.backend.stamp(response.header)
         call.answer(response)
 
-    call.spawn(run())
+    call.spawn(run)
 
 
 def proclaim(call: Call, request: pb.ProclaimRequest) -> None:
@@ -93,7 +93,7 @@ def leader(call: Call, request: pb.LeaderRequest) -> None:
 def observe(call: Call, request: pb.LeaderRequest) -> None:
     _authorize_claims(call, request.name)
     check_room(call)
-    call.read(lambda: call.spawn(_observe(call, request.name)))
+    call.read(lambda: call.spawn(_observe, call, request.name))
 
 
 async def _observe(call: Call, name: bytes) -> None:
@@ -131,7 +131,7 @@ def _authorize_claims(call: Call, name: bytes) -> None:
 
 def _first_claim(call: Call, name: bytes) -> pb.LeaderResponse | None:
     backend = call.backend
-    for key in backend.machine.claims.of(name)[:1]:
+    for key in backend.machine.claims.of(name, limit=1):
         response = pb.LeaderResponse()
         backend.stamp(response.header)
         commands.fill_pair(KEY + key, backend.reader.get(KEY + key) or b"", response.kv)
@@ -205,7 +205,7 @@ def _take_back(
     if claiming.cancelled() or claiming.exception() is not None:
         return  # If it was applied after all, it ends with its lease.
     put = claiming.result()
-    if put.HasField("prev_kv") and call.backend.machine.claims.of(name)[:1] == [key]:
+    if put.HasField("prev_kv") and call.backend.machine.claims.of(name, limit=1) == [key]:
         return
     unchanged = pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=put.header.revision)
     delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))

@@ -98,7 +98,7 @@ class WatchStream:
         elif kind == "progress_request":
             running, self._progress_wanted = self._progress_wanted, self._backend.machine.revision
             if not running:
-                self._call.spawn(self._report_progress())
+                self._call.spawn(self._report_progress)
         else:
             raise invalid("a watch needs a create_request")
 
@@ -130,7 +130,7 @@ class WatchStream:
             watch_id, self._next_id = self._next_id, self._next_id + 1
         watch = self._watches[watch_id] = _Watch(watch_id, request, follower)
         self._send(pb.WatchResponse(watch_id=watch_id, created=True))
-        watch.task = self._call.spawn(self._run(watch))
+        watch.task = self._call.spawn(self._run, watch)
 
     def _follower_for(self, request: pb.WatchCreateRequest) -> Follower:
         start = request.start_revision

@@ -1,14 +1,13 @@
 """Users, their roles, the right that each kind of request needs, and the audit log.
 
-`RULES` names every kind of request and the right that it needs; what is not in it is refused. A
-client of the admin socket gets its rights from its user and groups, which the kernel tells. A
+`RULES` names every kind of request and the right that it needs; any other kind is refused. A
+client of the admin socket gets its rights from its user and groups, as reported by the kernel. A
 client of the client port gets them from its certificate; see `raftd.service.authorize`. A request
 that another member relays has the rights of the client that asked there.
 """
 
 import enum
 import grp
-import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -24,15 +23,15 @@ from raftwire.peer import Relay
 
 _REFUSALS_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 10
-"""Writes of a client on another host that are logged each; of the others the log has the number."""
+"""Writes of a remote client that are logged individually; further ones are only counted."""
 
 USERS_MAX: Final = 10_000
-"""Users that are remembered; then the one that has been silent for longest is forgotten. New names
-can come with each new certificate."""
+"""Users that are tracked; beyond this the least recent is dropped. Each new certificate can bring a
+new name."""
 
 
 class Right(enum.Enum):
-    """What a request does, and so which right it needs."""
+    """The right that a request needs."""
 
     READ = "read"
     WRITE = "write"
@@ -40,7 +39,7 @@ class Right(enum.Enum):
 
 
 class Rule(NamedTuple):
-    """The right that a kind of request needs, if members may pass it on, and if it is logged."""
+    """The right that a kind of request needs, and whether it is relayed and logged."""
 
     right: Right
     relayed: bool = False
@@ -76,8 +75,8 @@ ALLOWED: Final[Mapping[tuple[str, bool], frozenset[str]]] = {
     for role, rights in ROLES.items()
     for relayed in (False, True)
 }
-"""By role, and by whether another member passed it on: the kinds of request that may be served
-whatever they ask for. For some others it depends; see `refusal`."""
+"""The kinds of request that are allowed whatever they contain, by role and by whether a member has
+relayed them. Some others are allowed in certain forms; see `refusal`."""
 
 
 _LIMITED: Final = "+prefix"
@@ -87,7 +86,7 @@ a role that it does not know."""
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Who asks, and its role: a local process, as the kernel tells, or a client by its name."""
+    """A user and its role: a local process, or a named client of the client port."""
 
     uid: int
     pid: int
@@ -117,15 +116,15 @@ def user_of(relay: Relay) -> User:
     return User(relay.uid, relay.pid, role, relay.name, prefix)
 
 
-def always_allowed(user: User, *, relayed: bool) -> frozenset[str]:
+def always_allowed(user: User) -> frozenset[str]:
     """Return the kinds of request that need no further check for a user."""
-    return frozenset() if user.name else ALLOWED.get((user.role, relayed), frozenset())
+    return frozenset() if user.name else ALLOWED.get((user.role, False), frozenset())
 
 
 def rule_of(request: Request) -> Rule | None:
     """Return the rule for a request; None: there is no such kind, so it is refused."""
     body = request.WhichOneof("body") or ""
-    # These only ask, in this form.
+    # In these forms they change nothing.
     if (body == "member_change" and request.member_change.dry_run) or (
         body == "verify" and request.verify.index
     ):
@@ -154,29 +153,37 @@ def refusal(request: Request, role: str, *, relayed: bool = False) -> AdminError
     return None
 
 
-class _Sample:
+@dataclass(slots=True)
+class _Period:
+    """When a user's current period ends, and the number of its events so far."""
+
+    ends: float
+    events: int = 1
+
+
+class _Sampler:
     """Lets ``most`` events of each user into the log in a period, and counts the others."""
 
     def __init__(self, most: int, seconds: float) -> None:
         self._most, self._seconds = most, seconds
-        # By user: when its period began, and its events since; the latest user is the last.
-        self._users: dict[tuple[int, str], tuple[float, int]] = {}
+        self._periods: dict[tuple[int, str], _Period] = {}  # By user; the oldest is the first.
 
     def left_out(self, user: User, now: float) -> int | None:
-        """Count an event; return how many before it were not logged, None: nor may this one be."""
+        """Count an event; return how many before it were not logged, or None to skip this one."""
         key = user.uid, user.name
-        since, times = self._users.pop(key, (-math.inf, 0))
-        if now - since < self._seconds:
-            self._users[key] = since, times + 1
-            return 0 if times < self._most else None
-        self._users[key] = now, 1
-        if len(self._users) > USERS_MAX:
-            del self._users[next(iter(self._users))]
-        return max(0, times - self._most)
+        period = self._periods.get(key)
+        if period is not None and now < period.ends:
+            period.events += 1
+            return None if period.events > self._most else 0
+        self._periods.pop(key, None)
+        self._periods[key] = _Period(now + self._seconds)
+        if len(self._periods) > USERS_MAX:
+            del self._periods[next(iter(self._periods))]
+        return 0 if period is None else max(0, period.events - self._most)
 
 
 class AccessLog:
-    """Logs who changed something, took all data, or was refused; never what a request holds.
+    """Logs who changed something, took all data, or was refused; never a request's values.
 
     Refusals of one user are logged once a minute, with their number, so that a user without rights
     cannot fill the log.
@@ -185,24 +192,24 @@ class AccessLog:
     def __init__(self, log: Log, now: Callable[[], float]) -> None:
         self._log = log
         self._now = now
-        self._refused = _Sample(1, _REFUSALS_SECONDS)
-        self._written = _Sample(_WRITES_PER_SECOND, 1.0)
+        self._refused = _Sampler(1, _REFUSALS_SECONDS)
+        self._written = _Sampler(_WRITES_PER_SECOND, 1.0)
         self.refusals = 0
 
     def done(self, user: User, verb: str, result: str, via: int = 0) -> None:
         """Log a request that was carried out, or failed with the code ``result``."""
-        self._log.info("admin request", verb=verb, result=result, **_who(user, via))
+        self._log.info("admin request", verb=verb, result=result, **_identity_of(user, via))
 
     def refused(self, user: User, verb: str, via: int = 0) -> None:
-        """Note that a user has no right to what it asked for."""
+        """Log that a user lacks the right for a request."""
         self.refusals += 1
         left_out = self._refused.left_out(user, self._now())
         if left_out is not None:
-            who = _who(user, via)
-            self._log.warning("admin client refused", verb=verb, times=left_out + 1, **who)
+            identity = _identity_of(user, via)
+            self._log.warning("admin client refused", verb=verb, times=left_out + 1, **identity)
 
     def client_wrote(self, user: User, **facts: object) -> None:
-        """Log what a client on another host changed: some in each second, then their number."""
+        """Log a request of a remote client: a few in each second, then only their number."""
         if (write := self.sampled(user)) is not None:
             write(**facts)
 
@@ -215,11 +222,11 @@ class AccessLog:
         return lambda **facts: self._log.info("client request", client=user.name, **more, **facts)
 
 
-def _who(user: User, via: int) -> dict[str, object]:
-    who: dict[str, object] = {"uid": user.uid, "pid": user.pid}
+def _identity_of(user: User, via: int) -> dict[str, object]:
+    identity: dict[str, object] = {"uid": user.uid, "pid": user.pid}
     if user.name:
-        who = {"client": user.name, "role": user.role, "serial": user.serial}
-    return {**who, **({"via": via} if via else {})}
+        identity = {"client": user.name, "role": user.role, "serial": user.serial}
+    return {**identity, **({"via": via} if via else {})}
 
 
 def is_owner(uid: int) -> bool:
@@ -232,7 +239,7 @@ def role_of(credentials: Credentials, config: DaemonConfig) -> str:
     if is_owner(credentials.uid):
         return "rw"
     if config.admin_group is None and config.admin_readonly_group is None:
-        # A system that does not tell who connects has let the client in by the socket's mode.
+        # Where the system reports no credentials, the socket's mode has admitted the client.
         return "rw" if config.admin_mode & 0o077 or credentials.uid < 0 else ""
     for name, role in ((config.admin_group, "rw"), (config.admin_readonly_group, "ro")):
         if name is not None and group_id(name) in credentials.groups:
@@ -252,5 +259,5 @@ def group_id(name: str) -> int | None:
 
 @lru_cache
 def _group_named(name: str) -> int:
-    """Ask once: the node would stand still while a directory server does not answer."""
+    """Look a group up once: the node would stall while a directory server does not answer."""
     return grp.getgrnam(name).gr_gid

@@ -1,5 +1,6 @@
-"""Encodes answers to clients, with a header: its id, the leader and the term."""
+"""Encodes answers to clients, each with a header: this node's id, the leader and the term."""
 
+from time import time_ns
 from typing import Final
 
 from raft import InvariantViolation
@@ -13,7 +14,8 @@ from raftd.telemetry.timing import now_ms
 from raftwire.admin import Response, error_to_message
 from raftwire.errors import AdminError, Code, Outcome
 
-_APPLIED: Final = Outcome.APPLIED.number
+_APPLIED: Final = ApplyOutcome.APPLIED
+_APPLIED_NUMBER: Final = Outcome.APPLIED.number
 
 
 class NamedQuery(bytes):
@@ -29,35 +31,37 @@ class NamedQuery(bytes):
 
 
 class Answers:
-    """Encodes the answers of one node; what is the same in many of them is encoded once."""
+    """Encodes the answers of one node; the parts that many share are encoded once."""
 
     def __init__(self, member: Member, log: Log) -> None:
         self._log = log
         self._machine_failure = ""
-        self._raft = member.consensus.raft
+        self._view = member.consensus.cluster
         self._applier = member.applier
         self._cluster_id = member.identity.cluster_id.hex()
         self._failure: AdminError | None = None
         self._failure_encoded = b""
-        self._header_of = (-1, -1, -1)
-        self._encoded = b""
+        self._header_fields = (-1, -1, -1)
+        self._header_message = Response(node=self._view.id, cluster_id=self._cluster_id)
+        self._header_encoded = b""
 
     def with_header(self, response: Response) -> Response:
-        """Add what this node knows to an answer, unless it has the header of another node."""
+        """Add this node's header to an answer, unless it has that of another node."""
         if not response.node:
-            raft = self._raft
-            response.node, response.leader, response.term = raft.id, raft.leader_id, raft.term
+            view = self._view
+            response.node, response.leader, response.term = view.id, view.last_leader, view.term
             response.cluster_id = self._cluster_id
             response.as_of_ms = now_ms()
         return response
 
     def _header(self) -> bytes:
         """Return the encoded header: the same bytes for all answers of a millisecond."""
-        header_of = (self._raft.leader_id, self._raft.term, now_ms())
-        if header_of != self._header_of:
-            self._header_of = header_of
-            self._encoded = self.with_header(Response()).SerializeToString()
-        return self._encoded
+        fields = (self._view.last_leader, self._view.term, time_ns() // 1_000_000)
+        if fields != self._header_fields:
+            header = self._header_message
+            header.leader, header.term, header.as_of_ms = self._header_fields = fields
+            self._header_encoded = header.SerializeToString()
+        return self._header_encoded
 
     def error(self, request_id: int, error: AdminError) -> bytes:
         """Return a refusal. In an overload the same one goes to thousands of clients."""
@@ -70,19 +74,22 @@ class Answers:
 
     def proposal(self, request_id: int, applied: Applied) -> bytes:
         """Return the answer to a proposal that was applied."""
-        if applied.outcome != ApplyOutcome.APPLIED:
+        if applied.outcome != _APPLIED:
             return self.error(request_id, refused_by_machine(applied))
         response = Response()
         response.id = request_id
         reply = response.propose
-        reply.index, reply.term = applied.index, applied.term
-        reply.outcome = _APPLIED  # type: ignore[assignment]
-        reply.result, reply.deduplicated = applied.result or b"", applied.deduplicated
+        reply.index = applied.index
+        reply.term = applied.term
+        reply.outcome = _APPLIED_NUMBER  # type: ignore[assignment]
+        reply.result = applied.result or b""
+        if applied.deduplicated:
+            reply.deduplicated = True
         return response.SerializeToString() + self._header()
 
     def read(self, request_id: int, data: bytes | None, stale_ms: int = 0) -> bytes:
         """Return the answer to a query from the present state; without ``data`` its index."""
-        index = self._raft.raft_log.applied
+        index = self._view.applied
         response = Response()
         response.id = request_id
         if data is None:
@@ -97,7 +104,7 @@ class Answers:
         except (StoreError, InvariantViolation):
             raise  # The data is damaged: the node must stop.
         except Exception as error:
-            # A fault of the state machine is this query's alone.
+            # A bug in the state machine fails only this query.
             words = f"the state machine failed at this query: {type(error).__name__}: {error}"
             if words != self._machine_failure:
                 self._machine_failure = words

@@ -1,10 +1,10 @@
-"""Decides every request, on every way in: `Access.check`. What it does not allow is refused.
+"""Authorizes every request of every front end, and denies by default: `Access.check`.
 
-Local users are judged by their role alone. Clients of the client port are also judged by their
-certificate: whether it is still accepted, and whether it limits them to a prefix.
+Local users are authorized by their role alone. For clients of the client port the certificate
+counts too: whether it is still accepted, and whether it limits them to a prefix.
 """
 
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
@@ -37,6 +37,11 @@ _ADMINISTRATIVE: Final = frozenset(
 )
 """Local readers may ask for these in the forms that change nothing. They show settings and the
 audit log, or make the node dial an address, so a client needs the right to administer."""
+
+_ADMINISTRATORS: Final = frozenset(role for role in ROLES if Right.ADMINISTER in ROLES[role])
+
+_DECODERS: Final = (KvCommand.FromString,)
+_DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
 
 _OPTION_FOR: Final = {Right.WRITE: "--read-write", Right.ADMINISTER: "--admin"}
 
@@ -83,15 +88,17 @@ class Access:
         return None
 
     def check(self, user: User, request: Request, *, relayed: bool = False) -> AdminError | None:
-        """Return why a request is refused; None: it may be served, as it is after this call."""
+        """Return why a request is refused; None: it may be served.
+
+        The request of a client with a prefix is changed in place; see `confine`.
+        """
         if not user.name:
             return refusal(request, user.role, relayed=relayed)
         if (refused := self.revoked(user)) is not None:
             return refused
         body = request.WhichOneof("body") or ""
         machine = request.state_machine or self._member.identity.state_machine
-        rights = ROLES.get(user.role, frozenset())
-        if Right.ADMINISTER not in rights:
+        if user.role not in _ADMINISTRATORS:
             if body in _ADMINISTRATIVE:
                 return _lacks(user, body, Right.ADMINISTER)
             to_kv = body == "propose" and machine == "kv"
@@ -99,7 +106,7 @@ class Access:
                 return _lacks(user, "tls deny", Right.ADMINISTER)
         if body not in ALLOWED.get((user.role, relayed), ()):
             rule = rule_of(request)
-            if rule is not None and rule.right not in rights:
+            if rule is not None and rule.right not in ROLES.get(user.role, ()):
                 return _lacks(user, body, rule.right)
             if (refused := refusal(request, user.role, relayed=relayed)) is not None:
                 return refused
@@ -114,13 +121,13 @@ class Access:
         return None
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
-        """Return those of some leases that a user may see and renew."""
+        """Return the leases among ``ids`` that a user may see and renew."""
         if not user.prefix:
             return ids
         owners = self._kv.lease_owners
         return [lease for lease in ids if owners.get(lease) == user.prefix]
 
-    @property
+    @cached_property
     def _kv(self) -> KvMachine:
         return cast(KvMachine, self._member.applier.hosted["kv"].machine)
 
@@ -143,9 +150,9 @@ def _denies_clients(data: bytes, cluster_version: int) -> bool:
 
     Version 1 skips the kinds of command that it does not know, and so can find another one.
     """
-    for kind in (KvCommand, KvCommandV1) if cluster_version < 2 else (KvCommand,):
+    for decode in _DECODERS_VERSION_1 if cluster_version < 2 else _DECODERS:
         try:
-            if kind.FromString(data).HasField("deny"):
+            if decode(data).HasField("deny"):
                 return True
         except DecodeError:
             continue

@@ -1,8 +1,8 @@
-"""Bounds what the requests of clients take of the event loop, together and for each user.
+"""Limits the time that clients' requests take on the event loop, in total and for each user.
 
 In one round of the loop clients are served for some milliseconds, then sockets, timers and the Raft
-core have their turn. Long requests run in steps, and each step waits for its round. A user that may
-only read has a share of the loop's time besides; after a burst it waits until the share is met.
+core have their turn. Long requests run in steps, and each step waits for its round. A read-only
+user is also limited to a share of the loop's time: after a burst, its requests are delayed.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ clock = time.perf_counter
 
 
 class Account:
-    """What the requests of one user take; if ``limited``, at most a share of the loop's time."""
+    """The resources that one user consumes; if ``limited``, at most a share of the loop's time."""
 
     def __init__(self, *, limited: bool) -> None:
         self.limited = limited
         self.connections = 0
-        self.running = 0  # Requests that run as tasks now, streams included.
+        self.running = 0  # Requests in flight other than proposals and queries; streams too.
         self._free_at = 0.0
 
     def charge(self, seconds: float) -> None:
@@ -60,12 +60,13 @@ class Rounds:
         """Steps of requests that took more than `SLOW_SECONDS` of processor time."""
 
     def over(self) -> bool:
-        """Return whether requests have had their time in this round."""
-        now = clock()
-        if not self._next_due:
-            self._next_due, self._ends = True, now + ROUND_SECONDS
-            self._loop.call_soon(self._next)
-        return now >= self._ends
+        """Return whether requests have used up their time in this round."""
+        if self._next_due:
+            return clock() >= self._ends
+        self._next_due = True
+        self._ends = clock() + ROUND_SECONDS
+        self._loop.call_soon(self._next)
+        return False
 
     def later(self, work: Callable[[], None], pause: float = 0.0) -> None:
         """Call ``work`` in a later round, after ``pause`` seconds at the earliest."""
@@ -73,17 +74,19 @@ class Rounds:
             self._loop.call_later(pause, work)
             return
         self._waiting.append(work)
-        self.over()  # There will be a next round.
+        if not self._next_due:
+            self.over()  # Schedules the next round.
 
     def _next(self) -> None:
         self._next_due = False
-        for _ in range(len(self._waiting)):
-            if self.over():
-                return
-            self._waiting.popleft()()
+        if waiting := self._waiting:
+            for _ in range(len(waiting)):
+                if self.over():
+                    return
+                waiting.popleft()()
 
     def _pause(self, turn: object, account: Account) -> float | None:
-        """Return how long a step must wait; None: it is its turn, before all that came later."""
+        """Return how long a step must wait; None if it may run now, being first in line."""
         if pause := account.pause():
             self._turns.pop(turn, None)
             return pause

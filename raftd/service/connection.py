@@ -1,50 +1,63 @@
 """Connections that speak the admin protocol's frames, on the admin socket and on the client port.
 
-Many requests are taken from one read, and many answers leave in one write.
+One read can deliver many requests, and one write sends many answers.
 """
 
 import asyncio
 from collections import deque
-from typing import cast
+from functools import partial
+from typing import Final, cast
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.pending import over_limit
-from raftd.service.access import User, is_owner, role_of
+from raftd.service.access import User, always_allowed, is_owner, role_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.service import MemberRequests, Service
 from raftwire import limits
-from raftwire.admin import Request, error_response, parse_request, read_id
+from raftwire.admin import error_response, parse_request, read_id
 from raftwire.credentials import Credentials, credentials_of
 from raftwire.errors import AdminError, Code, FrameError, MessageError, Outcome
 from raftwire.frame import FrameDecoder
 
+_BUFFER_BYTES_MAX: Final = limits.ADMIN_QUEUED_BYTES_MAX // 2
+"""Answers in a connection's own buffer, and in that of its transport."""
+
+_OWNER: Final = User(0, 0, "rw")
+
 
 class AdminConnection(Caller, asyncio.Protocol):
-    """One client: serves its requests as far as it reads the answers, and as its turn comes."""
+    """One client. Its requests are served in its turn, and only while it reads the answers."""
+
+    _parse = staticmethod(parse_request)
 
     def __init__(self, server: "Connections") -> None:
-        super().__init__(server.service.answers, User(0, 0, "rw"), Account(limited=False))
+        super().__init__(server.service.answers, _OWNER, Account(limited=False))
+        self.allowed = always_allowed(_OWNER)
         self._server = server
         self._service = server.service
+        self._rounds = server.service.rounds
         self._decoder = FrameDecoder(server.frame_bytes_max, skip=True)
         self._transport: asyncio.Transport | None = None
         self._frames: deque[bytes] = deque()
         """Requests that have arrived and are not served yet; while there are any, none are read."""
         self._paused = False
         self._ready: deque[tuple[int, int, bytes | None]] = deque()
-        """Reads that may be answered and are not yet: id, index and query."""
-        self._scheduled = False  # `_serve` will be called when this client's turn comes.
-        self._out: list[bytes] = []
-        self._out_bytes = 0
-        self._room: asyncio.Future[None] | None = None
+        """Confirmed reads that are not answered yet: id, index and query."""
+        self._scheduled = False  # `_serve` will be called in this client's next turn.
+        self._out = bytearray()
+        self._blocked: asyncio.Future[None] | None = None  # While the transport's buffer is full.
         self._unanswered = 0
+
+    def admitted(self, user: User, account: Account) -> None:
+        """Set the user at the other end."""
+        self.user, self.account, self.allowed = user, account, always_allowed(user)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Admit the client, or tell it why not and close."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
         self._transport = transport
-        transport.set_write_buffer_limits(high=limits.ADMIN_QUEUED_BYTES_MAX // 2)
+        transport.set_write_buffer_limits(high=_BUFFER_BYTES_MAX)
         try:
             self._server.admit(self, *self._identify(transport))
         except AdminError as error:
@@ -58,7 +71,7 @@ class AdminConnection(Caller, asyncio.Protocol):
         """Send an error that concerns the whole connection, and close it."""
         self.flush()
         self.gone = True
-        self.end_requests()
+        self.cancel_requests()
         if self._transport is not None and not self._transport.is_closing():
             encoded = error_response(0, error).SerializeToString()
             self._transport.write(len(encoded).to_bytes(4, "big") + encoded)
@@ -70,7 +83,7 @@ class AdminConnection(Caller, asyncio.Protocol):
         if self.gone:
             return
         try:
-            self._frames.extend(self._decoder.feed(data))
+            self._frames += self._decoder.feed(data)
             if self._decoder.skipped:
                 self._refuse_skipped()
         except (FrameError, MessageError) as error:
@@ -94,24 +107,31 @@ class AdminConnection(Caller, asyncio.Protocol):
         self._refuse(AdminError(Code.INVALID_REQUEST, str(error), outcome=Outcome.UNKNOWN))
 
     def _serve(self) -> None:
-        """Serve what has arrived, until there is no more or a limit is reached."""
-        self._scheduled = False
-        frames, ready, rounds = self._frames, self._ready, self._service.rounds
-        limited = self.account.limited
+        """Serve reads and requests until there are no more, or a limit is reached."""
+        frames, limited = self._frames, self.account.limited
         try:
-            while (frames or ready) and not (self._scheduled or self.gone) and self._has_room():
-                if rounds.over() or (limited and self.account.pause()):
+            while self._ready or (frames and self._unanswered < limits.ADMIN_PIPELINE_MAX):
+                if self._scheduled or self.gone or self._blocked:
+                    break
+                if len(self._out) > _BUFFER_BYTES_MAX:
+                    self.flush()
+                elif self._rounds.over() or (limited and self.account.pause()):
                     self._schedule()
                 elif limited:
-                    rounds.measured(self._next, self.account)
+                    self._rounds.measured(self._serve_next, self.account)
                 else:
-                    self._next()
+                    self._serve_next()
         except MessageError as error:
             self._malformed(error)
         except Exception as error:
             self._service.contain(error)
             self.close()
-        if bool(frames) is not self._paused and not self.gone and self._transport is not None:
+        if frames or self._paused:
+            self._pace_reading()
+
+    def _pace_reading(self) -> None:
+        """Read from the socket only while no request waits to be served."""
+        if bool(self._frames) != self._paused and not self.gone and self._transport is not None:
             self._paused = not self._paused
             if self._paused:
                 self._transport.pause_reading()
@@ -119,44 +139,33 @@ class AdminConnection(Caller, asyncio.Protocol):
                 self._transport.resume_reading()
 
     def _schedule(self) -> None:
-        """Serve the rest when this client's turn comes."""
+        """Serve the rest in this client's next turn."""
         if not self._scheduled:
             self._scheduled = True
-            self._service.rounds.later(self._serve, self.account.pause())
+            self._rounds.later(self._take_turn, self.account.pause())
 
-    def _next(self) -> None:
-        """Answer a read that may be answered, or serve the next request."""
+    def _take_turn(self) -> None:
+        self._scheduled = False
+        self._serve()
+
+    def _serve_next(self) -> None:
+        """Answer a confirmed read, or else serve the next request."""
         if self._ready:
             super().read_ready(*self._ready.popleft())
-            return
-        self._unanswered += 1
-        self._take(parse_request(self._frames.popleft()))
+        else:
+            self._unanswered += 1
+            self._service.serve(self, self._parse(self._frames.popleft()))
 
-    def _take(self, request: Request) -> None:
-        running = len(self.tasks)
-        self._service.serve(self, request)
-        if len(self.tasks) > running:
-            self.tasks[request.id].add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: "asyncio.Task[None]") -> None:
-        """A cancelled request gets no last answer, and must not keep its place in the pipeline."""
-        if task.cancelled():
-            self._unanswered -= 1
-            if self._frames and not self.gone:
-                self._schedule()
-
-    def _has_room(self) -> bool:
-        """Return whether the client reads its answers, so that there may be another one."""
-        if self._out_bytes > limits.ADMIN_QUEUED_BYTES_MAX // 2:
-            self.flush()
-        return self._room is None and (
-            self._unanswered < limits.ADMIN_PIPELINE_MAX or bool(self._ready)
-        )
+    def request_cancelled(self) -> None:
+        """Free the request's place in the pipeline."""
+        self._unanswered -= 1
+        if self._frames and not self.gone:
+            self._schedule()
 
     def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
-        """Answer a read, now or when there is room and time for it."""
-        full = self._room is not None or self._out_bytes > limits.ADMIN_QUEUED_BYTES_MAX // 2
-        if full or self.account.limited or self._ready or self._service.rounds.over():
+        """Answer a read now, or later if a buffer is full or this round is over."""
+        full = self._blocked or len(self._out) > _BUFFER_BYTES_MAX
+        if full or self.account.limited or self._ready or self._rounds.over():
             self._ready.append((request_id, index, data))
             self._schedule()
         else:
@@ -165,62 +174,63 @@ class AdminConnection(Caller, asyncio.Protocol):
     # --- answers --------------------------------------------------------------------------------
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        """Queue an answer; all that are queued leave in one write."""
+        """Queue an answer; all that are queued are sent in one write."""
         if self.gone:
             return
         if not more:
             self._unanswered -= 1
         out = self._out
         if not out:
-            self._server.dirty(self)
-        out.append(len(encoded).to_bytes(4, "big"))
-        out.append(encoded)
-        self._out_bytes += len(encoded)
+            self._server.flush_soon(self)
+        out += len(encoded).to_bytes(4)
+        out += encoded
 
     def flush(self) -> None:
+        """Write the queued answers."""
         out, transport = self._out, self._transport
-        self._out_bytes = 0
-        if out and not self.gone and transport is not None and not transport.is_closing():
+        self._out = bytearray()  # The transport may keep the other.
+        if self.gone:
+            return
+        if out and transport is not None and not transport.is_closing():
             if self.account.limited:
-                self._service.rounds.measured(lambda: transport.write(b"".join(out)), self.account)
+                self._rounds.measured(partial(transport.write, out), self.account)
             else:
-                transport.write(b"".join(out))
-        out.clear()
-        if (self._frames or self._ready) and not self.gone and self._room is None:
+                transport.write(out)
+        if (self._frames or self._ready) and not self._blocked:
             self._schedule()
 
     async def drain(self) -> None:
-        """Return when there is room for more; raises ConnectionError when the client is gone."""
+        """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
         self.flush()
-        if self._room is not None:
-            await self._room
+        if self._blocked is not None:
+            # Shielded: other streams of this client wait for it too, and this one may be cancelled.
+            await asyncio.shield(self._blocked)
         if self.gone:
             raise ConnectionResetError("the client is gone")
 
     def pause_writing(self) -> None:
-        """The client does not read its answers: no more are made."""
-        if self._room is None:
-            self._room = asyncio.get_running_loop().create_future()
+        """Make no more answers: the client does not read them."""
+        if self._blocked is None:
+            self._blocked = asyncio.get_running_loop().create_future()
 
     def resume_writing(self) -> None:
-        if self._room is not None:
-            if not self._room.done():
-                self._room.set_result(None)
-            self._room = None
+        if self._blocked is not None:
+            self._blocked.set_result(None)
+            self._blocked = None
         if self._frames or self._ready:
             self._schedule()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the client and end what runs for it."""
+        """Forget the client and cancel its requests."""
         self.gone = True
         self._frames.clear()
         self._ready.clear()
         self.resume_writing()
-        self.end_requests()
+        self.cancel_requests()
         self._server.forget(self)
 
     def close(self) -> None:
-        """Close after what is written."""
+        """Send the queued answers, and close."""
         if not self.gone:
             self.flush()
             self.gone = True
@@ -237,7 +247,8 @@ class Connections:
         self.refused_frames = 0
         self._accounts: dict[tuple[int, str], Account] = {}
         self._connections: set[AdminConnection] = set()
-        self._dirty: list[AdminConnection] = []
+        self._loop = service.member.loop
+        self._unflushed: list[AdminConnection] = []
         self._flush_due = False
 
     @property
@@ -259,7 +270,7 @@ class Connections:
         }
 
     def for_member(self, peer_id: int) -> MemberRequests:
-        """Return what serves the requests that a member passes on."""
+        """Return the server of the requests that a member relays."""
         return MemberRequests(self.service, peer_id)
 
     def local_user(self, credentials: Credentials) -> tuple[User, Account]:
@@ -277,7 +288,7 @@ class Connections:
         return user, self._accounts.setdefault((user.uid, role), Account(limited=role == "ro"))
 
     def admit(self, connection: AdminConnection, user: User, account: Account) -> None:
-        """Take in a client; AdminError if there are too many."""
+        """Add a client; AdminError if there are too many."""
         most, count = self._config.max_clients, len(self._connections)
         if user.name or not is_owner(user.uid):
             # An operator gets in however many others are connected.
@@ -297,21 +308,26 @@ class Connections:
             self._connections.discard(connection)
             connection.account.connections -= 1
 
-    def dirty(self, connection: AdminConnection) -> None:
-        """A client has answers queued: they are written at the end of the turn, or soon."""
-        self._dirty.append(connection)
+    def flush_soon(self, connection: AdminConnection) -> None:
+        """Write a client's queued answers at the next `flush`, at the latest in the next round."""
+        self._unflushed.append(connection)
         if not self._flush_due:
             self._flush_due = True
-            asyncio.get_running_loop().call_soon(self.flush)
+            self._loop.call_soon(self._flush_in_time)
+
+    def _flush_in_time(self) -> None:
+        self._flush_due = False
+        self.flush()
 
     def flush(self) -> None:
-        self._flush_due = False
-        dirty, self._dirty = self._dirty, []
-        for connection in dirty:
-            connection.flush()
+        """Write the queued answers of all clients."""
+        if unflushed := self._unflushed:
+            self._unflushed = []
+            for connection in unflushed:
+                connection.flush()
 
     def close(self) -> None:
-        """Write what is queued, and close all connections."""
+        """Write the queued answers, and close all connections."""
         self.flush()
         for connection in list(self._connections):
             connection.close()

@@ -1,4 +1,4 @@
-"""What serving a request takes: the client that asked, the kinds of handler, the time there is."""
+"""The caller of a request, the type of its handler, and its deadline."""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -8,7 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftd.service.access import User, always_allowed
+from raftd.service.access import User
 from raftd.service.answers import Answers
 from raftd.service.budget import Account
 from raftd.state_machine.applier import Applied
@@ -18,35 +18,42 @@ from raftwire.limits import REQUEST_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX
 
 
 class Caller(ABC):
-    """A client whose requests this node serves; ``via`` is the member that passes them on, or 0."""
+    """A client whose requests this node serves.
+
+    Attributes:
+        via: The member that relays its requests; 0: none.
+        gone: It gets no more answers.
+        tasks: Its requests that can be cancelled, by their ids: all but proposals and queries.
+    """
+
+    allowed: frozenset[str] = frozenset()
+    """Kinds of request that it may make whatever they contain, so that they need no check."""
 
     def __init__(self, answers: Answers, user: User, account: Account, via: int = 0) -> None:
         self.answers = answers
-        self.via = via
-        self.admitted(user, account)
-        self.gone = False
-        self.tasks: dict[int, asyncio.Task[None]] = {}  # What runs for the client, by request id.
-
-    def admitted(self, user: User, account: Account) -> None:
-        """It is known who the client is."""
         self.user = user
         self.account = account
-        self.allowed = always_allowed(user, relayed=self.via != 0)
-        """Kinds of request that it may ask for, whatever is in them."""
+        self.via = via
+        self.gone = False
+        self.tasks: dict[int, asyncio.Future[None]] = {}
 
     @abstractmethod
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         """Send an answer; ``more``: others to the same request follow."""
 
-    async def drain(self) -> None:  # noqa: B027  (most have room always)
-        """Return when there is room for more; raises ConnectionError when the client is gone."""
+    async def drain(self) -> None:  # noqa: B027  (most callers never wait)
+        """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
 
     def send(self, response: Response) -> None:
         """Send an answer with the header of this node."""
         encoded = self.answers.with_header(response).SerializeToString()
         self.send_encoded(response.id, encoded, more=response.more)
 
-    def end_requests(self) -> None:
+    def request_cancelled(self) -> None:  # noqa: B027  (most callers do not count requests)
+        """Note that a request has ended without its last answer."""
+
+    def cancel_requests(self) -> None:
+        """Cancel all its requests that can be cancelled."""
         for task in list(self.tasks.values()):
             task.cancel()
 
@@ -62,21 +69,17 @@ class Caller(ABC):
 
 
 Handler = Callable[[Caller, Request], Coroutine[Any, Any, Message] | AsyncIterator[Message]]
-"""Returns the reply to a request, or yields it piece by piece: the message that an answer has under
-the same name as the request, or the answer that another member gave."""
-
-
-def handlers_of(*methods: Handler) -> dict[str, Handler]:
-    """Return methods by the kind of request that each serves: its name, without the underscore."""
-    return {method.__name__.removeprefix("_"): method for method in methods}
+"""Returns the reply to a request, or yields it in parts. A reply is the message that a response has
+under the same name as the request, or the whole response of another member."""
 
 
 def seconds_of(request: Request) -> float:
     """Return how long the answer may take; a little less than the client waits for it."""
-    return _seconds(request.deadline_ms or REQUEST_TIMEOUT_MS)
+    return seconds_within(request.deadline_ms)
 
 
 @lru_cache(1024)
-def _seconds(deadline_ms: int) -> float:
-    milliseconds = min(deadline_ms, REQUEST_TIMEOUT_MS_MAX)
+def seconds_within(deadline_ms: int) -> float:
+    """Like `seconds_of`, for a deadline in milliseconds; 0: the default."""
+    milliseconds = min(deadline_ms or REQUEST_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX)
     return max(milliseconds * 0.95, milliseconds - 200) / 1000

@@ -33,8 +33,8 @@ class LogService(HandlerGroup):
         super().__init__(service)
         WatchService(service)
 
-    def serves(self) -> list[Handler]:
-        return [self._log_stat, self._log_read]
+    def handlers(self) -> dict[str, Handler]:
+        return {"log_stat": self._log_stat, "log_read": self._log_read}
 
     async def _log_stat(self, caller: Caller, request: Request) -> Message:
         store = self._member.store

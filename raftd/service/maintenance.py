@@ -32,15 +32,15 @@ _CONFIRM_ELECTIONS: Final = 10
 
 
 class DataService(HandlerGroup):
-    def serves(self) -> list[Handler]:
-        return [
-            self._outcome,
-            self._snapshot_create,
-            self._snapshot_list,
-            self._snapshot_save,
-            self._compact,
-            self._verify,
-        ]
+    def handlers(self) -> dict[str, Handler]:
+        return {
+            "outcome": self._outcome,
+            "snapshot_create": self._snapshot_create,
+            "snapshot_list": self._snapshot_list,
+            "snapshot_save": self._snapshot_save,
+            "compact": self._compact,
+            "verify": self._verify,
+        }
 
     async def _outcome(self, caller: Caller, request: Request) -> Message:
         await self._service.linearize(request)

@@ -25,8 +25,12 @@ _LEADER_GONE: Final = (
 
 
 class MembershipService(HandlerGroup):
-    def serves(self) -> list[Handler]:
-        return [self._member_change, self._campaign, self._transfer_leader]
+    def handlers(self) -> dict[str, Handler]:
+        return {
+            "member_change": self._member_change,
+            "campaign": self._campaign,
+            "transfer_leader": self._transfer_leader,
+        }
 
     async def _member_change(self, caller: Caller, request: Request) -> Message:
         """Have the leader record a change, then wait for its outcome by what this node applies.

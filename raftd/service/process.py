@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 from raftd.config.daemon_config import ConfigError
 from raftd.config.options import OPTIONS, DaemonConfig
 from raftd.config.reload import Reloader
-from raftd.service.handler import Caller, handlers_of
+from raftd.service.handler import Caller, Handler
 from raftd.telemetry import logger as logging
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import Log
@@ -36,9 +36,13 @@ class ProcessService:
         self._metrics_text = metrics
         self._log = log
         self._level_timer: asyncio.TimerHandle | None = None
-        self.handlers = handlers_of(
-            self._loglevel, self._config, self._reload, self._metrics, self._events
-        )
+        self.handlers: dict[str, Handler] = {
+            "loglevel": self._loglevel,
+            "config": self._config,
+            "reload": self._reload,
+            "metrics": self._metrics,
+            "events": self._events,
+        }
 
     async def _loglevel(self, caller: Caller, request: Request) -> Message:
         wanted, previous = request.loglevel, logging.level()

@@ -1,7 +1,7 @@
-"""The admin protocol on the client port: what a connection from another host needs in addition.
+"""The admin protocol on the client port: connections from other hosts.
 
-Its user comes from a certificate, which can expire or be denied while it is open. It can stall or
-stay silent for ever. And its writes and bulk reads go to the audit log.
+Unlike a local one, such a connection gets its user from a certificate, which can expire or be
+denied while it is open. It has timeouts, and its writes and bulk reads go to the audit log.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
 from raftwire import limits
-from raftwire.admin import Request, Response
+from raftwire.admin import Request, Response, parse_request
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
 
@@ -29,11 +29,11 @@ BULK_BYTES: Final = 8 * limits.KIB
 
 _CHECK_SECONDS: Final = 1.0
 _FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
-"""So many bytes of an unfinished frame earn its sender another second."""
+"""So many bytes of an unfinished frame extend its deadline by a second."""
 
 
 class PortConnection(Protocol):
-    """A connection as the client port keeps it."""
+    """The part of `raftd.web.connection.Connection` that is used here."""
 
     busy: bool
     on_shutdown: Callable[[], None] | None
@@ -52,7 +52,7 @@ class RemoteConnection(AdminConnection):
     def __init__(self, server: Connections, port: PortConnection) -> None:
         super().__init__(server)
         self._port = port
-        # At a stop the node first answers what is in flight, then closes its connections itself.
+        # At a stop the node answers the requests in flight, then closes its connections itself.
         port.on_shutdown = lambda: None
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -111,21 +111,23 @@ class RemoteConnection(AdminConnection):
 
     # --- the audit log ------------------------------------------------------------------------
 
-    def _take(self, request: Request) -> None:
+    def _parse(self, frame: bytes) -> Request:
+        """Parse a request, and remember it if its answer may have to be logged."""
+        request = parse_request(frame)
         self._served += 1
         body = request.WhichOneof("body")
         if body == "query":
             self._queries[request.id] = request
         elif body in ("propose", "log_read") and (write := self._service.record.sampled(self.user)):
             self._audited[request.id] = partial(self._audit, write, request)
-        super()._take(request)
+        return request
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         if (query := self._queries.pop(request_id, None)) is not None:
             if len(encoded) > BULK_BYTES:
                 self._audit_read(query)
-        elif (write := self._audited.pop(request_id, None)) is not None:
-            write(Response.FromString(encoded))
+        elif request_id in self._audited:
+            self._audited.pop(request_id)(Response.FromString(encoded))
         super().send_encoded(request_id, encoded, more=more)
 
     def _machine_of(self, request: Request) -> str:

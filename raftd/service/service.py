@@ -1,13 +1,14 @@
-"""Serves the requests of clients, from the admin socket and from other members.
+"""Serves the requests of clients, from every front end and from other members.
 
-Proposals and reads go straight to the node, without a task of their own. Every other request runs
-as a task that ends with its client; see `Service.handlers`.
+Proposals, queries and lease renewals need no task. Every other request runs as a task that ends
+with its client; see `Service.handlers`.
 """
 
 import asyncio
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final, TypeGuard
 
 from google.protobuf.message import DecodeError, Message
@@ -27,7 +28,8 @@ from raftd.service.access import AccessLog, Right, User, relay_of, rule_of, user
 from raftd.service.answers import Answers, NamedQuery
 from raftd.service.authorize import Access
 from raftd.service.budget import Account, Rounds
-from raftd.service.handler import Caller, Handler, handlers_of, seconds_of
+from raftd.service.handler import Caller, Handler, seconds_of, seconds_within
+from raftd.service.leases import LeaseRequest
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
 from raftd.storage.kvstore import StoreClosed, StoreError
@@ -41,6 +43,8 @@ from raftwire.proto.peer_pb2 import RelayReply
 
 _FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
 _SUBMITTED: Final = Outcome.SUBMITTED.number
+_WAIT_NONE: Final = pb.ProposeRequest.WAIT_NONE
+_STALE: Final = pb.QueryRequest.STALE
 
 
 def is_fatal(error: object) -> TypeGuard[Exception]:
@@ -49,7 +53,7 @@ def is_fatal(error: object) -> TypeGuard[Exception]:
 
 
 class Service:
-    """Serves requests; `handlers` has what serves those that run as tasks, by their body's name."""
+    """Serves requests; `handlers` has the handlers of those that run as tasks, by their kind."""
 
     def __init__(self, member: Member, log: Log) -> None:
         self.member = member
@@ -59,14 +63,16 @@ class Service:
         self.rounds = Rounds(member.loop)
         self.handlers: dict[str, Handler] = {
             "read_index": self._read_index,
-            "leases": self._leases,
-            # Those that only the leader may take; see `_propose`.
+            # These two only if they must wait for a leader; see `_propose` and `_leases`.
             "propose": self.relay,
+            "leases": self.relay,
         }
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._node, self._view = member.consensus, member.consensus.cluster
+        self._tasks: set[asyncio.Future[None]] = set()
         self._machines = ("", member.identity.state_machine)
 
     def close(self) -> None:
+        """Cancel all requests that can be cancelled."""
         for task in list(self._tasks):
             task.cancel()
 
@@ -75,24 +81,23 @@ class Service:
     def serve(self, caller: Caller, request: Request) -> None:
         """Take a request; ``caller`` is answered, now or later."""
         body = request.WhichOneof("body") or ""
-        refused: AdminError | None = None
-        if body not in caller.allowed:
-            refused = self.access.check(caller.user, request, relayed=caller.via != 0)
-        if refused is not None:
+        if body not in caller.allowed and (
+            refused := self.access.check(caller.user, request, relayed=caller.via != 0)
+        ):
             self.record.refused(caller.user, body, caller.via)
         elif (name := request.state_machine) not in self._machines and not self._hosts(name):
-            if name in self.member.applier.hosted:
-                refused = self._start(caller, request, self._serve_later)
-            else:
-                refused = no_such_machine(name)
+            refused = self._serve_at_version_2(caller, request, name)
         elif body == "propose":
             refused = self._propose(caller, request)
         elif body == "query":
             refused = self._query(caller, request)
+        elif body == "leases":
+            refused = self._leases(caller, request)
         elif body == "cancel":
+            refused = None
             self._cancel(caller, request)
         else:
-            refused = self._start(caller, request)
+            refused = self._start(caller, request, self._run)
         if refused is not None:
             caller.request_failed(request.id, refused)
 
@@ -100,48 +105,49 @@ class Service:
         """Return whether a named state machine can be used now."""
         return name in self.member.applier.hosted and self.member.versions.current >= 2
 
-    async def _serve_later(self, caller: Caller, request: Request) -> None:
+    def _serve_at_version_2(self, caller: Caller, request: Request, name: str) -> AdminError | None:
         """Serve a request for a named state machine as soon as the cluster version is raised."""
-        try:
-            await self.member.versions.require(2, f"the state machine {request.state_machine!r}")
-        except AdminError as error:
-            caller.request_failed(request.id, error)
-            return
-        del caller.tasks[request.id]
-        self.serve(caller, request)
+        if name not in self.member.applier.hosted:
+            return no_such_machine(name)
 
-    # --- requests that run as tasks -------------------------------------------------------------
+        async def serve_later(caller: Caller, request: Request) -> None:
+            try:
+                await self.member.versions.require(2, f"the state machine {name!r}")
+            except AdminError as error:
+                caller.request_failed(request.id, error)
+                return
+            del caller.tasks[request.id]
+            self.serve(caller, request)
+
+        return self._start(caller, request, serve_later)
+
+    # --- requests that can be cancelled ---------------------------------------------------------
 
     def _start(
         self,
         caller: Caller,
         request: Request,
-        run: Callable[[Caller, Request], Coroutine[Any, Any, None]] | None = None,
+        run: Callable[[Caller, Request], Coroutine[Any, Any, None]],
     ) -> AdminError | None:
-        """Serve a request by a task of its own; return why not, if not."""
-        if request.id in caller.tasks:
-            return AdminError(
-                Code.INVALID_REQUEST, f"request id {request.id} is still in use on this connection"
-            )
-        limited = caller.account.limited
-        most = limits.ADMIN_TASKS_READER_MAX if limited else limits.ADMIN_TASKS_MAX
-        running = caller.account.running if limited else len(caller.tasks)
-        if running >= most:
-            return over_limit(
-                "requests at once", running, most, f"{running} of your requests and streams run"
-            )
-        task = self.member.loop.create_task((run or self._run)(caller, request))
-        self._tasks.add(task)
-        caller.tasks[request.id] = task
-        caller.account.running += 1
-        task.add_done_callback(lambda task: self._ended(task, caller, request.id))
-        return None
+        """Serve a request by a task of its own; or return the refusal."""
+        if (refused := _over_limits(caller, request)) is None:
+            self._track(caller, request.id, self.member.loop.create_task(run(caller, request)))
+        return refused
 
-    def _ended(self, task: asyncio.Task[None], caller: Caller, request_id: int) -> None:
+    def _track(self, caller: Caller, request_id: int, task: "asyncio.Future[None]") -> None:
+        """Count a request against its caller's limits until ``task`` is done."""
+        self._tasks.add(task)
+        caller.tasks[request_id] = task
+        caller.account.running += 1
+        task.add_done_callback(partial(self._ended, caller, request_id))
+
+    def _ended(self, caller: Caller, request_id: int, task: "asyncio.Future[None]") -> None:
         self._tasks.discard(task)
         if caller.tasks.get(request_id) is task:
             del caller.tasks[request_id]
         caller.account.running -= 1
+        if task.cancelled():
+            caller.request_cancelled()
 
     def _cancel(self, caller: Caller, request: Request) -> None:
         task = caller.tasks.get(request.cancel.id)
@@ -150,7 +156,7 @@ class Service:
         caller.send(Response(id=request.id, cancel=pb.CancelReply(found=task is not None)))
 
     async def _run(self, caller: Caller, request: Request) -> None:
-        """Answer a request, whatever happens: its failure is this request's alone."""
+        """Answer a request, whatever happens; a failure affects no other request."""
         body = request.WhichOneof("body") or ""
         code = "ok"
         try:
@@ -163,12 +169,15 @@ class Service:
             caller.request_failed(request.id, refused)
         except Exception as error:
             code = str(Code.INTERNAL)
-            self.contain(error)
-            words = f"the request failed: {type(error).__name__}: {error}"
-            caller.request_failed(request.id, AdminError(Code.INTERNAL, words))
+            caller.request_failed(request.id, self.internal_error(error))
         rule = rule_of(request)
         if rule is not None and rule.recorded:
             self.record.done(caller.user, body, code, caller.via)
+
+    def internal_error(self, error: Exception) -> AdminError:
+        """`contain` an unexpected error, and return the error for the client."""
+        self.contain(error)
+        return AdminError(Code.INTERNAL, f"the request failed: {type(error).__name__}: {error}")
 
     def contain(self, error: Exception) -> None:
         """Report an unexpected error of one request, which ends no other.
@@ -188,7 +197,7 @@ class Service:
         if isinstance(served, Coroutine):
             caller.send(_answer_with(request.id, body, await served))
             return
-        # Also where the client reads quickly, each answer is a step of its own.
+        # Each answer is a step of its own, even if the client reads quickly.
         endless = body == "watch" or request.log_read.follow or request.events.follow
         previous: Response | None = None
         async for reply in served:
@@ -200,7 +209,7 @@ class Service:
             await asyncio.sleep(0)
             previous = response
             if endless:
-                # Nothing waits to become the last answer.
+                # There is no last answer to mark, so none is held back.
                 caller.send(response)
                 previous = None
                 del reply, response  # It may be large, and the client slow.
@@ -212,44 +221,38 @@ class Service:
     # --- proposals and reads ------------------------------------------------------------------
 
     def _propose(self, caller: Caller, request: Request) -> AdminError | None:
-        propose, node = request.propose, self.member.consensus
-        key = propose.key
+        propose = request.propose
+        key, data, expect_index = propose.key, propose.data, propose.expect_index
         if key and len(key.encode()) > limits.KEY_BYTES_MAX:
             return AdminError(Code.TOO_LARGE, f"a key has at most {limits.KEY_BYTES_MAX} bytes")
-        if (propose.expect_index or request.no_forward) and not node.is_leader:
-            if request.no_forward:
-                return self.not_leader()
-            return self._start(caller, request)
-        if propose.expect_index and (first := self._repeated(request)) is not None:
-            caller.proposal_applied(request.id, first)
-            return None
-        waits = propose.wait != pb.ProposeRequest.WAIT_NONE
-        client: Client = caller if waits else CallbackClient()
-        if propose.noop and propose.expect_index:
-            return AdminError(Code.INVALID_REQUEST, "a proposal for measuring has no expect_index")
+        if expect_index or request.no_forward:  # Only the leader may take it.
+            if not self._node.is_leader:
+                relays = not request.no_forward
+                return self._start(caller, request, self._run) if relays else self.not_leader()
+            if expect_index and (first := self._repeated(request)) is not None:
+                caller.proposal_applied(request.id, first)
+                return None
+            if expect_index and propose.noop:
+                text = "a proposal for measuring has no expect_index"
+                return AdminError(Code.INVALID_REQUEST, text)
+        client: Client = CallbackClient() if propose.wait == _WAIT_NONE else caller
         if propose.noop:
             refused = self._propose_noop(client, request)
         else:
-            refused = node.propose(
-                client,
-                request.id,
-                propose.data,
-                key,
-                seconds_of(request),
-                request.state_machine,
-                propose.expect_index,
-            )
+            name, seconds = request.state_machine, seconds_within(request.deadline_ms)
+            refused = self._node.propose(client, request.id, data, key, seconds, name, expect_index)
+            # The client port logs the writes of its named clients itself.
+            if not (refused or caller.user.name):
+                machine = self.member.applier.named(name).machine
+                if verb := machine.recorded(data):
+                    self.record.done(caller.user, verb, "proposed", caller.via)
         if refused is not None:
-            node.counters.proposals_refused += 1
-            return refused
-        machine = self.member.applier.named(request.state_machine).machine
-        if not (propose.noop or caller.user.name) and (verb := machine.recorded(propose.data)):
-            self.record.done(caller.user, verb, "proposed", caller.via)
-        if not waits:
+            self._node.counters.proposals_refused += 1
+        elif client is not caller:
             response = Response(id=request.id)
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
             caller.send(response)
-        return None
+        return refused
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.
@@ -277,9 +280,9 @@ class Service:
         )
 
     def _query(self, caller: Caller, request: Request) -> AdminError | None:
-        query, node, name = request.query, self.member.consensus, request.state_machine
+        query, node, name = request.query, self._node, request.state_machine
         data = query.data if name in self._machines else NamedQuery.of(name, query.data)
-        if query.consistency == pb.QueryRequest.STALE:
+        if query.consistency == _STALE:
             stale_ms = min(
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
             )
@@ -290,10 +293,10 @@ class Service:
                 return None
             if not node.reads.can_ask():
                 return self._too_stale(stale_ms, query.max_stale_ms)
-            # Confirmed now, it is as fresh as can be.
+            # Too stale: fall back to a linearizable read.
         # Whether the leader asks a quorum or has a lease is a setting of the cluster. A client that
         # asks for a lease read gets a linearizable one.
-        return node.read(caller, request.id, data, seconds_of(request))
+        return node.read(caller, request.id, data, seconds_within(request.deadline_ms))
 
     def _too_stale(self, stale_ms: int, limit_ms: int) -> AdminError:
         known = stale_ms < limits.NUMBER_MAX
@@ -306,7 +309,7 @@ class Service:
         )
 
     async def linearize(self, request: Request) -> int:
-        """Wait until this node's state holds all that was acknowledged by now; return its index."""
+        """Wait until this node's state has every write acknowledged so far; return its index."""
         client = FutureClient()
         refused = self.member.consensus.read(client, 0, None, seconds_of(request))
         index: int = await client.result(refused)
@@ -318,45 +321,41 @@ class Service:
         took_us = int((self.member.loop.time() - started) * 1e6)
         return pb.ReadIndexReply(index=index, took_us=took_us, mode=self.member.config.read_mode)
 
-    async def _leases(self, caller: Caller, request: Request) -> Message:
-        """Have the leader renew leases, or say how much time they have."""
-        wanted, keeper = request.leases, self.member.leases
-        most, count = limits.LEASES_PER_REQUEST_MAX, len(wanted.ids)
+    def _leases(self, caller: Caller, request: Request) -> AdminError | None:
+        """Have the leader renew leases, or report their remaining time."""
+        most, count = limits.LEASES_PER_REQUEST_MAX, len(request.leases.ids)
         if count > most:
-            raise AdminError(Code.TOO_LARGE, f"a request names at most {most} leases, not {count}")
-        if self.member.identity.state_machine != "kv":
-            await self.member.versions.require(2, "the state machine 'kv'")
-        if not self.member.consensus.is_leader:
-            return await self.relay(caller, request)
-        # Confirms that this node leads now, and applies all that was acknowledged.
-        term = self.member.consensus.leading_term
-        await self.linearize(request)
-        if self.member.consensus.leading_term != term:
-            raise self.not_leader()
-        own = self.access.own_leases(caller.user, list(wanted.ids))
-        times = dict.fromkeys(wanted.ids, 0.0)
-        times |= await keeper.renew(own, seconds_of(request)) if wanted.renew else keeper.left(own)
-        return pb.LeasesReply(
-            leases=[pb.LeaseTime(id=k, left_ms=round(left * 1000)) for k, left in times.items()]
-        )
+            return AdminError(Code.TOO_LARGE, f"a request names at most {most} leases, not {count}")
+        if "kv" not in self._machines and not self._hosts("kv"):
+            return self._serve_at_version_2(caller, request, "kv")
+        leader_id = self._view.leader
+        if leader_id != self._view.id and request.no_forward:
+            return self.not_leader()
+        if not leader_id:
+            return self._start(caller, request, self._run)
+        if (refused := _over_limits(caller, request)) is None:
+            leases = LeaseRequest(self, caller, request)
+            self._track(caller, request.id, leases.done)
+            leases.start(leader_id)
+        return refused
 
     # --- asking other members -------------------------------------------------------------------
 
     def not_leader(self) -> AdminError:
-        """Return the refusal of what only the leader does."""
-        raft = self.member.consensus.raft
+        """Return the refusal of a request that only the leader serves."""
+        leader_id = self._view.last_leader
         return AdminError(
             Code.NOT_LEADER,
-            f"node {raft.id} does not lead; the leader is "
-            f"{f'node {raft.leader_id}' if raft.leader_id else 'not known'}",
-            details={"leader": raft.leader_id},
+            f"node {self._view.id} does not lead; the leader is "
+            f"{f'node {leader_id}' if leader_id else 'not known'}",
+            details={"leader": leader_id},
         )
 
     async def relay(self, caller: Caller, request: Request, leader_id: int = 0) -> Response:
-        """Have the leader serve ``request``, unless it was passed on before already."""
+        """Have the leader serve ``request``, unless it has been relayed already."""
         if request.no_forward:
             raise self.not_leader()
-        node, seconds = self.member.consensus, seconds_of(request)
+        node, seconds = self._node, seconds_of(request)
         started = node.loop.time()
         if not leader_id:
             patience = min(seconds, HOLD_ELECTIONS * node.election_timeout)
@@ -364,23 +363,54 @@ class Service:
         if not leader_id:
             raise node.cluster.no_leader_error()
         left = max(0.05, seconds - (node.loop.time() - started))
-        passed = Request()
-        passed.CopyFrom(request)
-        passed.id, passed.no_forward = 1, True
-        passed.deadline_ms = int(left * 900)
         if leader_id != node.id:
-            return await self.ask(caller, leader_id, passed, left)
+            return await self.forward(caller, leader_id, request, left)
         # This node has become the leader meanwhile.
-        asked = InProcessCaller(self.answers, caller.user, Account(limited=False))
-        self.serve(asked, passed)
-        return await asked.answer()
+        local = InProcessCaller(self.answers, caller.user, Account(limited=False))
+        self.serve(local, _for_leader(request, left))
+        return await local.answer()
+
+    def forward(
+        self, caller: Caller, leader_id: int, request: Request, seconds: float
+    ) -> "asyncio.Future[Response]":
+        """Have the leader serve a request itself; AdminError if it cannot be sent."""
+        return self._send(caller, leader_id, _for_leader(request, seconds), seconds)
 
     async def ask(self, caller: Caller, peer_id: int, request: Request, seconds: float) -> Response:
-        """Have another member serve ``request`` with the rights of the client that asked here."""
-        user, rule = caller.user, rule_of(request)
-        relay = relay_of(user, request)
+        """Have another member serve ``request`` with the rights of this node's client."""
+        return await self._send(caller, peer_id, request, seconds)
+
+    def _send(
+        self, caller: Caller, peer_id: int, request: Request, seconds: float
+    ) -> "asyncio.Future[Response]":
+        rule = rule_of(request)
         reads = rule is not None and rule.right is Right.READ
-        return await self.member.relays.ask(peer_id, relay, seconds, reads=reads)
+        relay = relay_of(caller.user, request)
+        return self.member.relays.send(peer_id, relay, seconds, reads=reads)
+
+
+def _over_limits(caller: Caller, request: Request) -> AdminError | None:
+    """Return the refusal of one more request that can be cancelled; None: it may start."""
+    if request.id in caller.tasks:
+        return AdminError(
+            Code.INVALID_REQUEST, f"request id {request.id} is still in use on this connection"
+        )
+    if caller.account.limited:
+        running, most = caller.account.running, limits.ADMIN_TASKS_READER_MAX
+    else:
+        running, most = len(caller.tasks), limits.ADMIN_TASKS_MAX
+    if running < most:
+        return None
+    text = f"{running} of your requests and streams run"
+    return over_limit("requests at once", running, most, text)
+
+
+def _for_leader(request: Request, seconds: float) -> Request:
+    """Return a copy of a request that is not relayed again, and is answered within ``seconds``."""
+    copy = Request()
+    copy.CopyFrom(request)
+    copy.id, copy.no_forward, copy.deadline_ms = 1, True, int(seconds * 900)
+    return copy
 
 
 def _answer_with(request_id: int, body: str, reply: Message) -> Response:
@@ -392,16 +422,17 @@ def _answer_with(request_id: int, body: str, reply: Message) -> Response:
 
 
 class HandlerGroup(ABC):
-    """What serves the requests about one subject; see `handlers_of`."""
+    """The handlers of the requests about one subject."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._member, self._node = service.member, service.member.consensus
-        service.handlers |= handlers_of(*self.serves())
+        self._view = self._node.cluster
+        service.handlers |= self.handlers()
 
     @abstractmethod
-    def serves(self) -> list[Handler]:
-        """Return the methods that serve requests."""
+    def handlers(self) -> dict[str, Handler]:
+        """Return the handlers, each by the name of its request in the admin protocol."""
 
 
 class InProcessCaller(Caller):
@@ -432,7 +463,7 @@ class InProcessCaller(Caller):
 
 
 class RelayedCaller(Caller):
-    """A client whose request another member has passed on, and is answered."""
+    """A client of another member, which has relayed its request and gets the answer."""
 
     def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
         super().__init__(service.answers, user, account, via)
@@ -444,13 +475,13 @@ class RelayedCaller(Caller):
 
 
 class MemberRequests:
-    """The requests that one member passes on over one connection; they end with it."""
+    """The requests that one member relays over one connection; they end with it."""
 
     def __init__(self, service: Service, peer_id: int) -> None:
         self._service = service
         self._peer_id = peer_id
         self._account = Account(limited=True)
-        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._tasks: dict[int, asyncio.Future[None]] = {}
 
     def serve(self, relay: Relay) -> bool:
         """Serve a request; False if it is malformed, or of a node that is not a member."""
@@ -458,14 +489,14 @@ class MemberRequests:
             request = Request.FromString(relay.request)
         except DecodeError:
             return False
-        # Never passed on again: two nodes could each take the other for the leader.
+        # Never relayed again: two nodes could each take the other for the leader.
         request.no_forward = True
         request.id = relay.id
         service, peer_id = self._service, self._peer_id
         user = user_of(relay)
         client = RelayedCaller(service, user, self._account, peer_id)
         client.tasks = self._tasks
-        if peer_id in service.member.consensus.raft.prs.ids():
+        if peer_id in service.member.consensus.cluster.members.ids():
             service.serve(client, request)
             return True
         service.record.refused(user, request.WhichOneof("body") or "", peer_id)
@@ -475,5 +506,6 @@ class MemberRequests:
         return False
 
     def lost(self) -> None:
+        """Cancel the requests: the connection is gone."""
         for task in list(self._tasks.values()):
             task.cancel()

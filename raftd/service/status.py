@@ -47,16 +47,16 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
 
 
 class StatusService(HandlerGroup):
-    def serves(self) -> list[Handler]:
-        return [
-            self._hello,
-            self._status,
-            self._progress,
-            self._health,
-            self._member_list,
-            self._member_status,
-            self._wait,
-        ]
+    def handlers(self) -> dict[str, Handler]:
+        return {
+            "hello": self._hello,
+            "status": self._status,
+            "progress": self._progress,
+            "health": self._health,
+            "member_list": self._member_list,
+            "member_status": self._member_status,
+            "wait": self._wait,
+        }
 
     async def _hello(self, caller: Caller, request: Request) -> Message:
         low, high = request.hello.protocol_min, request.hello.protocol_max

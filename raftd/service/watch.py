@@ -55,8 +55,8 @@ class WatchService(HandlerGroup):
                 self._pages[key] = page
         return page
 
-    def serves(self) -> list[Handler]:
-        return [self._watch]
+    def handlers(self) -> dict[str, Handler]:
+        return {"watch": self._watch}
 
     async def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
         applier = self._member.applier

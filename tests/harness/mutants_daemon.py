@@ -32,7 +32,11 @@ plant(
     "lease-renewed-by-an-old-leader",
     "a lease is renewed by a node that only thinks that it leads",
     "lease",
-    ("raftd.service.service:Service._leases", "await self.linearize(request)", "pass"),
+    (
+        "raftd.service.leases:LeaseRequest.start",
+        "node.read(client, 0, None, seconds)",
+        "client.read_ready(0, 0, None)",
+    ),
     needs=_DEPOSED,
 )
 plant(
@@ -164,7 +168,7 @@ plant(
         "raftd.etcd.call:Call.request_failed",
         "self._audit_proposal(str(error.code), 0)",
         "if self._proposed is not None and error.outcome.name == 'UNKNOWN':\n"
-        "        return self.later(partial(self.propose, self._proposed, self._then))",
+        "        return self.later(self.propose, self._proposed, self._then)",
     ),
     needs=_PORT,
 )

@@ -41,7 +41,7 @@ class Node:
             local_user=lambda credentials: (None, None),
             admit=lambda connection, user, account: None,
             forget=lambda connection: None,
-            dirty=lambda connection: loop.call_soon(connection.flush),
+            flush_soon=lambda connection: loop.call_soon(connection.flush),
         )
         self.connection = AdminConnection(cast("AdminServer", server))
 
@@ -156,3 +156,21 @@ def test_no_more_requests_are_served_while_many_are_unanswered() -> None:
         node.mine.close()
 
     run(flood())
+
+
+def test_cancelling_one_stream_of_a_slow_client_does_not_end_its_others() -> None:
+    async def streams() -> None:
+        node = Node(lambda caller, request_id: None)
+        transport = await node.connect()
+        node.connection.pause_writing()
+        cancelled, other = (asyncio.ensure_future(node.connection.drain()) for _ in range(2))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        node.connection.resume_writing()
+        await asyncio.wait([other])
+        assert not other.cancelled()
+        transport.abort()
+        node.mine.close()
+
+    run(streams())

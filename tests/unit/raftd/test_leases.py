@@ -1,6 +1,5 @@
 """The leader's lease keeper, over a real applier and a log that the test commits."""
 
-import asyncio
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -127,14 +126,14 @@ class Node:
         loop.now = end
 
     def renew(self, *leases):
-        async def renewing():
-            task = asyncio.ensure_future(self.keeper.renew(leases, 5))
-            await asyncio.sleep(0)
-            if not task.done():
-                self.commit()
-            return await task
-
-        return asyncio.run(renewing())
+        results = []
+        self.keeper.renew(leases, 5, results.append)
+        if not results:
+            self.commit()
+        (result,) = results
+        if isinstance(result, AdminError):
+            raise result
+        return result
 
     @property
     def leases(self):
