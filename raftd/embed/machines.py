@@ -54,8 +54,11 @@ class Machines:
         machine = machine_of(given)
         if not machine.state.link.remote:
             capture(machine.state)
-        self.links.append(NodeLink(self._access, machine, name, self._timeout))
-        return given._as_state_machine()
+        hosted = given._as_state_machine()
+        # A class that overrides ``apply`` or another hook expects one call in each command.
+        batches = hosted is machine
+        self.links.append(NodeLink(self._access, machine, name, self._timeout, batches=batches))
+        return hosted
 
     def find(self, name: str) -> StateMachine:
         """Return the default state machine, which the data says has this name."""
@@ -71,6 +74,10 @@ class Machines:
 
     def prepare(self) -> set[asyncio.Task[None]]:
         return {link.prepare() for link in self.links}
+
+    def flush(self) -> None:
+        for link in self.links:
+            link.flush()
 
     def wake(self) -> None:
         for link in self.links:

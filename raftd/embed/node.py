@@ -226,6 +226,7 @@ class Node:
             await self._close(member, clean=False)
 
     def _withdraw(self) -> None:
+        self._machines.flush()
         self._access.withdraw()
         self._leadership.stop()
         self._machines.wake()

@@ -6,12 +6,15 @@ from contextlib import suppress
 from typing import Any
 
 from raftd.embed.access import Access
+from raftd.embed.batcher import Batcher
+from raftd.objects.batch import EMPTY_BATCH
 from raftd.objects.calls import Call, initialize_command
 from raftd.objects.link import Link, Pause
 from raftd.objects.machine import ObjectMachine
 from raftd.objects.persist import initial_values
-from raftd.objects.retries import Retries, result_of
+from raftd.objects.retries import Retries, Unanswered, batch_forgotten, ignoring_refusal, result_of
 from raftd.objects.runner import run_read
+from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code
 
 _log = logging.getLogger("raftd")
@@ -22,9 +25,12 @@ class NodeLink(Link):
 
     Args:
         name: Of the object's state machine in the cluster; empty: it is the default one.
+        batches: Whether calls may share a log entry.
     """
 
-    def __init__(self, access: Access, machine: ObjectMachine, name: str, timeout: float) -> None:
+    def __init__(
+        self, access: Access, machine: ObjectMachine, name: str, timeout: float, *, batches: bool
+    ) -> None:
         self.access = access
         self.timeout = timeout
         self.awaited = True
@@ -32,6 +38,8 @@ class NodeLink(Link):
         self._state = machine.state
         self._name = name
         self._prepared = asyncio.Event()
+        self._batches = batches
+        self._batcher = Batcher(access, machine, name, timeout)
 
     @property
     def closed(self) -> bool:
@@ -124,22 +132,62 @@ class NodeLink(Link):
         return result_of(self.access.wait(self._propose(call)))
 
     async def invoke_async(self, call: Call) -> Any:
-        return result_of(await self.access.wait_async(self._propose(call)))
+        work = self._propose(call)
+        return result_of(
+            await (work if self.access.in_own_thread else self.access.wait_async(work))
+        )
 
     async def _propose(self, call: Call) -> bytes | None:
+        """Return the result of a call; None if it was too long to keep for a retry."""
+        member = self.access.running()
+        if (
+            self._batches
+            and not call.idempotency_key
+            and (call.timeout or self.timeout) >= self._batcher.seconds
+            and self._prepared.is_set()
+            and member.versions.current >= 2
+        ):
+            answer = await self._batcher.add(call, member.loop)
+            if not isinstance(answer, Unanswered):
+                return answer
+            return await self._propose_alone(call, answer)
+        self.flush()  # Calls keep their order.
+        return await self._propose_alone(call, None)
+
+    def flush(self) -> None:
+        """Propose the calls that wait for the end of this turn of the event loop."""
+        self._batcher.flush()
+
+    async def _propose_alone(self, call: Call, batch: Unanswered | None) -> bytes | None:
         access, machine = self.access, self._machine
-        versions = access.running().versions
         retries = Retries(call, self.timeout, (machine.version, *machine.seen))
+        if batch is not None:
+            retries.continue_after(batch)
+            # Any other refusal may be due to another call of the batch, or to its size.
+            if batch.error is not None and (batch.error.retryable or retries.batch_key):
+                await self._back_off(retries, batch.error)
         command, version = b"", 0
         while True:
             try:
                 if not self._prepared.is_set():
                     await self._wait_until_prepared(retries)
+                if retries.batch_key and (results := await self._settle_batch(retries)):
+                    return results[0]
                 if version != retries.version:  # A retry must send the same bytes.
-                    command, version = retries.command(versions.current), retries.version
+                    command = retries.command(access.running().versions.current)
+                    version = retries.version
                 return await access.propose(command, retries.key, retries.seconds, self._name)
             except AdminError as error:
                 await self._back_off(retries, error)
+
+    async def _settle_batch(self, retries: Retries) -> list[bytes | None]:
+        """Find out whether a call has run in its batch; see `raftd.objects.retries`."""
+        with ignoring_refusal():
+            await self.access.propose(EMPTY_BATCH, retries.batch_key, retries.seconds, self._name)
+        record = self.access.running().applier.sessions.lookup(retries.batch_key.encode())
+        if record is None:
+            raise batch_forgotten()
+        return retries.settle_batch(record.result, applied=record.outcome == ApplyOutcome.APPLIED)
 
     async def _back_off(self, retries: Retries, error: AdminError) -> None:
         access = self.access
@@ -160,7 +208,7 @@ class NodeLink(Link):
 
     def _read(self, call: Call) -> Any:
         self.access.running()
-        return run_read(self._state, call.name, call.args, call.kwargs)
+        return run_read(self._state, call.name, *call.arguments())
 
     async def _confirm(self, call: Call) -> None:
         retries = Retries(call, self.timeout)

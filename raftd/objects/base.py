@@ -94,24 +94,25 @@ class ItemTable:
 
 
 class Layout(NamedTuple):
-    """What a class declares."""
+    """The slots, item tables and methods that a class declares or inherits."""
 
+    kind: type
     slots: dict[str, Any]
     item_tables: dict[str, ItemTable]
     methods: dict[str, tuple[MethodSpec, Callable[..., Any]]]
 
 
 def layout(kind: type) -> Layout:
-    """Return what a class declares. It is kept on the class itself, not on its subclasses."""
-    found: Layout | None = vars(kind).get("_raftd_layout")
-    if found is None:
+    """Return the layout of a class, which is cached in the class."""
+    found: Layout | None = getattr(kind, "_raftd_layout", None)
+    if found is None or found.kind is not kind:  # Inherited, or copied by a dataclass with slots.
         found = _inspect(kind)
         type.__setattr__(kind, "_raftd_layout", found)
     return found
 
 
 def _inspect(kind: type) -> Layout:
-    found = Layout({}, {}, {})
+    found = Layout(kind, {}, {}, {})
     for base in reversed(kind.__mro__):
         for name, value in vars(base).items():
             if isinstance(value, MemberDescriptorType):

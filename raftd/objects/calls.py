@@ -17,6 +17,12 @@ from raftd.objects.failures import describe, rebuild
 INITIALIZE: Final = "@initialize"
 """Name of the command that stores the attributes which ``__init__`` has made."""
 
+NO_KEYWORDS: Final = b"{}"
+
+_NONE_PREFIX: Final = b'["null", "", '
+NO_RESULT: Final = _NONE_PREFIX + b"0]"
+"""The result of a call that has returned None."""
+
 
 @dataclass(frozen=True, slots=True)
 class MethodSpec:
@@ -45,7 +51,10 @@ class Command(NamedTuple):
 
 
 class Call:
-    """A call on its way from the caller. Its arguments are copied when it is made.
+    """A call on its way from the caller.
+
+    Attributes:
+        args, kwargs: As JSON. They are encoded at once, so the caller may change them afterwards.
 
     Raises:
         Unstorable: An argument is not JSON.
@@ -64,34 +73,33 @@ class Call:
     ) -> None:
         self.spec = spec
         self.name = join(path, spec.name)
-        self.args = [self._copy(value) for value in args]
-        self.kwargs = {name: self._copy(value) for name, value in kwargs.items()}
+        where, quiet = f"an argument of {spec.function.__qualname__}", spec.readonly or spec.tuples
+        self.args = b"[%b]" % b",".join([encode(value, where, quiet=quiet) for value in args])
+        self.kwargs = encode(kwargs, where, quiet=quiet) if kwargs else NO_KEYWORDS
         self.idempotency_key = idempotency_key
         self.timeout = timeout
 
-    def _copy(self, value: Any) -> Any:
-        if is_scalar(value):
-            return value
-        where = f"an argument of {self.spec.function.__qualname__}"
-        return decode(encode(value, where, quiet=self.spec.readonly or self.spec.tuples))
+    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """Return copies of the positional and keyword arguments."""
+        return decode(self.args), decode(self.kwargs)
 
     def command_v1(self, seen: Sequence[int]) -> bytes:
         """Return the command for cluster version 1."""
-        return json.dumps([self.name, self.args, self.kwargs, seen]).encode()
+        return json.dumps([self.name, *self.arguments(), seen]).encode()
 
     def command(self, seen: Sequence[int] = (), version: int = 1, caller_version: int = 1) -> bytes:
         """Return the command for cluster version 2."""
         details: dict[str, Any] = {}
-        arguments = [self.args, self.kwargs]
-        if not all(map(is_scalar, (*self.args, *self.kwargs.values()))):
-            encoded = encode(arguments, self.name)
-            if is_tagged(encoded):
-                details["tagged"], arguments = True, json.loads(encoded)
+        args, kwargs = parse(self.args), parse(self.kwargs)
+        if is_tagged(self.args + self.kwargs) and not all(
+            map(is_scalar, (*args, *kwargs.values()))
+        ):
+            details["tagged"] = True
         if version > 1:
             details["version"] = version
         if caller_version > 1:
             details["caller_version"] = caller_version
-        return json.dumps([self.name, *arguments, seen, *([details] if details else [])]).encode()
+        return json.dumps([self.name, args, kwargs, seen, *([details] if details else [])]).encode()
 
 
 def join(path: str, name: str) -> str:
@@ -131,10 +139,18 @@ def parse_command(data: bytes) -> Command:
     raise ValueError('this is not a call of a method: write ["name", [args], {keywords}, []]')
 
 
-def success(value: bytes, checksum: int = 0) -> bytes:
+def success(value: bytes) -> bytes:
     """Return the result of a call that has returned the encoded ``value``."""
     details = b', {"tagged": true}' if is_tagged(value) else b""
-    return b'[%b, "", %d%b]' % (encode(value.decode(), ""), checksum, details)
+    return b'[%b, "", 0%b]' % (encode(value.decode(), ""), details)
+
+
+def with_checksum(result: bytes, checksum: int) -> bytes:
+    """Return the result of `success` with a checksum in it."""
+    if not checksum:
+        return result
+    value, _, details = result.rpartition(b', "", 0')
+    return b'%b, "", %d%b' % (value, checksum, details)
 
 
 def failure(error: Exception) -> bytes:
@@ -148,7 +164,7 @@ def failure(error: Exception) -> bytes:
 
 def outcome(result: bytes) -> Any:
     """Return what a call has returned, or raise its exception."""
-    if result.startswith(b'["null", "", '):
+    if result.startswith(_NONE_PREFIX):
         return None
     text, error, _, *details = parse(result)
     if error:

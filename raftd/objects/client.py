@@ -6,17 +6,19 @@ import time
 from typing import Any, Final, Self, TypeVar
 
 from raftd.objects.base import BUILT_IN, Place, Stateful, layout
+from raftd.objects.batch import EMPTY_BATCH
 from raftd.objects.calls import Call, join, outcome
 from raftd.objects.link import CALL_TIMEOUT, Link, Pause
 from raftd.objects.local import capture
 from raftd.objects.machine import CHUNK, READ, machine_of
 from raftd.objects.methods import check_timeout
-from raftd.objects.retries import Retries, result_of
+from raftd.objects.retries import Retries, batch_forgotten, ignoring_refusal, result_of
 from raftd.objects.runner import ATTRIBUTE
 from raftd.objects.tables import DICT
 from raftd.objects.views import FrozenItems, FrozenList
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
+from raftwire.proto.admin_pb2 import OutcomeReply
 
 R = TypeVar("R", bound=Stateful)
 
@@ -140,7 +142,7 @@ class _ClientLink(Link):
             raise AdminError(Code.CANCELLED, "the client is closed")
         return call.for_machine(self._name).returning(lambda reply: reply.result)
 
-    def _proposal(self, retries: Retries) -> admin.Call[bytes]:
+    def _proposal(self, retries: Retries) -> admin.Call[Any]:
         return self._request(admin.propose(retries.command(), retries.key, timeout=retries.seconds))
 
     def _query(self, request: bytes, fresh: bool, retries: Retries) -> admin.Call[bytes]:
@@ -149,11 +151,19 @@ class _ClientLink(Link):
         consistency: admin.Consistency = "linearizable" if confirm else "stale"
         return self._request(admin.query(request, consistency, timeout=retries.seconds))
 
+    def _empty_batch(self, retries: Retries) -> admin.Call[bytes]:
+        return self._request(admin.propose(EMPTY_BATCH, retries.batch_key, timeout=retries.seconds))
+
     def invoke(self, call: Call) -> Any:
-        retries = Retries(call, self.timeout)
+        retries, send = Retries(call, self.timeout), self._client._blocking.call
         while True:
             try:
-                result = self._client._blocking.call(self._proposal(retries))
+                results = []
+                if retries.batch_key:
+                    with ignoring_refusal():
+                        send(self._empty_batch(retries))
+                    results = _settle_batch(retries, send(_lookup(retries)))
+                (result,) = results or [send(self._proposal(retries))]
             except AdminError as error:
                 time.sleep(retries.after(error))
             else:
@@ -163,8 +173,12 @@ class _ClientLink(Link):
         retries = Retries(call, self.timeout)
         while True:
             try:
-                request = self._proposal(retries)
-                result = await self._client._asynchronous().call(request)
+                results, send = [], self._client._asynchronous().call
+                if retries.batch_key:
+                    with ignoring_refusal():
+                        await send(self._empty_batch(retries))
+                    results = _settle_batch(retries, await send(_lookup(retries)))
+                (result,) = results or [await send(self._proposal(retries))]
             except AdminError as error:
                 await asyncio.sleep(retries.after(error))
             else:
@@ -194,6 +208,16 @@ class _ClientLink(Link):
 
     async def pause_async(self, step: Pause) -> None:
         await asyncio.sleep(min(step.seconds, _POLL_SECONDS))
+
+
+def _lookup(retries: Retries) -> admin.Call[OutcomeReply]:
+    return admin.outcome(retries.batch_key, timeout=retries.seconds)
+
+
+def _settle_batch(retries: Retries, reply: OutcomeReply) -> list[bytes | None]:
+    if reply.state not in ("applied", "refused"):
+        raise batch_forgotten()
+    return retries.settle_batch(reply.result, applied=reply.state == "applied")
 
 
 class _Answer:

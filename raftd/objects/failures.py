@@ -25,11 +25,11 @@ def describe(error: Exception) -> dict[str, Any]:
     kind = type(error)
     kind = getattr(kind, "_raftd_original", kind)
     details: dict[str, Any] = {"module": _module_of(kind), "class": kind.__qualname__}
-    with suppress(Unstorable):
+    with suppress(Unstorable, ValueError):
         details["args"] = encode(error.args, "args", quiet=True).decode()
     attributes = details["attributes"] = {}
     for name, value in vars(error).items():
-        with suppress(Unstorable):
+        with suppress(Unstorable, ValueError):
             attributes[name] = encode(value, name, quiet=True).decode()
     return details
 

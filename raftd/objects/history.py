@@ -1,58 +1,69 @@
 """The recent changes of an object, kept in memory for watchers."""
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 HISTORY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Memory for the changes of one object; the oldest are forgotten, but never the last call's."""
+"""Memory for the changes of one object; the oldest are dropped, except those of the last call."""
 
-_CHANGE_BYTES: Final = 200
-"""Memory that a change takes beside its key and value, roughly."""
+_OVERHEAD_BYTES: Final = 200
+"""Approximate memory of a call or a change, without keys and values."""
 
 _PAGE_CALLS: Final = 1000
 
-
+# Plain tuples, because the garbage collector stops tracking them.
 RowChange = tuple[str, str, str | None, bytes]
-"""Kind, path, key and encoded value. Plain tuples cost the garbage collector nothing to keep."""
+"""Kind, path, key and encoded value."""
+Commit = tuple[int, int, *tuple[RowChange, ...]]
+"""The revision of a call, the bytes of its keys and values, and its changes."""
 
 
 class History:
-    """Changes by revision: the log index of the call that made them."""
+    """Changes by the revision of the call that made them."""
 
     def __init__(self) -> None:
         self.revision = 0
         self._floor = 0  # All changes after this revision are kept.
-        self._calls: deque[tuple[int, tuple[RowChange, ...], int]] = deque()
+        self._commits: deque[Commit] = deque()
         self._bytes = 0
 
     def reset(self, revision: int) -> None:
-        """The state was replaced by that of ``revision``."""
+        """Forget the changes, because the state was replaced by that of ``revision``."""
         if revision != self.revision:
             self.revision = self._floor = revision
-            self._calls.clear()
+            self._commits.clear()
             self._bytes = 0
 
-    def add(self, revision: int, changes: tuple[RowChange, ...]) -> None:
-        size = _CHANGE_BYTES
+    def add(self, revision: int, changes: Sequence[RowChange]) -> None:
+        """Record the changes of one call."""
+        size = 0
         for _, _, key, value in changes:
-            size += _CHANGE_BYTES + len(key or "") + len(value)
-        self._bytes += size
-        while self._bytes > HISTORY_BYTES_MAX and self._calls:
-            self._floor, _, forgotten = self._calls.popleft()
-            self._bytes -= forgotten
-        self._calls.append((revision, changes, size))
-        self.revision = revision
+            size += len(key or "") + len(value)
+        self.extend(((revision, size, *changes),))
+
+    def extend(self, commits: Sequence[Commit]) -> None:
+        """Record the changes of one or more calls."""
+        kept, total = self._commits, self._bytes
+        kept.extend(commits)
+        for commit in commits:
+            total += commit[1] + _OVERHEAD_BYTES * (len(commit) - 1)
+        while total > HISTORY_BYTES_MAX and len(kept) > 1:
+            commit = kept.popleft()
+            self._floor = commit[0]
+            total -= commit[1] + _OVERHEAD_BYTES * (len(commit) - 1)
+        self._bytes, self.revision = total, kept[-1][0]
 
     def after(self, revision: int) -> list[tuple[int, tuple[RowChange, ...]]] | None:
         """Return the first calls after ``revision``; None if some are no longer kept."""
         if revision < self._floor:
             return None
         found, known = [], self._floor
-        for at, changes, _ in reversed(self._calls):
-            if at <= revision:
-                known = at
+        for commit in reversed(self._commits):
+            if commit[0] <= revision:
+                known = commit[0]
                 break
-            found.append((at, changes))
+            found.append(commit)
         if found and revision != known:
             return None  # No call here has this revision: it was lost when a backup was restored.
-        return found[: -_PAGE_CALLS - 1 : -1]
+        return [(commit[0], commit[2:]) for commit in found[: -_PAGE_CALLS - 1 : -1]]

@@ -7,11 +7,11 @@ from raftd.objects.base import Place, Stateful, assign, attributes_of, layout
 from raftd.objects.calls import Call, failure, join, outcome, parse_command, success
 from raftd.objects.link import Link, Pause
 from raftd.objects.publish import commit
+from raftd.objects.retries import key_reused
 from raftd.objects.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state import State
 from raftd.objects.tables import Table
 from raftd.objects.transaction import Transaction
-from raftwire.errors import AdminError, Code
 
 R = TypeVar("R", bound=Stateful)
 
@@ -39,7 +39,7 @@ def capture(state: State) -> None:
         if state.initial is None:
             transaction = Transaction(state, 0)
             transaction.absorb(state.objects[""], "")
-            commit(transaction, announce=False)
+            commit(transaction, transaction.changed_drafts(), announce=False)
 
 
 def twin_of(instance: R) -> R:
@@ -89,11 +89,7 @@ class LocalLink(Link):
             self._results[call.idempotency_key] = command, result
         first, result = self._results[call.idempotency_key]
         if first != command:
-            raise AdminError(
-                Code.REFUSED,
-                "the idempotency key was used for another command; nothing was changed; use a new"
-                " key for each command",
-            )
+            raise key_reused()
         return result
 
     def _run(self, call: Call) -> Any:
@@ -118,7 +114,7 @@ class LocalLink(Link):
             capture(state)
             transaction = Transaction(state, state.history.revision + 1)
             result = run_call(transaction, parse_command(call.command(version=call.spec.version)))
-            commit(transaction)
+            commit(transaction, transaction.changed_drafts())
         finally:
             state.busy = False
         return result
@@ -127,7 +123,7 @@ class LocalLink(Link):
         return self.invoke(call)
 
     def read(self, call: Call, fresh: bool) -> Any:
-        return run_read(self._state, call.name, call.args, call.kwargs)
+        return run_read(self._state, call.name, *call.arguments())
 
     async def read_async(self, call: Call, fresh: bool) -> Any:
         return self.read(call, fresh)

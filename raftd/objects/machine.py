@@ -10,15 +10,24 @@ from typing import Any, Final
 
 from raftd.objects import persist, version1
 from raftd.objects.base import VIEWS, Stateful, layout
-from raftd.objects.calls import INITIALIZE, Command, failure, join, parse_command, success
+from raftd.objects.batch import BATCH, BATCH_FEATURE, groups_in
+from raftd.objects.calls import (
+    INITIALIZE,
+    Command,
+    MethodSpec,
+    failure,
+    join,
+    parse_command,
+    success,
+)
 from raftd.objects.codec import decode, encode
-from raftd.objects.fast_set import apply_set
+from raftd.objects.executor import AppliedCommand, Executor
+from raftd.objects.loader import Loader
 from raftd.objects.local import capture, place_of
-from raftd.objects.publish import commit, replace
-from raftd.objects.runner import LOCAL_FAULTS, describe_need, fits, run_call, run_read
+from raftd.objects.publish import replace
+from raftd.objects.runner import describe_need, fits, run_read
 from raftd.objects.state import State
 from raftd.objects.tables import DELETED, OBJECT, Draft
-from raftd.objects.transaction import Transaction
 from raftd.state_machine.interface import (
     ApplyContext,
     CannotApply,
@@ -74,27 +83,33 @@ class ObjectMachine(StateMachine):
         self.node_id = 0
         self._kind = type(state.objects[""])
         self.version: int = self._kind._raftd_version
-        # The whole state, from the first call at cluster version 1 to the first one at 2.
-        self._record: bytes | None = None
+        self._executor = Executor(state)
+        self._raftd_preloader = Loader()
+        self._opened_with: Reader | None = None
         self._calls: OrderedDict[int, tuple[int, str]] = OrderedDict()  # Checksum and method.
-        self._parsed: tuple[bytes, Command] | None = None
+        self._parsed: tuple[bytes, tuple[bool, list[Command]]] | None = None
         self._long_answers: OrderedDict[bytes, bytes] = OrderedDict()
 
     # --- loading ------------------------------------------------------------------------------
 
     def open(self, reader: Reader) -> None:
         """Load the state."""
-        state = self.state
+        state, executor = self.state, self._executor
+        if executor.rolled_back and reader is self._opened_with:
+            executor.rolled_back = False
+            return  # The node reopens a machine that has raised, which would take long.
         if state.initial is None:
             capture(state)
             state.initial = state.tables
         self._calls.clear()
-        self._record = reader.get(version1.RECORD_KEY)
-        if self._record is None:
+        self._opened_with = reader
+        if (record := reader.get(version1.RECORD_KEY)) is None:
             revision, state.string_keys = persist.load_header(reader)
-            replace(state, persist.load_tables(reader), revision)
+            self._executor = Executor(state, None, revision)
+            replace(state, self._raftd_preloader.load(reader), revision)
         else:
-            self._show_record(self._record, state.history.revision + 1)
+            self._executor = Executor(state, record)
+            self._show_record(record, state.history.revision + 1)
 
     def _show_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
@@ -110,35 +125,54 @@ class ObjectMachine(StateMachine):
             for path, instance in {"": self.state.objects[""], **self.state.prototypes}.items()
             for name, (spec, _) in layout(type(instance)).methods.items()
             if not spec.readonly
-        )
+        ) | {BATCH_FEATURE}
 
-    def _parse(self, command: bytes) -> Command:
-        """Return the call in a command that is checked, and may be checked again at once."""
-        if self._parsed is None or self._parsed[0] is not command:
-            self._parsed = command, parse_command(command)
+    def _distinct_calls(self, data: bytes) -> tuple[bool, list[Command]]:
+        """Return whether a command is a batch, and its calls, without repetitions of a signature.
+
+        The node asks several questions about a command, so the last answer is kept.
+        """
+        if self._parsed is None or self._parsed[0] is not data:
+            command = parse_command(data)
+            is_batch = command.name == BATCH
+            distinct = [
+                group.call(args, command)
+                for group in (groups_in(command) if is_batch else ())
+                for args in {len(args): args for args in group.arguments}.values()
+            ]
+            self._parsed = data, (is_batch, distinct if is_batch else [command])
         return self._parsed[1]
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
-        """Return the method that a member with these features lacks for a call."""
+        """Return the method that a member with these features lacks for a command."""
         try:
-            call = self._parse(command)
+            is_batch, calls = self._distinct_calls(command)
         except RecursionError:
             return "the stack for arguments that are nested so deeply"
+        if is_batch and BATCH_FEATURE not in features:
+            return "batches of calls"
+        for call in calls:
+            if (is_batch or call.name != INITIALIZE) and not self._can_apply(call, features):
+                return f"{self._kind.__name__}.{describe_need(call)}"
+        return ""
+
+    def _can_apply(self, call: Command, features: frozenset[str]) -> bool:
         path, _, name = call.name.rpartition(".")
         method = _methods(features).get(call.name)
         if path and path not in self.state.prototypes and path in self.state.objects:
             # A collection that a call has made: its class is a built-in one on every member.
             spec, _ = layout(type(self.state.objects[path])).methods.get(name, (None, None))
             method = method or (spec and not spec.readonly and (spec.signature, 1)) or None
-        if call.name == INITIALIZE or (method is not None and fits(call, *method)):
-            return ""
-        return f"{self._kind.__name__}.{describe_need(call)}"
+        return method is not None and fits(call, *method)
 
     def cluster_version_needed(self, command: bytes) -> int:
         try:
-            call = self._parse(command)
+            is_batch, calls = self._distinct_calls(command)
         except RecursionError:
             return 1  # `lacks` refuses it.
+        if is_batch:
+            return 2
+        (call,) = calls
         if call.extended or "." in call.name or call.name == INITIALIZE:
             return 2
         spec, _ = layout(self._kind).methods.get(call.name, (None, None))
@@ -146,93 +180,46 @@ class ObjectMachine(StateMachine):
 
     def frees_space(self, command: bytes) -> bool:
         try:
-            path, _, name = self._parse(command).name.rpartition(".")
-            spec, _ = layout(type(self.state.objects[path])).methods[name]
+            return all(self._spec(call).frees_space for call in self._distinct_calls(command)[1])
         except (ValueError, KeyError, RecursionError):
             return False
-        return spec.frees_space
+
+    def _spec(self, call: Command) -> MethodSpec:
+        path, _, name = call.name.rpartition(".")
+        return layout(type(self.state.objects[path])).methods[name][0]
 
     # --- applying -----------------------------------------------------------------------------
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
-        """Run one call; return its result or exception, and a checksum of what it changed."""
+        """Run a call or a batch; the result includes a checksum of the changes."""
         started = time.perf_counter()
         try:
             if context.settings.cluster_version < 2:
-                call, result, checksum = self._apply_version_1(context, command)
+                applied = self._apply_version_1(context, command)
             else:
-                call, result, checksum = self._apply(context, command)
+                applied = self._executor.apply(context, command)
         except ImportError as error:
             raise CannotApply(
                 f"a method of {self._kind.__name__} needs a module that this member lacks"
                 f" ({error}); install it"
             ) from error
-        if call is not None:
-            self._note(call, context.index, checksum, time.perf_counter() - started)
-        return result
+        if applied.groups:
+            self._note(applied, context.index, time.perf_counter() - started)
+        return applied.result
 
-    def _apply_version_1(
-        self, context: ApplyContext, command: bytes
-    ) -> tuple[Command | None, bytes, int]:
+    def _apply_version_1(self, context: ApplyContext, command: bytes) -> AppliedCommand:
         first = version1.first_record(self.state)
-        before = self._record
+        before = self._executor.record
         record, result, checksum = version1.apply_call(self.state, first, before or first, command)
         context.put(version1.RECORD_KEY, record)
-        self._record = record
+        self._executor.record = record
         if record != before:
             self._show_record(record, context.index)
         try:
-            return parse_command(command), result, checksum
-        except ValueError:
-            return None, result, checksum
-
-    def _apply(self, context: ApplyContext, command: bytes) -> tuple[Command, bytes, int]:
-        state = self.state
-        try:
             call = parse_command(command)
-        except ValueError as error:
-            raise CommandRefused(str(error), reason="malformed") from None
-        if self._record is None and (checksum := apply_set(context, state, call)) is not None:
-            return call, success(b"null", checksum), checksum
-        transaction = Transaction(state, context.index)
-        if call.name == INITIALIZE:
-            self._initialize(context, transaction, call)
-            return call, success(b"null"), 0
-        try:
-            value = run_call(transaction, call)
-        except LOCAL_FAULTS:
-            raise
-        except Exception as error:
-            return call, failure(error), 0
-        self._convert(context)
-        checksum = persist.store_changes(context, transaction)
-        if checksum is not None:
-            persist.store_header(context, state, context.index)
-            commit(transaction)
-        # The checksum makes members that differ have different log digests, which are compared.
-        return call, success(value, checksum or 0), checksum or 0
-
-    def _initialize(self, context: ApplyContext, transaction: Transaction, call: Command) -> None:
-        try:
-            persist.initialize(transaction, call.args)
-        except (ValueError, TypeError, AttributeError, LookupError):
-            raise CommandRefused("the initial values are malformed", reason="malformed") from None
-        self._convert(context)
-        if self.state.tables[""].rows.keys() - self.state.unstored:
-            persist.store_added(context, transaction)
-        persist.store_drafts(context, transaction)
-        commit(transaction, announce=False)
-
-    def _convert(self, context: ApplyContext) -> None:
-        """Replace the record of cluster version 1 by rows."""
-        if self._record is None:
-            return
-        state = self.state
-        for name in state.tables[""].rows.keys() - state.unstored:
-            persist.store_attribute(context, state, name)
-        context.delete(version1.RECORD_KEY)
-        persist.store_header(context, state, context.index)
-        self._record = None
+            return AppliedCommand(result, checksum, groups_in(call), call.seen)
+        except ValueError:
+            return AppliedCommand(result, checksum, [], [])
 
     # --- comparing members --------------------------------------------------------------------
 
@@ -244,18 +231,21 @@ class ObjectMachine(StateMachine):
         index = next(reversed(self._calls))
         return [self.node_id, index, self._calls[index][0]]
 
-    def _note(self, call: Command, index: int, checksum: int, seconds: float) -> None:
+    def _note(self, applied: AppliedCommand, index: int, seconds: float) -> None:
+        """Log a slow command, and a difference from the member that has sent it."""
         kind = self._kind.__name__
+        names = " or ".join(sorted({group.name for group in applied.groups}))
         if seconds > _SLOW_SECONDS:
+            count = sum(len(group.arguments) for group in applied.groups)
             _log.warning(
                 "%s.%s took %.1f s, in which the node did nothing else; a leader that takes longer "
                 "than the election timeout may be replaced",
                 kind,
-                call.name,
+                names if count == 1 else f"{names} ({count} calls)",
                 seconds,
             )
-        if call.seen:
-            node_id, at, theirs = call.seen
+        if applied.seen:
+            node_id, at, theirs = applied.seen
             mine, name = self._calls.get(at, (theirs, ""))
             if mine != theirs:
                 _log.error(
@@ -267,7 +257,7 @@ class ObjectMachine(StateMachine):
                     name,
                     at,
                 )
-        self._calls[index] = checksum, call.name
+        self._calls[index] = applied.checksum, names
         if len(self._calls) > _COMPARED_CALLS:
             self._calls.popitem(last=False)
 
@@ -281,7 +271,7 @@ class ObjectMachine(StateMachine):
                 raise CommandRefused("this answer is no longer kept; ask again", reason="expired")
             return self._chunk(token, int(offset))
         if not request.startswith(READ):
-            return self._record or self._whole_state(reader)
+            return self._executor.record or self._whole_state(reader)
         try:
             call = parse_command(request[1:])
             value = run_read(self.state, call.name, call.args, call.kwargs)
@@ -333,6 +323,6 @@ def _methods(features: frozenset[str]) -> dict[str, tuple[str, int]]:
     for feature in features:
         name, _, rest = feature.partition("(")
         signature, _, version = rest.rpartition(") ")
-        if version.isdecimal():
+        if version.isdecimal() and feature != BATCH_FEATURE:
             found[name] = signature, int(version)
     return found

@@ -46,8 +46,6 @@ class Replicated(StateMachineMethods):
 
     def __init_subclass__(cls, version: int | None = None, **options: Any) -> None:
         super().__init_subclass__(**options)
-        if "_raftd_layout" in vars(cls):  # A dataclass with slots is a copy of another class.
-            delattr(cls, "_raftd_layout")
         if "name" not in vars(cls) and isinstance(getattr(cls, "name", None), str):
             cls.name = cls.__name__  # type: ignore[attr-defined]
         if version is not None:

@@ -5,6 +5,7 @@ that a later version of the class has added.
 """
 
 import re
+from collections.abc import Iterable
 from struct import Struct
 from typing import Any, Final
 from zlib import crc32
@@ -12,17 +13,22 @@ from zlib import crc32
 from raftd.objects.base import BUILT_IN, VIEWS
 from raftd.objects.calls import join
 from raftd.objects.codec import decode, encode
-from raftd.objects.publish import changed_drafts
 from raftd.objects.state import State
-from raftd.objects.tables import DELETED, DICT, OBJECT, Draft, Table, is_below
-from raftd.objects.transaction import Transaction
+from raftd.objects.tables import DELETED, DICT, OBJECT, Draft, is_below
+from raftd.objects.transaction import Drafts, Transaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, Reader
+
+ROWS_START: Final = b"t"
+ROWS_END: Final = b"u"
+"""The range of the keys of all rows."""
 
 _ADDED_PREFIX: Final = b"a"
 _HEADER_KEY: Final = b"h"
 _HEADER: Final = Struct(">BQ?")
 """Format, revision, and whether the keys of dicts become strings."""
 _FORMAT: Final = 2
+_FORMAT_AHEAD: Final = 3
+"""The same, with a revision above the log index; code without batches would reuse revisions."""
 _PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
 
 
@@ -31,14 +37,15 @@ def load_header(reader: Reader) -> tuple[int, bool]:
     header = reader.get(_HEADER_KEY)
     if header is None:
         return 0, False
-    if header[0] != _FORMAT:
+    if header[0] not in (_FORMAT, _FORMAT_AHEAD):
         raise CannotApply(f"a later raftd has stored this object, in format {header[0]}; run that")
     _, revision, string_keys = _HEADER.unpack(header)
     return revision, string_keys
 
 
 def store_header(context: ApplyContext, state: State, revision: int) -> None:
-    context.put(_HEADER_KEY, _HEADER.pack(_FORMAT, revision, state.string_keys))
+    format_number = _FORMAT_AHEAD if revision > context.index else _FORMAT
+    context.put(_HEADER_KEY, _HEADER.pack(format_number, revision, state.string_keys))
 
 
 def store_added(context: ApplyContext, transaction: Transaction) -> None:
@@ -51,64 +58,53 @@ def load_added(reader: Reader, name: str) -> bytes | None:
     return reader.get(_ADDED_PREFIX + name.encode())
 
 
-def load_tables(reader: Reader) -> dict[str, Table]:
-    tables: dict[str, Table] = {}
-    current, rows = None, Table().rows
-    for stored_key, row in reader.scan(b"t", b"u"):
-        path, _, key = stored_key.partition(b"\0")
-        if path != current:
-            current, rows = path, tables.setdefault(path[1:].decode(), Table()).rows
-        rows[key.decode("utf-8", "surrogatepass")] = row
-    return tables
-
-
-def store_row(context: ApplyContext, path: str, key: str, row: bytes | None, crc: int = 0) -> int:
-    """Store or delete one row; return the checksum ``crc``, continued with it."""
-    stored_key = b"t%b\0%b" % (path.encode(), key.encode("utf-8", "surrogatepass"))
-    if row is None:
-        context.delete(stored_key)
-    else:
-        context.put(stored_key, row)
-    return crc32(row or b"", crc32(stored_key, crc))
+def store_rows(
+    context: ApplyContext, path: str, rows: Iterable[tuple[str, bytes | None]], checksum: int = 0
+) -> int:
+    """Store rows, or delete those that are None; return ``checksum``, continued with them."""
+    prefix, put = b"t%b\0" % path.encode(), context.put
+    for key, row in rows:
+        stored_key = prefix + key.encode("utf-8", "surrogatepass")
+        checksum = crc32(stored_key, checksum)
+        if row is None:
+            context.delete(stored_key)
+        else:
+            put(stored_key, row)
+            checksum = crc32(row, checksum)
+    return checksum
 
 
 def store_attribute(context: ApplyContext, state: State, path: str) -> None:
     """Store an attribute as it is in memory, with everything in it."""
     parent, _, name = path.rpartition(".")
     row = state.tables[parent].rows[name]
-    store_row(context, parent, name, row)
+    store_rows(context, parent, [(name, row)])
     state.unstored.discard(path)
     if row in VIEWS:
-        for key, item in state.tables[path].rows.items():
-            store_row(context, path, key, item)
+        store_rows(context, path, state.tables[path].rows.items())
     elif row.startswith(OBJECT):
         for inner in state.tables[path].rows:
             store_attribute(context, state, join(path, inner))
 
 
-def store_changes(context: ApplyContext, transaction: Transaction) -> int | None:
-    """Store what a transaction has changed; return a checksum of it, or None if that is nothing."""
-    state, drafts = transaction.state, changed_drafts(transaction)
-    if not drafts:
-        return None
-    # The changes alone are too few for a collection that changes for the first time.
+def store_changes(context: ApplyContext, state: State, drafts: Drafts, checksum: int) -> int:
+    """Store the changes of a call; return ``checksum``, continued with them."""
+    # A collection that changes for the first time also needs its initial items stored.
     for path in sorted(state.unstored):
         if path in state.unstored and any(is_below(changed, path) for changed, _ in drafts):
             store_attribute(context, state, path)
-    return store_drafts(context, transaction)
+    return store_drafts(context, state, drafts, checksum)
 
 
-def store_drafts(context: ApplyContext, transaction: Transaction) -> int:
-    """Store the rows that a transaction has written; return their checksum."""
-    state, checksum = transaction.state, 0
-    for path, draft in changed_drafts(transaction):
+def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: int = 0) -> int:
+    """Store the rows that were written to drafts; return ``checksum``, continued with them."""
+    for path, draft in drafts:
         if state.unstored and path in state.objects:
             names = state.tables[path].rows if draft.cleared else draft.writes
             state.unstored -= {join(path, name) for name in names}
         if draft.cleared:
             context.delete_range(b"t%b\0" % path.encode(), b"t%b\1" % path.encode())
-        for key, row in draft.writes.items():
-            checksum = store_row(context, path, key, row, checksum)
+        checksum = store_rows(context, path, draft.writes.items(), checksum)
     return checksum
 
 

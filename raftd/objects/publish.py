@@ -19,51 +19,54 @@ from raftd.objects.calls import join
 from raftd.objects.codec import decode
 from raftd.objects.history import RowChange
 from raftd.objects.state import State
-from raftd.objects.tables import DELETED, DICT, LIST, OBJECT, STAMP, Draft, Table, is_below
+from raftd.objects.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.timers import Timers
-from raftd.objects.transaction import Transaction
+from raftd.objects.transaction import Drafts, Transaction
 
 _Step = tuple[Any, ...]
 """A built-in function and its arguments."""
 
 
-def changed_drafts(transaction: Transaction) -> list[tuple[str, Draft]]:
-    """Return the drafts with changes, each after those of the objects around it."""
-    return sorted(
-        [pair for pair in transaction.drafts.items() if pair[1].writes or pair[1].cleared]
-    )
-
-
-def commit(transaction: Transaction, *, announce: bool = True) -> None:
+def commit(transaction: Transaction, drafts: Drafts, *, announce: bool = True) -> None:
     """Show the changes of a transaction to the program, all at once.
 
     Args:
-        announce: Tell watchers; the transaction's index becomes the revision.
+        drafts: Its `Transaction.changed_drafts`.
+        announce: Record the changes for watchers, under the transaction's revision.
     """
-    state, drafts = transaction.state, changed_drafts(transaction)
+    state = transaction.state
     if not drafts and not transaction.written:
         return
     changes = _changes(transaction, drafts) if announce else []
-    steps: list[_Step] = []
+    cleared: list[str] = []
     with state.lock:
         for path, draft in drafts:
             state.tables[path] = table = draft.commit()
+            if draft.cleared:
+                cleared.append(path)
             if table.timers is not None:
                 for key, row in draft.writes.items():
                     table.timers.note(key, row)
-        state.prototypes |= transaction.adopted
-        cleared = [path for path, draft in drafts if draft.cleared]
-        for path in dict.fromkeys([*transaction.written, *cleared]):
-            parent, _, name = path.rpartition(".")
-            if state.row(path) is not None:
-                _show(state, parent, name, steps)
-        for path in cleared:
-            if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):
-                del state.tables[path]
-        _at_once(steps)
+        if transaction.written or cleared:
+            _update_objects(transaction, cleared)
         if announce:
-            state.history.add(transaction.index, tuple(changes))
+            state.history.add(transaction.revision, changes)
     state.wake()
+
+
+def _update_objects(transaction: Transaction, cleared: list[str]) -> None:
+    """Assign the attributes that a committed transaction has written to the program's objects."""
+    state = transaction.state
+    steps: list[_Step] = []
+    state.prototypes |= transaction.adopted
+    for path in dict.fromkeys([*transaction.written, *cleared]):
+        parent, _, name = path.rpartition(".")
+        if state.row(path) is not None:
+            _show(state, parent, name, steps)
+    for path in cleared:
+        if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):
+            del state.tables[path]
+    _at_once(steps)
 
 
 def replace(state: State, stored: dict[str, Table], revision: int) -> None:
@@ -88,7 +91,7 @@ def replace(state: State, stored: dict[str, Table], revision: int) -> None:
 def _complete(
     tables: dict[str, Table], initial: dict[str, Table], path: str, unstored: set[str]
 ) -> None:
-    """Add initial values to the object at ``path``, and put its collections in order."""
+    """Add initial values to the object at ``path``."""
     rows = tables.setdefault(path, Table()).rows
     defaults = initial[path].rows if path in initial else {}
     for name, row in defaults.items():
@@ -98,16 +101,13 @@ def _complete(
             unstored.add(at)
             if row in VIEWS:
                 tables[at] = Table(initial[at].rows.copy())
+                tables[at].first = initial[at].first
     for name, row in rows.items():
         at = join(path, name)
         if row.startswith(OBJECT):
             _complete(tables, initial if defaults.get(name) == row else {}, at, unstored)
-        elif row == DICT:
-            table = tables.setdefault(at, Table())
-            table.rows = dict(sorted(table.rows.items(), key=operator.itemgetter(1)))
-        elif row == LIST:
-            table = tables.setdefault(at, Table())
-            table.first = min(map(int, table.rows), default=0)
+        elif row in VIEWS:
+            tables.setdefault(at, Table())
 
 
 def _show(state: State, path: str, name: str, steps: list[_Step]) -> None:
@@ -154,7 +154,7 @@ def _at_once(steps: list[_Step]) -> None:
     deque(starmap(operator.call, steps), maxlen=0)
 
 
-def _changes(transaction: Transaction, drafts: list[tuple[str, Draft]]) -> list[RowChange]:
+def _changes(transaction: Transaction, drafts: Drafts) -> list[RowChange]:
     changes: list[RowChange] = []
     for path, draft in drafts:
         marker = transaction.row(path) if path else OBJECT

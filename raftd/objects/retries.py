@@ -1,54 +1,112 @@
-"""When a call is sent again, and what its last error says of its outcome."""
+"""Decides when a call is sent again, and which outcome its final error reports.
+
+If the outcome of a batch is unknown, each of its calls is settled separately, in three steps:
+
+1. An empty batch is proposed with the batch's idempotency key. From then on the key belongs to
+   one of the two, and the other is refused.
+2. The result that the cluster remembers for the key tells whether the call has run.
+3. If it has not, the call is sent alone, with a key derived from the batch's.
+
+The steps need only the key in an error, so a program can repeat the call on any member.
+"""
 
 import re
 import time
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
+from raftd.objects.batch import results_in
 from raftd.objects.calls import Call, outcome
 from raftd.state_machine.sessions import KEPT_MS
 from raftwire.admin import new_key
 from raftwire.errors import AdminError, Code, Outcome
 
-_ATTEMPT_SECONDS: Final = 5.0
+ATTEMPT_SECONDS: Final = 5.0
+"""Longest wait for the answer to one attempt."""
+
 _BACKOFF_FIRST_SECONDS: Final = 0.01
 _BACKOFF_MAX_SECONDS: Final = 0.5
 
 _REPEAT_SECONDS_MAX: Final = 0.8 * KEPT_MS / 1000
 """How long a call with an unknown outcome is repeated: a busy cluster may forget its key later."""
 
-_KEY_OF_AN_ERROR: Final = re.compile(r"call/(\w+)/(\d+\.\d+((\.\d+){3})?)", re.ASCII)
+_KEY_IN_ERROR: Final = re.compile(r"call/(\w+)/(\d+\.\d+((\.\d+){3})?)", re.ASCII)
+_KEY_IN_BATCH: Final = re.compile(r"([0-9a-f]+)_(\d+)_(\d+)", re.ASCII)
+"""The key of the batch, the position of the call in it, and a checksum of the call."""
+
+
+class Unanswered(NamedTuple):
+    """A call whose batch has ended without a result for it."""
+
+    batch_key: str
+    position: int
+    started: float  # By `time.monotonic`.
+    error: AdminError | None  # None: the batch was committed, and the call has not run.
 
 
 class Retries:
     """The attempts of one call, which share an idempotency key and a deadline.
 
-    A key is valid only with the same command. So a call with the program's own key says nothing of
-    its caller, and the key in an error carries what the first attempt has said.
+    A key is valid only with the same command. So a call with the program's own key leaves out the
+    details of its caller, and the key in an error includes those of the first attempt.
 
     Args:
-        caller: The version of the caller's class, then the last call that its member has seen.
+        caller: The version of the caller's class, then the last call that its member has applied.
 
     Attributes:
         key: The idempotency key; empty for a read.
-        version: The version of the method to ask for. It falls while some member lacks it.
-    """
+        batch_key: The key of a batch in which the call may have run; empty once that is settled.
+        version: The version of the method to ask for. It is lowered while some member lacks it.
 
-    __slots__ = ("_backoff", "_call", "_caller", "_deadline", "_unknown_since", "key", "version")
+    Raises:
+        AdminError: The call's key is from the error of another call.
+    """
 
     def __init__(self, call: Call, default_timeout: float, caller: Sequence[int] = (1,)) -> None:
         self._call = call
         self.key, self.version, self._caller = call.idempotency_key, call.spec.version, caller
+        self.batch_key, self._position = "", 0
         if not self.key:
             self.key = "" if call.spec.readonly else new_key()
-        elif found := _KEY_OF_AN_ERROR.fullmatch(self.key):
+        elif found := _KEY_IN_ERROR.fullmatch(self.key):
             self.key = found[1]
             self.version, *self._caller = map(int, found[2].split("."))
+            if in_batch := _KEY_IN_BATCH.fullmatch(self.key):
+                self._was_in_batch(in_batch[1], int(in_batch[2]))
+                if self.key != found[1]:
+                    raise key_reused()
         else:
             self._caller = (1,)
         self._deadline = time.monotonic() + (call.timeout or default_timeout)
         self._backoff = _BACKOFF_FIRST_SECONDS
         self._unknown_since: float | None = None
+
+    # --- after a batch ------------------------------------------------------------------------
+
+    def continue_after(self, attempt: Unanswered) -> None:
+        """Count a batch as the first attempt."""
+        self._deadline -= time.monotonic() - attempt.started
+        if attempt.error is not None and attempt.error.outcome is Outcome.UNKNOWN:
+            self._was_in_batch(attempt.batch_key, attempt.position)
+
+    def _was_in_batch(self, batch_key: str, position: int) -> None:
+        self.batch_key, self._position = batch_key, position
+        checksum = crc32(self._call.name.encode() + self._call.args + self._call.kwargs)
+        self.key = f"{batch_key}_{position}_{checksum}"
+
+    def settle_batch(self, remembered: bytes | None, *, applied: bool) -> list[bytes | None]:
+        """Return the call's result in a list; an empty one if it must be sent alone.
+
+        Args:
+            remembered: The result that the cluster has for `batch_key`.
+            applied: Whether the entry with that key was applied, rather than refused.
+        """
+        self.batch_key, self._unknown_since = "", None
+        return results_in(remembered)[self._position :][:1] if applied else []
+
+    # --- attempts -----------------------------------------------------------------------------
 
     def command(self, cluster_version: int = 2) -> bytes:
         """Return the command of the next attempt."""
@@ -61,7 +119,7 @@ class Retries:
     @property
     def seconds(self) -> float:
         """How long the next attempt may take."""
-        return max(0.001, min(self._deadline - time.monotonic(), _ATTEMPT_SECONDS))
+        return max(0.001, min(self._deadline - time.monotonic(), ATTEMPT_SECONDS))
 
     def after(self, error: AdminError, *, last: bool = False) -> float:
         """Return the seconds to wait before the next attempt; raise if there is none."""
@@ -86,16 +144,16 @@ class Retries:
 
     def _final(self, error: AdminError) -> AdminError:
         # A refusal of the entry itself is definite: an earlier attempt would have had the same.
-        if self._unknown_since is None or error.code == Code.REFUSED:
+        if error.code == Code.REFUSED or (self._unknown_since is None and not self.batch_key):
             return error
         key = self._call.idempotency_key or "/".join(
             ("call", self.key, ".".join(map(str, (self.version, *self._caller))))
         )
         known = error.outcome is not Outcome.UNKNOWN
-        words = "the outcome of an earlier attempt is unknown; the last one failed: " * known
+        prefix = "the outcome of an earlier attempt is unknown; the last one failed: " * known
         return AdminError(
             Code.TIMEOUT_UNKNOWN if known else error.code,
-            words + error.message,
+            prefix + error.message,
             hint="the call may still be applied; to find out, repeat it with"
             f" method.options(idempotency_key={key!r})",
             outcome=Outcome.UNKNOWN,
@@ -103,8 +161,36 @@ class Retries:
         )
 
 
+@contextmanager
+def ignoring_refusal() -> Iterator[None]:
+    """Ignore the refusal of an empty batch, which means that the real one has the key."""
+    try:
+        yield
+    except AdminError as error:
+        if error.code != Code.REFUSED:
+            raise
+
+
+def key_reused() -> AdminError:
+    """Return the refusal of a call whose idempotency key belongs to another one."""
+    return AdminError(
+        Code.REFUSED,
+        "the idempotency key was used for another command; nothing was changed; use a new key for"
+        " each command",
+    )
+
+
+def batch_forgotten() -> AdminError:
+    """Return the error of a batch whose key has expired between the first two steps."""
+    return AdminError(
+        Code.TIMEOUT_UNKNOWN,
+        "the cluster no longer remembers the idempotency key of the call",
+        retryable=False,
+    )
+
+
 def result_of(result: bytes | None) -> Any:
-    """Return what an applied call has returned, or raise its exception."""
+    """Return the result of an applied call, or raise its exception."""
     if not result:
         raise AdminError(
             Code.TOO_LARGE,

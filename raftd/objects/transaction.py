@@ -20,6 +20,9 @@ from raftd.objects.state import State
 from raftd.objects.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
 from raftd.objects.views import RowView
 
+Drafts = list[tuple[str, Draft]]
+"""Paths with their drafts."""
+
 
 class _Attribute(NamedTuple):
     """An attribute to be written."""
@@ -33,12 +36,12 @@ class Transaction:
     """Drafts of the tables that a call has used.
 
     Args:
-        index: Of the call in the log.
+        revision: The object's revision after the call, if it changes anything.
     """
 
-    def __init__(self, state: State, index: int) -> None:
+    def __init__(self, state: State, revision: int) -> None:
         self.state = state
-        self.index = index
+        self.revision = revision
         self.drafts: dict[str, Draft] = {}
         self.views: dict[str, RowView] = {}
         # Objects of the program that `absorb` has found at new places.
@@ -56,15 +59,20 @@ class Transaction:
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
         parent, _, name = path.rpartition(".")
-        return self.draft(parent).get(name)
+        draft = self.drafts.get(parent)
+        return self.state.row(path) if draft is None else draft.get(name)
+
+    def changed_drafts(self) -> Drafts:
+        """Return the drafts with changes, each after those of the objects that contain it."""
+        return sorted([pair for pair in self.drafts.items() if pair[1].writes or pair[1].cleared])
 
     def _stamp(self) -> bytes:
         self._count += 1
-        return STAMP.pack(self.index, self._count)
+        return STAMP.pack(self.revision, self._count)
 
     def _unique_id(self) -> str:
         self._count += 1
-        return f"{self.index}.{self._count}"
+        return f"{self.revision}.{self._count}"
 
     def _where(self, path: str) -> str:
         return f"{type(self.state.objects['']).__name__}.{path}"
@@ -84,15 +92,22 @@ class Transaction:
         kind = type(original)
         instance: Stateful = object.__new__(kind)
         self._copies[path] = instance
-        vars(instance)["_raftd"] = Scope(self._borrow, self._unique_id, path)
-        rows = self.draft(path).base.rows
+        values, slots = vars(instance), layout(kind).slots
+        values["_raftd"] = Scope(self._borrow, self._unique_id, path)
+        rows, prefix = self.state.tables[path].rows, f"{path}." if path else ""
         for name, row in rows.items():
             if row in VIEWS:
-                assign(instance, name, self._view(join(path, name), row))
+                value = self._view(prefix + name, row)
             elif row.startswith(OBJECT):
-                assign(instance, name, self.working_copy(join(path, name)))
-            elif row != DELETED:
-                assign(instance, name, decode(row))
+                value = self.working_copy(prefix + name)
+            elif row == DELETED:
+                continue
+            else:
+                value = decode(row)
+            if name in slots:
+                slots[name].__set__(instance, value)
+            else:
+                values[name] = value
         # Private attributes are borrowed when they are missed, but these would not be.
         for name in list(vars(original)):
             if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
@@ -151,7 +166,7 @@ class Transaction:
         self, instance: Stateful, path: str, found: list[_Attribute], seen: set[int], *, new: bool
     ) -> None:
         values = attributes_of(instance)
-        stored = {} if new else self.draft(path).base.rows
+        stored = {} if new else self.state.tables[path].rows
         item_tables = layout(type(instance)).item_tables
         if isinstance(instance._raftd, Place):
             for name in item_tables.keys() - values.keys():
@@ -159,8 +174,9 @@ class Transaction:
                     values[name] = _UNCHANGED
                 elif hasattr(instance, name):
                     values[name] = getattr(instance, name)
+        prefix = f"{path}." if path else ""
         for name, value in sorted(values.items()):
-            at = join(path, name)
+            at = prefix + name
             if value is _UNCHANGED or (not new and value is self.views.get(at, _UNCHANGED)):
                 continue
             if name[0] == "_" and name not in stored and not _is_state(instance, name, value, seen):
@@ -187,12 +203,12 @@ class Transaction:
         *,
         new: bool,
     ) -> None:
-        where = self._where(path)
         if id(child) in seen:
-            raise Unstorable(f"{where} is an object that another attribute holds too")
+            raise Unstorable(f"{self._where(path)} is an object that another attribute holds too")
         seen.add(id(child))
         in_call = bool(self._copies)
         if new or child is not (self._copies if in_call else self.state.objects).get(path):
+            where = self._where(path)
             if _has_another_owner(child, (self.state, parent_state)):
                 raise Unstorable(f"{where} is an object that a node or another object has already")
             if not in_call:

@@ -54,7 +54,7 @@ class RowView(ItemView):
 
     def flush(self) -> None:
         """Write the values that may have been changed in place."""
-        for key, value in list(self._lent.items()):
+        for key, value in list(self._lent.items()) if self._lent else ():
             prefix = (self.draft.get(key) or b"")[: self._prefix_bytes]
             self.draft.put(key, prefix + encode(value, self._where, string_keys=self._string_keys))
 

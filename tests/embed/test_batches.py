@@ -1,0 +1,227 @@
+"""Calls that share a log entry behave as if each had its own."""
+
+import asyncio
+import itertools
+
+import pytest
+
+import raftd
+from raftd.objects.batch import BATCH_FEATURE, EMPTY_BATCH
+from raftd.objects.machine import ObjectMachine
+from raftwire.errors import AdminError, Code
+
+
+class Ledger(raftd.Replicated):
+    def __init__(self):
+        self.total = 0
+        self.entries = raftd.ReplicatedDict()
+        self.jobs = raftd.ReplicatedQueue()
+
+    @raftd.replicated
+    def add(self, amount, padding=0):
+        self.total += amount
+        self.entries[str(self.total)] = amount
+        if amount < 0:
+            raise ValueError(amount)
+        return [self.total, "x" * padding]
+
+    @raftd.replicated
+    def recurse(self, levels):
+        levels[0] -= 1
+        self.total += 1
+        return self.recurse(levels) if levels[0] else self.total
+
+    @raftd.replicated
+    def echo(self, value=None):
+        return value
+
+
+def together(node, *calls):
+    """Make calls in one turn of the node's event loop; return their results or exceptions."""
+
+    async def run():
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return node._wait(run())
+
+
+def commands(node):
+    """Return the number of idempotency keys that the cluster has, one for each command."""
+    return len(node._node._running().applier.sessions)
+
+
+def test_each_call_has_its_own_transaction_result_and_revision(start):
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    watch, before = raftd.Watch(ledger.entries), commands(node)
+    first, failed, second, *values = together(
+        node,
+        *(ledger.add.aio(amount) for amount in (5, -1, 2)),
+        ledger.echo.aio(),
+        ledger.echo.aio(value={1: "a\nb", "$raftd": []}),
+        ledger.entries.set.aio("0", {2: 3}),
+    )
+    assert commands(node) == before + 1
+    assert (first, repr(failed), second) == ([5, ""], "ValueError(-1)", [7, ""])
+    assert values == [None, {1: "a\nb", "$raftd": []}, None]
+    changes = list(itertools.islice(watch, 3))
+    assert changes[0].revision < changes[1].revision < changes[2].revision
+    assert next(raftd.Watch(ledger.entries, since=changes[0].revision)) == changes[1]
+
+    cluster.restart(1)
+    cluster[1].entries["!"] = 1
+    assert cluster[1].entries.copy() == {"5": 5, "7": 2, "0": {2: 3}, "!": 1}
+    assert next(raftd.Watch(cluster[1], since=changes[2].revision)).revision > changes[2].revision
+    cluster.restart(1)
+    assert list(cluster[1].entries) == ["5", "7", "0", "!"]
+
+
+def test_calls_keep_their_order_and_deliveries_have_their_own_receipts(start):
+    cluster = start(Ledger)
+    jobs, node = cluster[1].jobs, cluster.node(1)
+    jobs.put(0)
+    puts = [jobs.put.options(idempotency_key=f"{n}" if n % 290 == 0 else None) for n in range(600)]
+    together(node, *(puts[n].aio(n) for n in range(1, 600)))
+    assert list(jobs) == list(range(600))
+    deliveries = together(node, *(jobs.take.aio() for _ in range(20)))
+    assert len({delivery.receipt for delivery in deliveries}) == jobs.unacknowledged() == 20
+
+
+def test_long_results_and_refusals_concern_only_their_own_call(start):
+    cluster = start(Ledger, max_entry_bytes=4096)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    paddings = [0, 40_000, 40_000, 100_000, 0]
+    results = together(node, *(ledger.add.aio(1, padding) for padding in paddings))
+    assert [(total, len(text)) for total, text in results] == list(enumerate(paddings, 1))
+    results = together(node, ledger.add.aio(1), ledger.echo.aio("x" * 5000), ledger.add.aio(1))
+    assert (results[0][0], results[1].code, results[2][0]) == (6, Code.TOO_LARGE, 7)
+
+
+def test_endless_recursion_fails_alone_and_reloads_nothing(start):
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    tables = ledger._raftd.state.tables
+    deep, endless, last = together(
+        node, ledger.recurse.aio([600]), ledger.recurse.aio([-1]), ledger.add.aio(1)
+    )
+    assert (deep, endless.code, last[0], ledger.total) == (600, Code.REFUSED, 601, 601)
+    assert ledger._raftd.state.tables is tables
+
+
+def test_a_cancelled_caller_does_not_disturb_the_others(start):
+    cluster = start(Ledger)
+    ledger = cluster[1]
+    ledger.echo()
+
+    async def run():
+        first, second = (asyncio.create_task(ledger.echo.aio(n)) for n in (1, 2))
+        await asyncio.sleep(0)
+        first.cancel()
+        return await second
+
+    assert together(cluster.node(1), run()) == [2]
+
+
+def lose_the_answer(node, *, applied):
+    """Make the outcome of the next proposal unknown; return a function that sends it late."""
+    consensus = node._node._running().consensus
+    propose, sent = consensus.propose, []
+
+    def lossy(client, request_id, data, key, *rest):
+        consensus.propose = propose
+        sent.extend((data, key))
+        if applied:
+            propose(type(client)(), request_id, data, key, *rest)
+        return AdminError(Code.TIMEOUT_UNKNOWN, "no answer", retryable=applied is not None)
+
+    consensus.propose = lossy
+    return lambda: node.propose(sent[0], key=sent[1])
+
+
+@pytest.mark.parametrize("applied", [True, False])
+def test_calls_of_a_batch_with_an_unknown_outcome_run_once(start, applied):
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    send_late = lose_the_answer(node, applied=applied)
+    paddings = [0, 40_000, 40_000, 0]
+    results = together(node, *(ledger.add.aio(1, padding) for padding in paddings))
+    assert sorted(total for total, _ in results) == [1, 2, 3, 4]
+    assert [len(text) for _, text in results] == paddings
+    if applied:
+        send_late()
+    else:
+        with pytest.raises(AdminError, match="used for another command"):
+            send_late()
+    assert ledger.total == 4
+
+
+@pytest.mark.parametrize("arrives", ["before", "after"])
+def test_the_key_in_an_error_repeats_one_call_of_a_batch(start, arrives):
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    send_late = lose_the_answer(node, applied=None)
+    errors = together(node, ledger.add.aio(1), ledger.add.aio(10))
+    assert [error.outcome for error in errors] == ["unknown", "unknown"]
+    key = errors[1].details["idempotency_key"]
+    if arrives == "before":
+        send_late()
+    expected = [11 if arrives == "before" else 10, ""]
+    with raftd.ObjectClient(cluster.socket(1)) as client:
+        remote = client.connect(Ledger()).add.options(idempotency_key=key)
+        assert remote(10) == asyncio.run(remote.aio(10)) == expected
+    assert ledger.add.options(idempotency_key=key)(10) == expected
+    with pytest.raises(AdminError, match="used for another command"):
+        ledger.add.options(idempotency_key=key)(20)
+    if arrives == "after":
+        with pytest.raises(AdminError, match="used for another command"):
+            send_late()
+    assert ledger.total == expected[0]
+
+
+def test_calls_go_alone_while_a_member_lacks_batches(start, monkeypatch):
+    features = ObjectMachine.features
+    monkeypatch.setattr(ObjectMachine, "features", lambda self: features(self) - {BATCH_FEATURE})
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    before = commands(node)
+    assert together(node, ledger.echo.aio(1), ledger.echo.aio(2)) == [1, 2]
+    assert commands(node) == before + 2
+
+
+@pytest.mark.parametrize("calls", [b"1", b'["add",1,{}]', b'["add",1,{},[1]],["add",1,{},[1],1]'])
+def test_a_malformed_batch_changes_nothing(start, calls):
+    cluster = start(Ledger)
+    with pytest.raises(AdminError, match="each part of a batch"):
+        cluster.node(1).propose(EMPTY_BATCH.replace(b"[]", b"[%b]" % calls, 1))
+    assert (cluster[1].total, cluster.running) == (0, [1])
+
+
+def test_concurrent_calls_run_once_through_changes_of_leader(start):
+    cluster = start(raftd.ReplicatedCounter, 3)
+    counter, totals, stop = cluster[1], [], []
+
+    async def count():
+        while not stop:
+            totals.append(await counter.add.aio())
+            await asyncio.sleep(0.02)
+
+    async def run():
+        await asyncio.gather(*(count() for _ in range(10)))
+
+    running = cluster.node(1)._node._access.submit(run())
+    for _ in range(2):
+        cluster.partition(cluster.leader())
+        cluster.wait_for(lambda: len({cluster.node(id).leader for id in (1, 2, 3)} - {0}) > 1)
+        cluster.heal()
+        enough = len(totals) + 30
+        cluster.wait_for(lambda enough=enough: len(totals) > enough)
+    stop.append(True)
+    running.result()
+    cluster.sync()
+    assert sorted(totals) == list(range(1, cluster[3].value + 1))
