@@ -4,15 +4,17 @@ It answers each line of standard input, a verb and its arguments in JSON, with a
 """
 
 import asyncio
+import itertools
 import json
 import random
 import sys
+from functools import partial
 from pathlib import Path
 
 from tests.bench.clients import measure
 
-VALUE = "x" * 100
-_FILL_BATCH = 1000
+_FILL_BATCH = 500
+_FILL_IN_FLIGHT = 16
 
 
 class Raftd:
@@ -33,15 +35,18 @@ class Raftd:
 class PySyncObj:
     """With the defaults, a journal and a dump file; it does not wait for the disk."""
 
+    settings = ()
+
     async def start(self, number, folder, addresses):
         from pysyncobj import SyncObj, SyncObjConf
         from pysyncobj.batteries import ReplDict
 
         folder.mkdir()
-        files = SyncObjConf(journalFile=f"{folder}/journal", fullDumpFile=f"{folder}/dump")
+        files = {"journalFile": f"{folder}/journal", "fullDumpFile": f"{folder}/dump"}
+        conf = SyncObjConf(**files, **dict(self.settings))
         others = [address for at, address in enumerate(addresses) if at != number]
         self._shared = ReplDict()
-        self._node = SyncObj(addresses[number], others, files, consumers=[self._shared])
+        self._node = SyncObj(addresses[number], others, conf, consumers=[self._shared])
 
     def leads(self):
         return self._node._isLeader()
@@ -53,25 +58,48 @@ class PySyncObj:
         await self._call(self._shared.update, items)
 
     async def _call(self, method, *arguments):
+        """Repeat the call after a change of leader, as raftd does by itself."""
         loop = asyncio.get_running_loop()
-        done = loop.create_future()
-        method(
-            *arguments, callback=lambda _, code: loop.call_soon_threadsafe(done.set_result, code)
-        )
-        if code := await done:
-            raise RuntimeError(f"PySyncObj failed a call with code {code}")
+        for _ in range(100):
+            done = loop.create_future()
+            method(*arguments, callback=partial(_wake, loop, done))
+            if not (code := await done):
+                return
+            await asyncio.sleep(0.1)
+        raise RuntimeError(f"PySyncObj failed a call with code {code}")
+
+
+def _wake(loop, done, result, code):
+    loop.call_soon_threadsafe(done.set_result, code)
+
+
+class TunedPySyncObj(PySyncObj):
+    """By default it sends entries ten times a second, which limits its rate, not its CPU."""
+
+    settings = (("autoTickPeriod", 0.001), ("appendEntriesPeriod", 0.002))
+
+
+SYSTEMS = {"raftd": Raftd, "PySyncObj": PySyncObj, "PySyncObj, tuned": TunedPySyncObj}
+
+_numbers = itertools.count(10**9)
 
 
 async def fill(member, items):
-    for start in range(0, items, _FILL_BATCH):
-        numbers = range(start, min(start + _FILL_BATCH, items))
-        # Each a string of its own: pickle would store one that is shared only once.
-        await member.update({f"k{number}": f"{number:0100}" for number in numbers})
+    starts = iter(range(0, items, _FILL_BATCH))
+
+    async def write():
+        for start in starts:
+            numbers = range(start, min(start + _FILL_BATCH, items))
+            # Each a string of its own: pickle would store one that is shared only once.
+            await member.update({f"k{number}": f"{number:0100}" for number in numbers})
+
+    await asyncio.gather(*(write() for _ in range(_FILL_IN_FLIGHT)))
 
 
 async def run(member, items, clients, seconds, pids):
     def step():
-        return member.set(f"k{random.randrange(items)}", VALUE)
+        # A new value each time: raftd does not write one that is unchanged.
+        return member.set(f"k{random.randrange(items)}", f"{next(_numbers):0100}")
 
     return await measure([step] * clients, seconds, pids=pids)
 
@@ -81,7 +109,7 @@ async def leads(member):
 
 
 async def main(system, number, folder, *addresses):
-    member = {"raftd": Raftd, "pysyncobj": PySyncObj}[system]()
+    member = SYSTEMS[system]()
     await member.start(int(number), Path(folder, number), addresses)
     while line := await asyncio.to_thread(sys.stdin.readline):
         verb, arguments = json.loads(line)
