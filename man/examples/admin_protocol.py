@@ -13,7 +13,7 @@ from raftwire.proto.admin_pb2 import Request, Response
 
 
 class Refused(Exception):
-    """The node refused; says what became of the write."""
+    """The node refused a request. The arguments are its code, message and outcome."""
 
 
 class Client:
@@ -50,10 +50,10 @@ class Client:
         while not self.early.get(request_id):
             head = self.stream.read(4)
             if len(head) < 4:
-                raise ConnectionError("closed: what was not answered is unknown")
+                raise ConnectionError("closed: the outcome of unanswered requests is unknown")
             (size,) = struct.unpack(">I", head)
             response = Response.FromString(self.stream.read(size))
-            # Id 0 speaks of the connection, which is closed after it.
+            # Id 0 is an error of the whole connection, which the node then closes.
             owner = response.id or request_id
             self.early.setdefault(owner, []).append(response)
         return self.early[request_id].pop(0)

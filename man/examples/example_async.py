@@ -24,7 +24,7 @@ async def follow(client: AsyncClient, wanted: set[bytes]) -> int:
 
 
 async def propose(client: AsyncClient, data: bytes) -> bool:
-    """Propose with a key; say whether it is applied."""
+    """Propose with an idempotency key; return whether it was applied."""
     try:
         await client.propose(data, key=new_key())
     except AdminError as error:

@@ -1,4 +1,4 @@
-"""Orders in a key-value cluster: each is counted once, whatever fails on the way.
+"""Count an order exactly once, even if nodes or connections fail.
 
 python example_blocking.py /run/raftd/1.sock /run/raftd/2.sock /run/raftd/3.sock
 """
@@ -21,8 +21,8 @@ def add(client: Client, counter: str, amount: int) -> int:
             str(after),
             expect_absent=found is None,
             expect_revision=found.mod_revision if found else None,
-            # With a key it is sent again, through any socket, until it is
-            # answered, and is applied once all the same.
+            # With an idempotency key, the client retries through any node
+            # until it gets an answer, and the write is applied once.
             idempotency_key=uuid.uuid4().hex,
         )
         if done.succeeded:
@@ -36,7 +36,7 @@ def main(*sockets: str) -> None:
             print("orders:", add(client, "orders", 1))
         except AdminError as error:
             if error.outcome is Outcome.UNKNOWN:
-                # Ten seconds of trying have not told. It may be counted.
+                # No answer within ten seconds. The order may have been counted.
                 print("the outcome is unknown:", error, file=sys.stderr)
             else:
                 # Certain: it is not counted, and never will be.

@@ -75,7 +75,7 @@ class Machines:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.variables: dict[str, str] = {}
-        self.ports = [free_port() for _ in range(10)]
+        self.ports = [free_port() for _ in range(15)]
         for folder in ("bin", "etc/raftd", "var/lib/raftd", "run", "home"):
             (root / folder).mkdir(parents=True)
         # The variables and the command of the unit file.
@@ -98,6 +98,12 @@ class Machines:
         text = re.sub(
             r"10\.0\.0\.(\d):7001", lambda m: f"127.0.0.1:{self.ports[int(m[1]) - 1]}", text
         )
+        text = re.sub(
+            r"10\.0\.0\.(\d):2379",
+            lambda m: f"127.0.0.1:{self.ports[int(m[1]) + 9]}",
+            text.replace("10.0.0.$N:", f"10.0.0.{machine}:"),
+        )
+        text = re.sub(r"--host \S+", "--host 127.0.0.1", text)
         text = text.replace("127.0.0.1:7080", f"127.0.0.1:{self.ports[machine + 4]}")
         text = re.sub(r"\bN=\d", f"N={machine}", text, flags=re.MULTILINE)
         text = re.sub(r"(?<=[\s\"'=:])/(etc|var/lib)\b", rf"{self.root}/\1", text)
@@ -158,7 +164,7 @@ def machines(short_dir: Path) -> Iterator[Machines]:
 
 
 def start_cluster(machines: Machines) -> str:
-    certificates, start, look = section("Starting a cluster")
+    certificates, start, look, _ = section("Starting a cluster")
     machines.run(certificates, 1)
     for number in (1, 2, 3):
         machines.run(start, number)
@@ -170,6 +176,8 @@ def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
     assert "HEALTHY, tolerates 1 failure" in seen
     assert "TLS raftd://blue/2" in seen
     assert "applied index=" in seen
+    from_elsewhere = "unset RAFTCTL_SOCKET\n" + section("Starting a cluster")[-1]
+    assert machines.run(from_elsewhere, 1) == "on one host at a time\n"
 
     assert "<title>" in machines.page(1, "/")
     assert "raftd_has_leader" in machines.page(1, "/metrics")

@@ -1,4 +1,4 @@
-"""Starts of real nodes on damaged, lost or foreign data: items 12 to 19 of the catalogue.
+"""Starts of real nodes on damaged, lost or foreign data.
 
 Data that cannot be trusted is refused, with an exit status and a reason, before the node listens or
 votes. `test_rocks` tries the store alone in more ways; tests/RELIABILITY.md has the table.

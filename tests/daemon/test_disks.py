@@ -1,8 +1,8 @@
-"""Real nodes on full, failing and slow disks: items 20 to 24 of the catalogue.
+"""Real nodes on full, failing and slow disks.
 
 A full disk is a small tmpfs below one node's data, where mounting is allowed. strace makes system
-calls fail or take long, and marks them, so a test counts only the calls that were changed. Items 12
-to 19 are in `test_damaged_data`; tests/RELIABILITY.md has the table.
+calls fail or take long, and marks them, so a test counts only the calls that were changed. Damaged
+data is in `test_damaged_data`; tests/RELIABILITY.md has the table.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -112,6 +113,10 @@ def test_the_guide(shell, whole):
     """The whole guide renews while one member is slow, and goes on to its end."""
     shell.follow("A cluster with TLS")
     assert "ok revision=" in shell.follow("Clients")
+    shutil.copy(ROOT / "man" / "examples" / "lock_remote.py", shell.folder)
+    printed = shell.follow("A lock from another host")
+    assert "ok revision=" in printed
+    assert "written with fencing token" in printed
     before = [shell.status(n) for n in (1, 2, 3)]
     follower = next(each for each in before if each.role != "leader")
     with (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import inspect
 import pkgutil
@@ -129,13 +130,18 @@ def links(document: Path) -> Iterator[str]:
                 yield target
 
 
+@functools.cache
+def anchors_of(document: Path) -> list[str]:
+    return anchors(parse(document.read_text()))
+
+
 @pytest.mark.parametrize("document", DOCUMENTS, ids=label)
 def test_links_resolve(document):
     broken = []
     for link in set(links(document)):
         name, _, anchor = link.partition("#")
         target = document.parent / name if name else document
-        if not target.exists() or (anchor and anchor not in anchors(parse(target.read_text()))):
+        if not target.exists() or (anchor and anchor not in anchors_of(target.resolve())):
             broken.append(link)
     assert broken == []
 

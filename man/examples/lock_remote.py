@@ -1,0 +1,11 @@
+"""Take a lock from another host: python lock_remote.py https://HOST:2379 ..."""
+
+import sys
+
+from raftwire import Client
+
+FILES = {"cacert": "tls/ca.crt", "cert": "tls/client-orders.crt", "key": "tls/client-orders.key"}
+
+with Client(*sys.argv[1:], **FILES) as client, client.lock("orders/nightly") as lock:
+    client.kv.put("orders/report", "written", fence=lock)
+    print("written with fencing token", lock.token)
