@@ -88,7 +88,8 @@ def _start(
 ) -> dict[str, System]:
     """Start the clusters that these rows share, and write their keys."""
     _say("starting the nodes")
-    kind, compiled = rows[0].cluster, any(row.client == "c" for row in rows)
+    kind = rows[0].cluster
+    compiled = kind != "tls"  # The load generators do not speak TLS.
     tls = certificates.make(folder / "certificates") if kind == "tls" else None
     ours = stack.enter_context(Cluster(folder / "raftd", certificates=tls))
     systems = {"raftd": System(ours, Load() if compiled else None, "raftwire")}
@@ -96,10 +97,11 @@ def _start(
         theirs = stack.enter_context(etcd.Etcd(folder / "etcd", tls))
         systems["etcd"] = System(theirs, etcd.generator() if compiled else None, "aetcd")
     for name, system in systems.items():
+        if kind == "large":
+            _say(f"{name}: writing the keys")
+            system.fill(math.ceil(MANY_KEYS * arguments.scale))
         _say(f"{name}: the first puts")
         system.grow(arguments.grown, math.ceil(KEYS * arguments.scale))
-        if kind == "large":
-            system.fill(math.ceil(MANY_KEYS * arguments.scale))
     return systems
 
 
@@ -124,7 +126,9 @@ def _table(arguments: argparse.Namespace, folder: Path, results: dict[str, Any])
                 measured[row.name] = found
                 _print(report.line(report.cells(row, found), arguments.markdown))
         shutil.rmtree(folder / kind)
-        _print(report.line(report.memory(measured, kind), arguments.markdown))
+        for anonymous in (False, True):
+            cells = report.memory(measured, kind, anonymous=anonymous)
+            _print(report.line(cells, arguments.markdown))
     if not measured:
         raise BenchError("nothing could be measured")
     others = [one["raftd"]["others_cores"] for one in measured.values()]
@@ -139,8 +143,9 @@ def _scenario(name: str, arguments: argparse.Namespace, folder: Path) -> dict[st
     if name == "objects":
         return objects.compare(folder, arguments.scale, arguments.rounds, arguments.seconds, _say)
     if name == "failover":
-        return faults.failover(folder, 5 if arguments.quick else 15, _say)
-    return faults.overload(folder, 10, _say, KEYS if arguments.quick else GROWN)
+        kills = math.ceil((5 if arguments.quick else 15) * arguments.scale)
+        return faults.failover(folder, kills, _say)
+    return faults.overload(folder, 5 * arguments.seconds, _say, arguments.grown)
 
 
 def _run(arguments: argparse.Namespace, folder: Path) -> dict[str, Any]:

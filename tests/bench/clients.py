@@ -74,6 +74,7 @@ def main():
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")
     parser.add_argument("--keys", type=int, default=10_000, help="keys, watchers or leases")
     parser.add_argument("--scattered", type=int, default=0, help="1: keys in random order")
+    parser.add_argument("--random", help="ignored: the values are always random")
     parser.add_argument("--total", type=float, default=math.inf, help="requests")
     parser.add_argument("--seconds", type=float, default=math.inf)
     parser.add_argument("--tls", type=Path, metavar="FOLDER", help="with these certificates")

@@ -17,7 +17,13 @@ from tests.bench.rows import GROWN, KEYS, Say
 CLIENTS: Final = 256
 
 _DEPTH: Final = 256
-"""Requests that a client may have under way in overload: never what limits it."""
+"""Requests that a client may have in flight during overload; enough never to limit the load."""
+
+_FAILOVER_AIM: Final = 2
+"""Election timeouts."""
+
+_RECOVERED: Final = 0.8
+"""The part of the earlier rate that counts as recovered."""
 
 
 def failover(folder: Path, count: int, say: Say) -> dict[str, Any]:
@@ -51,7 +57,12 @@ def failover(folder: Path, count: int, say: Say) -> dict[str, Any]:
         "leaders killed": count,
         "election timeouts until the next put, median": round(statistics.median(took), 2),
         "the longest": round(max(took), 2),
+        f"aim ({_FAILOVER_AIM} election timeouts)": _met(max(took) <= _FAILOVER_AIM),
     }
+
+
+def _met(is_met: bool) -> str:
+    return "met" if is_met else "not met"
 
 
 def overload(folder: Path, seconds: float, say: Say, grown: int = GROWN) -> dict[str, Any]:
@@ -60,7 +71,7 @@ def overload(folder: Path, seconds: float, say: Say, grown: int = GROWN) -> dict
     Args:
         folder: For the data.
         seconds: Of the overload, and of the measurement before it and after it.
-        say: Told how far it is.
+        say: Reports progress.
         grown: Puts before anything counts.
     """
     load = Load()
@@ -81,11 +92,17 @@ def overload(folder: Path, seconds: float, say: Say, grown: int = GROWN) -> dict
         f"{what} before, during, after": [round(one[key]) for one in (before, during, after)]
         for what, key in (("puts/s", "rate"), ("p50 ms", "p50_ms"), ("p99 ms", "p99_ms"))
     }
+    answered = not (during["unanswered"] or during["lost_connections"])
+    refused_only = during["errors"].keys() <= {"OVERLOADED"}
+    recovered = not after["failed"] and after["rate"] >= _RECOVERED * before["rate"]
     return found | {
         "refused during, after": [during["failed"], after["failed"]],
         "p99 ms of a refusal": round(during["refused_p99_ms"]),
         "memory of a node before, highest, MB": [round(memory), round(highest)],
         "elections": elections,
+        f"aim (only refusals, no election, {_RECOVERED:.0%} of the rate afterwards)": _met(
+            answered and refused_only and recovered and not elections
+        ),
     }
 
 

@@ -1,20 +1,26 @@
-/* A client of the admin sockets that is never the bottleneck: many connections, one thread.
+/* A client of raftd that is never the bottleneck: many connections, one thread.
  *
  * Speaks the admin protocol by hand: a 4-byte big-endian length, then a protobuf Request. It writes
  * `propose` with a put of the kv state machine, or a linearizable `query` with a get, and reads of
- * an answer only its id and its error. Prints one JSON object.
+ * an answer only its id, its error and its length: the answer to a get must be longer than --size.
+ * Prints one JSON object.
  *
  *   load [--op put|get] [--clients N] [--depth N] [--size BYTES] [--keys N] [--offset N]
  *        [--random 1] (--total N | --seconds S) [--rate PER_SECOND] SOCKET...
  *
- * Closed loop: each connection keeps `depth` requests under way (1: as etcd's benchmark does).
+ * A SOCKET is the path of an admin socket, or IPV4:PORT of a client port without TLS. With
+ * --random the values cannot be compressed.
+ *
+ * Closed loop: each connection keeps `depth` requests in flight (1: as etcd's benchmark does).
  * Open loop (--rate): requests are sent when they are due, whether or not earlier ones have been
  * answered; one that finds every slot taken is counted as `skipped`. Connections are spread over
  * the sockets in turn, so every node serves its share.
  */
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -29,10 +35,11 @@
 #include <unistd.h>
 
 enum { SOCKETS_MAX = 16, CODES_MAX = 32, CODE_BYTES = 40, EVENTS = 256 };
+enum { VALUE_STARTS = 1000003 }; /* Values start at so many places of one buffer; a prime. */
 
 typedef struct {
   int fd, target;
-  bool armed;                 /* Waits for room to write. */
+  bool armed;                 /* Waits until it is writable. */
   uint8_t *out;               /* Requests not sent yet: out[out_at, out_end). */
   size_t out_at, out_end, out_cap;
   uint8_t *in;
@@ -145,13 +152,21 @@ static uint8_t *put_request(uint8_t *p, uint64_t id, long number) {
   p += key_size;
   if (put) {
     p = put_head(p, 2, size);
-    memcpy(p, value, size);
+    memcpy(p, value + (size_t)sequence * size % VALUE_STARTS, size);
     p += size;
   }
   return p;
 }
 
-/* Return the id of a Response; note its error, if it has one. */
+static void count_error(const char *code) {
+  int i = 0;
+  while (i < code_count && strcmp(codes[i].code, code)) i++;
+  if (i == CODES_MAX) return;
+  if (i == code_count) snprintf(codes[code_count++].code, CODE_BYTES, "%s", code);
+  codes[i].count++;
+}
+
+/* Return the id of a Response; count its error, if it has one. */
 static uint64_t read_response(const uint8_t *p, const uint8_t *end, bool *is_error) {
   uint64_t id = 0;
   *is_error = false;
@@ -179,10 +194,7 @@ static uint64_t read_response(const uint8_t *p, const uint8_t *end, bool *is_err
             if (inner >> 3 == 1) snprintf(code, sizeof code, "%.*s", (int)length, (const char *)q);
             q += length;
           }
-          int i = 0;
-          while (i < code_count && strcmp(codes[i].code, code)) i++;
-          if (i == code_count && i < CODES_MAX) memcpy(codes[code_count++].code, code, CODE_BYTES);
-          if (i < CODES_MAX) codes[i].count++;
+          count_error(code);
         }
         p = next;
         break;
@@ -195,16 +207,31 @@ static uint64_t read_response(const uint8_t *p, const uint8_t *end, bool *is_err
 
 /* ---- connections ---------------------------------------------------------------------------- */
 
-static bool open_connection(Connection *c) {
-  struct sockaddr_un address = {.sun_family = AF_UNIX};
-  snprintf(address.sun_path, sizeof address.sun_path, "%s", sockets[c->target]);
-  c->fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  if (c->fd < 0) die("socket");
-  if (connect(c->fd, (struct sockaddr *)&address, sizeof address)) {
-    close(c->fd);
-    c->fd = -1;
-    return false;
+/* Return a connected socket, or -1. */
+static int connect_to(const char *target) {
+  struct sockaddr_in port = {.sin_family = AF_INET};
+  struct sockaddr_un path = {.sun_family = AF_UNIX};
+  char host[16];
+  unsigned short number;
+  bool tcp = sscanf(target, "%15[0-9.]:%hu", host, &number) == 2;
+  int fd = socket(tcp ? AF_INET : AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
+  if (fd < 0) die("socket");
+  if (tcp) {
+    port.sin_addr.s_addr = inet_addr(host);
+    port.sin_port = htons(number);
+    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    if (!connect(fd, (struct sockaddr *)&port, sizeof port)) return fd;
+  } else {
+    snprintf(path.sun_path, sizeof path.sun_path, "%s", target);
+    if (!connect(fd, (struct sockaddr *)&path, sizeof path)) return fd;
   }
+  close(fd);
+  return -1;
+}
+
+static bool open_connection(Connection *c) {
+  c->fd = connect_to(sockets[c->target]);
+  if (c->fd < 0) return false;
   fcntl(c->fd, F_SETFL, O_NONBLOCK);
   struct epoll_event event = {.events = EPOLLIN, .data.ptr = c};
   if (epoll_ctl(epoll_fd, EPOLL_CTL_ADD, c->fd, &event)) die("epoll_ctl");
@@ -289,6 +316,10 @@ static void receive(Connection *c) {
       uint64_t id = read_response(p + 4, p + 4 + length, &is_error);
       at += 4 + length;
       if (id == 0 || id > (uint64_t)depth || !c->sent_at[id - 1]) continue;
+      if (!put && !is_error && length <= size) {
+        is_error = true;
+        count_error("NO_VALUE");
+      }
       double ms = (double)(now_ns() - c->sent_at[id - 1]) / 1e6;
       sample(is_error ? &bad : &good, ms);
       answered++;
@@ -409,9 +440,9 @@ int main(int argc, char **argv) {
     fprintf(stderr, "load: a socket, and --total or --seconds, are needed\n");
     return 2;
   }
-  value = grown(NULL, size + 1);
-  memset(value, 'x', size);
-  for (size_t i = 0; random_value && i < size; i++) value[i] = (uint8_t)(rand() >> 8);
+  value = grown(NULL, size + VALUE_STARTS);
+  for (size_t i = 0; i < size + VALUE_STARTS; i++)
+    value[i] = random_value ? (uint8_t)(rand() >> 8) : 'x';
   epoll_fd = epoll_create1(EPOLL_CLOEXEC);
   connections = calloc((size_t)clients, sizeof *connections);
   for (int i = 0; i < clients; i++) {

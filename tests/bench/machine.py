@@ -119,6 +119,11 @@ def rss_mb(pid: int) -> float:
     return _memory_mb(pid, "VmRSS:")
 
 
+def anonymous_mb(pid: int) -> float:
+    """Return the part of `rss_mb` that is not mapped from files, such as code or a database."""
+    return _memory_mb(pid, "RssAnon:")
+
+
 def peak_rss_mb(pid: int) -> float:
     """Return the most that a process has had resident since it started; as `rss_mb`."""
     return _memory_mb(pid, "VmHWM:")

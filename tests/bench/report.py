@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import math
 import os
 import platform
 from collections.abc import Sequence
@@ -23,7 +24,7 @@ _COLUMNS: Final = {
     "p50, p99 ms": 11,
     "etcd/s": 7,
     "p50, p99 ms ": 11,
-    "of etcd's rate": 16,
+    "of etcd's rate": 17,
     "aim": 14,
     "of etcd's p99": 15,
 }
@@ -87,24 +88,29 @@ def cells(row: Row, found: dict[str, Any]) -> list[str]:
     if "rate_ratio" not in found:
         return [*out, "", "", ""]
     rate, tail = found["rate_ratio"], found["p99_ms_ratio"]
-    judged = f"{row.aim:g} x: {_met(rate[1] >= row.aim)}" if row.aim else ""
-    p99 = f"{tail[1]:.2f} x"
-    return [*out, _ratio(rate), judged, p99 if row.size == LARGE else f"{p99}: {_met(tail[1] < 1)}"]
+    judged = f"{row.aim:g} x: {_met(rate[1] >= row.aim)}"
+    return [*out, _ratio(rate), judged, f"{tail[1]:.2f} x: {_met(tail[1] < 1)}"]
 
 
-def memory(rows: dict[str, Any], cluster: str = "plain") -> list[str]:
-    """Return the cells for the most memory that a node had after rows with small values."""
+def memory(rows: dict[str, Any], cluster: str = "plain", *, anonymous: bool = False) -> list[str]:
+    """Return the cells for the most memory that a node had after rows with small values.
+
+    The aim is about the resident size. That includes the pages of etcd's database file, which are
+    mapped, but not those of raftd's, which are read. So the anonymous part is shown too.
+    """
+    key = "anonymous_mb" if anonymous else "memory_mb"
+    title = "without mapped files, MB" if anonymous else _MEMORY_TITLES[cluster]
     names = [row.name for row in ROWS if row.size < LARGE and row.cluster == cluster]
     small = [rows[name] for name in names if name in rows]
     ours, theirs = (
-        max((found[system]["memory_mb"] for found in small if system in found), default=0)
+        max((found[system][key] for found in small if system in found), default=0)
         for system in ("raftd", "etcd")
     )
-    out = [_MEMORY_TITLES[cluster], f"{ours:.0f}", "", f"{theirs:.0f}" if theirs else "", ""]
+    out = [title, f"{ours:.0f}", "", f"{theirs:.0f}" if theirs else "", ""]
     if not (ours and theirs):
         return [*out, "", "", ""]
     aim = f"{MEMORY_AIM:g} x: {_met(ours / theirs <= MEMORY_AIM)}"
-    return [*out, f"{ours / theirs:.2f} x", aim, ""]
+    return [*out, f"{ours / theirs:.2f} x", "" if anonymous else aim, ""]
 
 
 def summary(rows: dict[str, Any]) -> str:
@@ -131,8 +137,9 @@ def _met(is_met: bool) -> str:
 
 
 def _ratio(three: Sequence[float]) -> str:
-    low, middle, high = (f"{value:.1f}" for value in three)
-    return f"{middle} x ({low}-{high})"
+    """Round the median down, so that one just below an aim does not seem to reach it."""
+    low, middle, high = three
+    return f"{math.floor(round(middle * 100, 6)) / 100:.2f} x ({low:.1f}-{high:.1f})"
 
 
 def against(results: dict[str, Any], earlier: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from tests.bench.cluster import Cluster
 from tests.bench.etcd import Etcd
 from tests.bench.load import Load, python_load
-from tests.bench.machine import BenchError, busy_seconds, cpu_seconds, rss_mb
+from tests.bench.machine import BenchError, anonymous_mb, busy_seconds, cpu_seconds, rss_mb
 from tests.bench.workloads import FILL_BATCH
 
 KEYS: Final = 10_000
@@ -42,11 +42,13 @@ class Row:
         name: On the command line.
         title: In the table.
         op, at_once, size: The workload, its clients, and the bytes of a value.
-        aim: How many times etcd's rate raftd should reach; 0: none.
-        client: ``c``: the load generators in C and Go. ``socket``, ``tcp``: raftwire on the admin
-            socket or the client port, and aetcd on etcd. ``aetcd``, ``http``, ``etcd3gw``: that
-            driver on both systems.
-        node: Which nodes the clients are connected to: ``all``, ``leader`` or ``follower``.
+        aim: How many times etcd's rate raftd should reach.
+        client: ``c``, ``c-tcp``: the load generator in C on the admin socket or the client port,
+            and the one in Go on etcd. ``socket``, ``tcp``: raftwire on the admin socket or the
+            client port, and aetcd on etcd. ``aetcd``, ``http``, ``etcd3gw``: that driver on both.
+        node: Which nodes the clients are connected to: ``all`` (the first client to the leader),
+            ``leader`` or ``follower``. Over TCP raftwire finds the leader by itself for all but
+            watches, so only ``leader`` gives etcd's clients the same advantage.
         keys: Keys, watchers or leases.
         connections: Of raftwire and aetcd.
         cluster: Which cluster it runs on: ``plain``, ``tls``, or ``large`` for many keys.
@@ -56,7 +58,7 @@ class Row:
     title: str
     op: str
     at_once: int
-    aim: float = 0
+    aim: float = 1
     client: str = "c"
     node: str = "all"
     size: int = 256
@@ -74,14 +76,14 @@ class Row:
 _LARGE: Final = {"keys": MANY_KEYS, "cluster": "large"}
 
 ROWS: Final = (
-    Row("tcp-put", "Python: 256 puts", "put", 256, 2, "tcp", "leader"),
-    Row("tcp-get", "Python: 256 gets", "get", 256, 4, "tcp", "leader"),
+    Row("tcp-put", "Python: 256 puts", "put", 256, 3, "tcp", "leader"),
+    Row("tcp-get", "Python: 256 gets", "get", 256, 1, "tcp", "leader"),
     Row("tcp-put-1", "Python: 1 put", "put", 1, 1, "tcp", "leader"),
     Row("cas", "64 compare-and-swaps", "cas", 64, 1, "tcp", "leader"),
-    Row("lock-1", "lock, 1 waiter", "lock", 2, 1, "tcp", connections=2),
-    Row("lock-100", "lock, 100 waiters", "lock", 101, 1, "tcp", connections=12),
+    Row("lock-1", "lock, 1 waiter", "lock", 2, 1, "tcp", "leader", connections=2),
+    Row("lock-100", "lock, 100 waiters", "lock", 101, 1, "tcp", "leader", connections=12),
     Row("watch", "put to 1,000 watchers", "watch", 1, 1, "tcp", keys=1000, connections=12),
-    Row("keepalive", "renewals of 10,000 leases", "keepalive", 256, 1, "tcp", connections=3),
+    Row("keepalive", "renewals of 10,000 leases", "keepalive", 256, 1, "tcp", "leader"),
     Row(
         "asyncio-put",
         "socket, asyncio: 256 puts",
@@ -93,9 +95,9 @@ ROWS: Final = (
         loop="asyncio",
     ),
     Row("uvloop-put", "socket: 256 puts", "put", 256, 3, "socket", "leader"),
-    Row("uvloop-get", "socket: 256 gets", "get", 256, 4, "socket", "leader"),
-    Row("grpc-put", "aetcd on both: 256 puts", "put", 256, 0, "aetcd", "leader"),
-    Row("grpc-get", "aetcd on both: 256 gets", "get", 256, 0, "aetcd", "leader"),
+    Row("uvloop-get", "socket: 256 gets", "get", 256, 1, "socket", "leader"),
+    Row("grpc-put", "aetcd on both: 256 puts", "put", 256, 1, "aetcd", "leader"),
+    Row("grpc-get", "aetcd on both: 256 gets", "get", 256, 1, "aetcd", "leader"),
     Row("etcd3gw-put", "etcd3gw: 256 puts", "put", 256, client="etcd3gw"),
     Row("etcd3gw-get", "etcd3gw: 256 gets", "get", 256, client="etcd3gw"),
     Row("http-put", "JSON: 64 puts", "put", 64, 1.2, "http"),
@@ -104,11 +106,12 @@ ROWS: Final = (
     Row("put-1-follower", "1 put, at a follower", "put", 1, 1, node="follower"),
     Row("put-64", "64 puts", "put", 64, 1.7),
     Row("put-256", "256 puts", "put", 256, 1.7),
+    Row("put-256-tcp", "256 puts, TCP on both", "put", 256, 1.7, "c-tcp"),
     Row("get-1", "1 get, at a follower", "get", 1, 1, node="follower"),
     Row("get-64", "64 gets", "get", 64, 1),
     Row("put-1mb", "8 puts of 1 MB", "put", 8, size=LARGE, keys=100),
-    Row("tls-put", "TLS: 256 puts", "put", 256, 2, "tcp", "leader", cluster="tls"),
-    Row("tls-get", "TLS: 256 gets", "get", 256, 4, "tcp", "leader", cluster="tls"),
+    Row("tls-put", "TLS: 256 puts", "put", 256, 3, "tcp", "leader", cluster="tls"),
+    Row("tls-get", "TLS: 256 gets", "get", 256, 1, "tcp", "leader", cluster="tls"),
     Row("million-get", "1,000,000 keys: 256 gets", "get", 256, 1, "tcp", "leader", **_LARGE),
     Row("million-put", "1,000,000 keys: 256 puts", "put", 256, 1, "tcp", "leader", **_LARGE),
 )
@@ -130,24 +133,33 @@ class System:
 
     def grow(self, puts: int, keys: int = KEYS) -> None:
         """Write all keys, some of them many times."""
-        options = {"clients": 256, "keys": keys, "total": max(puts, keys)}
-        if self._load is not None and self._nodes.certificates is None:
-            self._load.run(self._nodes.addresses(), **options)
-        else:
-            self._python(self._driver).run(self._nodes.addresses(http=True), **options)
+        self._prepare(self._load, clients=256, keys=keys, total=max(puts, keys))
 
     def fill(self, keys: int) -> None:
         """Write many keys once, in transactions."""
-        total = math.ceil(keys / FILL_BATCH)
-        load = self._python(self._driver)
-        load.run(self._nodes.addresses(http=True), op="fill", clients=8, keys=keys, total=total)
+        # Only the generator in Go makes transactions. raftwire is fast enough for them.
+        load = self._load if isinstance(self._nodes, Etcd) else None
+        self._prepare(load, op="fill", clients=16, keys=keys, total=math.ceil(keys / FILL_BATCH))
+
+    def _prepare(self, load: Load | None, **options: object) -> None:
+        """Write through the leader; with the Python client if `load` is None."""
+        leader = self._addresses(self._nodes.leader(), "leader", http=True)
+        found = (load or self._python(self._driver)).run(leader, random=1, **options)
+        if found["failed"]:
+            raise BenchError(f"writes failed before the measurement: {found}")
+
+    def _addresses(self, leader: int, which: str, *, http: bool) -> list[str]:
+        """Return the addresses of ``all`` nodes, of the ``leader`` or of a ``follower``."""
+        addresses = self._nodes.addresses(http=http)
+        addresses = [*addresses[leader - 1 :], *addresses[: leader - 1]]
+        return {"all": addresses, "leader": addresses[:1], "follower": addresses[1:2]}[which]
 
     def _python(self, driver: str, *more: object) -> Load:
         tls = () if self._nodes.certificates is None else ("--tls", self._nodes.certificates)
         return python_load(driver, *tls, *more)
 
     def _generator(self, row: Row) -> Load | None:
-        if row.client == "c":
+        if row.client in ("c", "c-tcp"):
             return self._load
         return self._python(
             self._driver if row.client in ("socket", "tcp") else row.client,
@@ -168,14 +180,10 @@ class System:
         raise BenchError(f"{row.name}: the leader changed in three runs")
 
     def _run(self, generator: Load, row: Row, leader: int, seconds: float) -> Sample:
-        addresses = self._nodes.addresses(http=row.client not in ("c", "socket"))
-        if row.node != "all":
-            at = (leader if row.node == "follower" else leader - 1) % len(addresses)
-            addresses = [addresses[at]]
+        addresses = self._addresses(leader, row.node, http=row.client not in ("c", "socket"))
+        options = {"op": row.op, "clients": row.at_once, "size": row.size, "keys": row.keys}
         used, busy = self._cpu_seconds(), busy_seconds()
-        found = generator.run(
-            addresses, op=row.op, clients=row.at_once, size=row.size, seconds=seconds, keys=row.keys
-        )
+        found = generator.run(addresses, seconds=seconds, random=1, **options)
         used = found.get("nodes_seconds", self._cpu_seconds() - used)
         busy = found.get("busy_seconds", busy_seconds() - busy)
         if not found["ok"] or found["failed"]:
@@ -197,6 +205,7 @@ def _sample(found: dict[str, Any], used: float, busy: float, pids: list[int]) ->
         "nodes_us": used / found["ok"] * 1e6,
         "others_cores": max(0.0, busy - used - client) / found["seconds"],
         "memory_mb": statistics.mean(map(rss_mb, pids)),
+        "anonymous_mb": statistics.mean(map(anonymous_mb, pids)),
     }
 
 
@@ -210,7 +219,8 @@ def compare(
     """
     samples: dict[str, list[Sample]] = {name: [] for name in systems}
     for number in range(rounds):
-        for name, system in systems.items():
+        # The order alternates, because a run leaves background work that slows down the next.
+        for name, system in list(systems.items())[:: -1 if number % 2 else 1]:
             say(f"{row.title}: {name}, run {number + 1} of {rounds}")
             if one := system.measure(row, seconds):
                 samples[name].append(one)

@@ -36,7 +36,7 @@ def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
 def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
     load = Load() if driver == "c" else python_load(driver)
     for op in ("put", "get"):
-        addresses = nodes.addresses(http=driver != "c")
+        addresses = nodes.addresses(http=True)
         found = load.run(addresses, op=op, clients=5, total=60, size=300, keys=20)
         assert (found["ok"], found["failed"]) == (60, 0)
         assert 0 < found["p50_ms"] <= found["p99_ms"]
@@ -45,12 +45,15 @@ def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
 def test_a_wrong_answer_fails_the_run(nodes: Cluster) -> None:
     with pytest.raises(BenchError, match="not found"):
         python_load("raftwire").run(nodes.sockets, op="get", total=50, keys=10**7, scattered=1)
+    assert Load().run(nodes.sockets, op="get", total=5, offset=10**7)["errors"] == {"NO_VALUE": 5}
 
 
 @pytest.mark.long
 def test_a_trial_measures_every_row_and_scenario(tmp_path: Path) -> None:
     small = ["--scale", "0.002", "--rounds", "1", "--seconds", "0.2"]
-    command = [sys.executable, "-m", "tests.bench", *small, "--json", str(tmp_path / "results")]
+    everything = ["table", "lease-expiry", "objects", "failover", "overload"]
+    command = [sys.executable, "-m", "tests.bench", *everything, *small]
+    command += ["--json", str(tmp_path / "results")]
     subprocess.run(command, cwd=ROOT, check=True)
     results = json.loads((tmp_path / "results").read_text())
     assert list(results["rows"]) == [row.name for row in ROWS]

@@ -15,6 +15,7 @@ from functools import partial
 FILL_BATCH = 100
 """Puts in one transaction while a large store is filled; etcd allows 128."""
 
+_VALUES_BYTES = 1_000_000
 _LEASE_TTL = 600
 _AT_ONCE = 128
 _WATCHERS_STARTING = 25
@@ -33,6 +34,12 @@ def _keys(options):
     if options.scattered:
         return (key_of(random.randrange(options.keys)) for _ in itertools.count())
     return (key_of(number % options.keys) for number in itertools.count())
+
+
+def _values(options):
+    """Return values that cannot be compressed, also not those of neighbouring keys together."""
+    count = max(1, _VALUES_BYTES // options.size)
+    return itertools.cycle([random.randbytes(options.size) for _ in range(count)])
 
 
 def _steps(step, drivers, options):
@@ -58,8 +65,8 @@ async def for_each(action, items):
 
 @contextlib.asynccontextmanager
 async def put(drivers, options):
-    keys, value = _keys(options), b"x" * options.size
-    yield _steps(lambda driver: driver.put(next(keys), value), drivers, options)
+    keys, values = _keys(options), _values(options)
+    yield _steps(lambda driver: driver.put(next(keys), next(values)), drivers, options)
 
 
 @contextlib.asynccontextmanager
@@ -75,15 +82,13 @@ async def get(drivers, options):
 
 @contextlib.asynccontextmanager
 async def fill(drivers, options):
-    """Write ``FILL_BATCH`` keys in each step, with values that cannot be compressed."""
-    starts = itertools.count(0, FILL_BATCH)
+    """Write ``FILL_BATCH`` keys in each step."""
+    starts, values = itertools.count(0, FILL_BATCH), _values(options)
 
     def step(driver):
         start = next(starts)
         keys = [key_of(number % options.keys) for number in range(start, start + FILL_BATCH)]
-        return driver.put_all(
-            [(key, random.randbytes(options.size)) for key in dict.fromkeys(keys)]
-        )
+        return driver.put_all([(key, next(values)) for key in dict.fromkeys(keys)])
 
     yield _steps(step, drivers, options)
 
@@ -91,15 +96,15 @@ async def fill(drivers, options):
 @contextlib.asynccontextmanager
 async def cas(drivers, options):
     """Each client replaces a key of its own if its revision is the one that it wrote last."""
-    value = b"x" * options.size
+    values = _values(options)
 
     async def client(driver):
         key = _fresh(b"cas")
-        revision = await driver.revision_of_put(key, value)
+        revision = await driver.revision_of_put(key, next(values))
 
         async def step():
             nonlocal revision
-            revision = await driver.swap(key, value, revision)
+            revision = await driver.swap(key, next(values), revision)
             if not revision:
                 raise WrongAnswer("a compare-and-swap failed without a competitor")
 

@@ -1,14 +1,16 @@
 // The load of load.c, on etcd: the same operations, sizes and keys through etcd's own client.
 //
-// Clients share sixteen gRPC connections, each balanced over all endpoints, as in etcd's benchmark
-// tool. Built against Debian's golang-etcd-server-dev.
+// The workers share up to sixteen clients, each balanced over all endpoints. Connecting is not
+// measured. Built against Debian's golang-etcd-server-dev.
 package main
 
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
+	"math/rand"
 	"os"
 	"sort"
 	"strings"
@@ -20,7 +22,13 @@ import (
 	"go.etcd.io/etcd/clientv3"
 )
 
-const connections = 16
+const (
+	poolMax     = 16
+	valueStarts = 1000003 // Values start at so many places of one buffer, as in load.c.
+	fillBatch   = 100     // FILL_BATCH of workloads.py.
+)
+
+var errNoValue = errors.New("NO_VALUE")
 
 type result struct {
 	Seconds  float64        `json:"seconds"`
@@ -53,9 +61,72 @@ func percentile(sorted []float64, fraction float64) float64 {
 	return sorted[i]
 }
 
+func check(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "etcd_load:", err)
+		os.Exit(1)
+	}
+}
+
+// connect returns a client that has made one request for each endpoint.
+func connect(endpoints []string) *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second})
+	check(err)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	for range endpoints {
+		_, err = client.Get(ctx, "connect", clientv3.WithSerializable())
+		check(err)
+	}
+	return client
+}
+
+type workload struct {
+	op     string
+	keys   int64
+	size   int64
+	buffer string
+}
+
+func (w workload) key(number int64) string {
+	if w.keys > 0 {
+		number %= w.keys
+	}
+	return fmt.Sprintf("k%08d", number)
+}
+
+func (w workload) value(number int64) string {
+	start := number * w.size % valueStarts
+	return w.buffer[start : start+w.size]
+}
+
+func (w workload) request(client *clientv3.Client, number int64) error {
+	ctx := context.Background()
+	switch w.op {
+	case "put":
+		_, err := client.Put(ctx, w.key(number), w.value(number))
+		return err
+	case "get":
+		found, err := client.Get(ctx, w.key(number))
+		if err == nil && len(found.Kvs) == 0 {
+			return errNoValue
+		}
+		return err
+	case "fill":
+		var puts []clientv3.Op
+		for n := number * fillBatch; n < (number+1)*fillBatch && n < w.keys; n++ {
+			puts = append(puts, clientv3.OpPut(w.key(n), w.value(n)))
+		}
+		_, err := client.Txn(ctx).Then(puts...).Commit()
+		return err
+	}
+	return fmt.Errorf("unknown operation %s", w.op)
+}
+
 func main() {
-	op := flag.String("op", "put", "put or get")
-	clients := flag.Int("clients", 1, "requests under way")
+	op := flag.String("op", "put", "put, get, or fill: transactions of puts")
+	clients := flag.Int("clients", 1, "requests in flight")
+	random := flag.Int("random", 0, "1: values that cannot be compressed")
 	size := flag.Int("size", 256, "bytes of a value")
 	keys := flag.Int64("keys", 0, "different keys; 0: a new one for each request")
 	total := flag.Int64("total", 0, "requests; 0: as many as fit into seconds")
@@ -63,46 +134,33 @@ func main() {
 	flag.Parse()
 
 	var pool []*clientv3.Client
-	for i := 0; i < connections; i++ {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints: flag.Args(), DialTimeout: 5 * time.Second,
-		})
-		if err != nil {
-			fmt.Fprintln(os.Stderr, "etcd_load:", err)
-			os.Exit(1)
-		}
-		pool = append(pool, client)
+	for len(pool) < poolMax && len(pool) < *clients {
+		pool = append(pool, connect(flag.Args()))
 	}
-	value := strings.Repeat("x", *size)
+	buffer := []byte(strings.Repeat("x", *size+valueStarts))
+	if *random != 0 {
+		rand.Read(buffer)
+	}
+	load := workload{op: *op, keys: *keys, size: int64(*size), buffer: string(buffer)}
 	latencies := make([][]float64, *clients)
-	errors := make([]map[string]int, *clients)
+	failures := make([]map[string]int, *clients)
 	var next int64 = -1
 	var group sync.WaitGroup
 	cpu, start := cpuSeconds(), time.Now()
 	for worker := 0; worker < *clients; worker++ {
 		group.Add(1)
-		errors[worker] = map[string]int{}
+		failures[worker] = map[string]int{}
 		go func(worker int) {
 			defer group.Done()
-			client := pool[worker%connections]
+			client := pool[worker%len(pool)]
 			for *seconds <= 0 || time.Since(start).Seconds() < *seconds {
 				number := atomic.AddInt64(&next, 1)
 				if *total > 0 && number >= *total {
 					return
 				}
-				if *keys > 0 {
-					number %= *keys
-				}
-				key := fmt.Sprintf("k%08d", number)
 				began := time.Now()
-				var err error
-				if *op == "put" {
-					_, err = client.Put(context.Background(), key, value)
-				} else {
-					_, err = client.Get(context.Background(), key)
-				}
-				if err != nil {
-					errors[worker][err.Error()]++
+				if err := load.request(client, number); err != nil {
+					failures[worker][err.Error()]++
 				} else {
 					latencies[worker] = append(latencies[worker], time.Since(began).Seconds()*1000)
 				}
@@ -116,7 +174,7 @@ func main() {
 	var all []float64
 	for worker := range latencies {
 		all = append(all, latencies[worker]...)
-		for text, count := range errors[worker] {
+		for text, count := range failures[worker] {
 			out.Errors[text] += count
 			out.Failed += count
 		}
@@ -124,7 +182,5 @@ func main() {
 	sort.Float64s(all)
 	out.Ok, out.Rate = len(all), float64(len(all))/elapsed
 	out.P50, out.P99, out.Max = percentile(all, 0.5), percentile(all, 0.99), percentile(all, 1)
-	if err := json.NewEncoder(os.Stdout).Encode(out); err != nil {
-		os.Exit(1)
-	}
+	check(json.NewEncoder(os.Stdout).Encode(out))
 }
