@@ -21,6 +21,7 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager
+from raftd.state_machine.preload import preloaded
 from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
 from raftd.transport.inbound import Connection, Session
@@ -180,8 +181,18 @@ class Receiving:
             staged = Stager(kv, stream, self._store.identity, self._applier.epoch)
             await self._threads.in_steps(staged.step, stream, kv.sync)
         hit("snapshot.staged")
+        applier = self._applier
+        machines = {
+            "" if hosted is applier.default else name: hosted.machine
+            for name, hosted in applier.hosted.items()
+        }
+        async with preloaded(kv, 1 - applier.epoch, machines):
+            return await self._switch_to(staged, session)
+
+    async def _switch_to(self, staged: Stager, session: "SnapshotSession") -> str:
+        """Hand a staged snapshot to the core; return the reason if it is not installed."""
         self._replica.staged = staged
-        self._node.receive_snapshot(session.peer_id, message)
+        self._node.receive_snapshot(session.peer_id, session.message)
         try:
             async with asyncio.timeout(_INSTALL_SECONDS):
                 while self._replica.staged is staged:
