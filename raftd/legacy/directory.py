@@ -24,7 +24,7 @@ from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgr
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
 from raftd.storage.data_dir import DB_DIR, DirectoryLock, check_data_dir, sync_dir
-from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format
+from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format, stored_identity
 from raftd.storage.kvstore import (
     ColumnFamily,
     DataDirError,
@@ -221,8 +221,7 @@ def _copy(store: LogStore, log_time_ms: int, target: KeyValueStore) -> Iterator[
         yield from Conversion(store.kv, epoch, log_time_ms, state).steps()
     batch = target.new_batch()
     batch.put_all(_META, store.kv.scan(_META))
-    stored = keys.unseal(store.kv.get(_META, keys.IDENTITY) or b"", "the identity record")
-    identity = replace(Identity.decode(stored, "the identity record"), format=CLUSTER_VERSION)
+    identity = replace(stored_identity(store.kv), format=CLUSTER_VERSION)
     batch.put(_META, keys.IDENTITY, keys.seal(identity.encode()))
     batch.put(_META, keys.APPLIED, keys.seal(applied.encode()))
     batch.put(_META, keys.SETTINGS, keys.seal(settings.encode()))

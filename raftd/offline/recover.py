@@ -16,20 +16,29 @@ recorded as removed. The survivor begins a new timeline at its first start, so n
 term is reused.
 """
 
+import shutil
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, fields, replace
+from pathlib import Path
 from typing import Final, Self
 
 from raft import majority
 from raft.eraftpb import ConfState, Entry, EntryNormal, HardState
 from raftd.storage import keys
-from raftd.storage.bounds import Bounds, save_bounds
-from raftd.storage.identity import Identity, decode_json, encode_json
-from raftd.storage.kvstore import ColumnFamily, KeyValueStore
+from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
+from raftd.storage.data_dir import DB_DIR, sync_dir, write_file
+from raftd.storage.identity import (
+    SIDE_IDENTITY,
+    Identity,
+    decode_json,
+    encode_json,
+    stored_identity,
+)
+from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreWriteError
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.storage.records import encode_addresses
-from raftd.storage.timeline import TimelineState, bar_earlier_releases, save_timeline
+from raftd.storage.timeline import TimelineState, bar_earlier_releases, load_timeline, save_timeline
 
 _FORMAT: Final = 1
 """Format version of reports and plans."""
@@ -183,27 +192,20 @@ def make_plan(
         )
     best = max(
         reports,
-        key=lambda report: (
-            report.last_term,
-            report.last_index,
-            report.commit,
-            report.node_id in newest.voters,
-        ),
+        key=lambda report: (*_log_end(report), report.commit, report.node_id in newest.voters),
     )
     if chosen:
         found = [report for report in reports if report.node_id == chosen]
         if not found:
             raise RecoveryRefused(f"there is no report of node {chosen}")
-        less = (found[0].last_term, found[0].last_index) < (best.last_term, best.last_index)
-        if less and not force:
+        if _log_end(found[0]) < _log_end(best) and not force:
             raise RecoveryRefused(
                 f"node {best.node_id} holds more than node {chosen} (up to entry"
                 f" {best.last_index} of term {best.last_term}, not {found[0].last_index} of term"
                 f" {found[0].last_term}); going on with node {chosen} would lose that"
             )
         best = found[0]
-    # Could the lost nodes have committed an entry without any survivor?
-    may_lose = all(len(voters - alive) >= majority(len(voters)) for voters in voter_sets)
+    risks = list(_risks(best, reports, newest, lost))
     others = sorted(alive - {best.node_id})
     removed = sorted({*members, *map(int, newest.addresses), *alive} - {best.node_id})
     return Plan(
@@ -220,10 +222,34 @@ def make_plan(
         removed=removed,
         lost=lost,
         others=others,
-        may_lose=may_lose,
-        words=list(_explain(best, reports, lost, others, new_cluster_id.hex(), may_lose=may_lose)),
+        may_lose=bool(risks),
+        words=list(_explain(best, reports, lost, others, new_cluster_id.hex(), risks)),
         planned_ms=now_ms,
     )
+
+
+def _log_end(report: Report) -> tuple[int, int]:
+    """Return the key by which an election compares logs."""
+    return report.last_term, report.last_index
+
+
+def _risks(
+    best: Report, reports: Sequence[Report], newest: Report, lost: Sequence[int]
+) -> Iterable[str]:
+    """Describe the acknowledged entries that may be missing from the log of ``best``."""
+    for report in reports:
+        if _log_end(report) > _log_end(best):
+            yield (
+                f"entries {common_prefix(report, best) + 1} to {report.last_index} of node"
+                f" {report.node_id}, whose log is more recent"
+            )
+    # In a joint configuration the old majority alone can roll back, and then commit entries.
+    voters = {*(newest.voters_outgoing or newest.voters)}
+    writes = f"what nodes {_ids(lost)} acknowledged among themselves after entry {best.last_index}"
+    if len(voters.intersection(lost)) >= majority(len(voters)):
+        yield f"{writes}; no survivor can say whether there is any"
+    elif lost and (changes := [i for i in best.conf_unapplied if i > newest.applied]):
+        yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
 
 
 def _check_reports(reports: Sequence[Report]) -> None:
@@ -251,8 +277,7 @@ def _explain(
     lost: Sequence[int],
     others: Sequence[int],
     new_cluster_id: str,
-    *,
-    may_lose: bool,
+    risks: Sequence[str],
 ) -> Iterable[str]:
     yield (
         f"node {best.node_id} continues alone, as cluster {new_cluster_id}: it holds the log up to"
@@ -264,12 +289,8 @@ def _explain(
             f"entries {best.commit + 1} to {best.last_index} are kept, though it is not known"
             " whether they were committed: some client may have been told that they were not"
         )
-    if may_lose:
-        yield (
-            f"MAY BE LOST: what nodes {_ids(lost)} acknowledged among themselves after entry"
-            f" {best.last_index}; no survivor can say whether there is any"
-        )
-    else:
+    yield from (f"MAY BE LOST: {risk}" for risk in risks)
+    if not risks:
         yield (
             f"nothing that was acknowledged is lost: nodes {_ids(lost)} were no majority without a"
             " survivor"
@@ -281,7 +302,9 @@ def _explain(
             continue
         common = common_prefix(report, best)
         dropped = report.last_index - common
-        beyond = f", dropping {dropped} entries that were never committed" if dropped else ""
+        beyond = f", dropping {dropped} entries" if dropped else ""
+        if dropped and _log_end(report) <= _log_end(best):
+            beyond += " that were never committed"
         yield (
             f"node {report.node_id} agrees with it up to entry {common}{beyond}; add it again, with"
             " an empty data directory and a new id"
@@ -340,6 +363,13 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
             )
         new = _new_identity(kv, plan)
         store = LogStore.open_for_recovery(kv, new)
+    elif recovered(kv) == plan:
+        timeline = load_timeline(kv)
+        if timeline is None or timeline.begun:
+            raise RecoveryRefused(
+                "this plan was applied already, and the node has run since; nothing was changed"
+            )
+        return Applied(_if_present(backup), plan.conf_unapplied, resumed=True)
     else:
         store = LogStore.open(kv, read_only=True)
         check_store(store, plan)
@@ -347,7 +377,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
         if report.problems:
             raise RecoveryRefused(f"the store is damaged: {'; '.join(report.problems)}")
         if backup:
-            kv.checkpoint(backup)
+            _copy_data_dir(kv, Path(backup))
         new = _new_identity(kv, plan)
         kv.side_write(SIDE_RECOVERING, plan.encode())
     # An earlier release may have been interrupted after it had applied and dropped the log.
@@ -367,7 +397,33 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
     save_bounds(kv, bounds)
     bar_earlier_releases(kv, new)
     kv.side_delete(SIDE_RECOVERING)
-    return Applied(backup, plan.conf_unapplied, resumed=marker is not None)
+    return Applied(_if_present(backup), plan.conf_unapplied, resumed=marker is not None)
+
+
+def _if_present(backup: str) -> str:
+    """Return ``backup`` only if it exists: the first attempt may have run with --no-backup."""
+    return backup if backup and Path(backup).exists() else ""
+
+
+def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
+    """Make ``target`` a data directory from which the node can start as it is now."""
+    if target.exists():
+        raise RecoveryRefused(f"{target}, where a copy of the data would go, exists: move it away")
+    partial = target.with_name(f"{target.name}.partial")
+    shutil.rmtree(partial, ignore_errors=True)
+    try:
+        partial.mkdir(mode=0o700)
+        kv.checkpoint(str(partial / DB_DIR))
+        for name in (SIDE_BOUNDS, SIDE_IDENTITY):
+            write_file(partial, name, kv.side_read(name) or b"")
+        partial.rename(target)
+        sync_dir(target.parent)
+    except (OSError, StoreWriteError) as error:
+        shutil.rmtree(partial, ignore_errors=True)
+        raise RecoveryRefused(
+            f"the data cannot be copied to {target} ({error.__cause__ or error}); it is unchanged;"
+            " copy the directory yourself, then repeat the command with --no-backup"
+        ) from error
 
 
 def check_store(store: LogStore, plan: Plan) -> None:
@@ -390,9 +446,7 @@ def check_store(store: LogStore, plan: Plan) -> None:
 
 
 def _new_identity(kv: KeyValueStore, plan: Plan) -> Identity:
-    what = "the identity record"
-    old = Identity.decode(keys.unseal(kv.get(_META, keys.IDENTITY) or b"", what), what)
-    return replace(old, cluster_id=bytes.fromhex(plan.new_cluster_id))
+    return replace(stored_identity(kv), cluster_id=bytes.fromhex(plan.new_cluster_id))
 
 
 def _write_new_cluster(

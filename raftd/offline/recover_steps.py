@@ -69,9 +69,6 @@ def apply(arguments: Arguments) -> Result:
     backup = ""
     if arguments["backup"]:
         backup = str(path.absolute().with_name(f"{path.absolute().name}.before-recovery"))
-        if Path(backup).exists() and not (path / "recovering.json").exists():
-            words = f"{backup}, where a copy of the data would go, exists: move it away"
-            raise RecoveryRefused(words)
 
     def check_before_migration(store: LogStore) -> None:
         if store.kv.side_read(SIDE_RECOVERING) is None:

@@ -128,7 +128,7 @@ def load_identity(kv: KeyValueStore) -> Identity:
             " again under a new id"
         )
     identity = Identity.decode(file_data, "identity.json")
-    stored = Identity.decode(keys.unseal(sealed, "the identity record"), "the identity record")
+    stored = stored_identity(kv)
     if stored.cluster_id != identity.cluster_id:
         raise IdentityError(
             f"identity.json names cluster {identity.cluster_id.hex()}, the database beside it"
@@ -141,6 +141,12 @@ def load_identity(kv: KeyValueStore) -> Identity:
             f" {stored.node_id}; two data directories were mixed; put the right files back"
         )
     return stored
+
+
+def stored_identity(kv: KeyValueStore) -> Identity:
+    """Return the identity in the database, without comparing it with identity.json."""
+    what = "the identity record"
+    return Identity.decode(keys.unseal(kv.get(_META, keys.IDENTITY) or b"", what), what)
 
 
 def encode_json(values: Mapping[str, object]) -> bytes:

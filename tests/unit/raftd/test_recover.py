@@ -97,13 +97,14 @@ def test_nothing_is_lost_if_the_lost_nodes_were_no_majority() -> None:
     assert plan(report(1, **four)).may_lose
 
 
-def test_in_the_joint_state_writes_need_both_majorities() -> None:
+def test_in_a_joint_configuration_the_old_majority_alone_may_have_written() -> None:
     joint = of(1, 4, 5) | {"voters_outgoing": [1, 2, 3], "config_index": 7}
-    # 2 and 3 are a majority of the old voters, but not of the new ones.
+    # 2 and 3 are a majority of the old voters, so they could have rolled the change back.
     made = plan(report(1, **joint), report(4, **joint))
     assert made.lost == [2, 3, 5]
-    assert not made.may_lose
-    assert plan(report(1, **joint)).may_lose
+    assert made.may_lose
+    # The new voters can do nothing without the old ones.
+    assert not plan(report(1, **joint), report(2, **joint)).may_lose
 
 
 def test_a_majority_that_survives_needs_no_recovery() -> None:
@@ -278,3 +279,21 @@ def test_an_interrupted_recovery_is_completed_only_by_the_same_plan() -> None:
         apply(kv, replace(made, new_cluster_id="77" * 16))
     assert apply(kv, made).resumed
     assert LogStore.open(kv.crash()).identity.cluster_id == NEW
+
+
+# --- claims that nothing is lost --------------------------------------------------------------
+
+
+def test_choosing_a_shorter_log_may_lose_writes() -> None:
+    made = plan(report(1, last=100), report(2, last=85), chosen=2, force=True)
+    text = "\n".join(made.words)
+    assert made.may_lose
+    assert "MAY BE LOST: entries 86 to 100 of node 1" in text
+    assert "nothing that was acknowledged is lost" not in text
+    assert "never committed" not in text
+
+
+def test_an_unapplied_membership_change_may_have_given_the_lost_nodes_a_majority() -> None:
+    # Node 2 may have applied entry 95, which adds node 3 or removes node 1.
+    assert not plan(report(1, **of(1, 2))).may_lose
+    assert plan(report(1, conf_unapplied=[95], **of(1, 2))).may_lose
