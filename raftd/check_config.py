@@ -13,6 +13,8 @@ from raftd.bootstrap import is_superseded as is_superseded
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
+from raftd.config.values import is_ip_address
+from raftd.legacy.directory import readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
@@ -165,7 +167,7 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
                 if store.get(ColumnFamily.META, keys.TOKEN) is not None:
                     check_token(store, config.cluster_token)
             except IdentityError:
-                if not is_superseded(config, LogStore.open(store, read_only=True)):
+                if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
                     raise
 
 
@@ -201,7 +203,11 @@ def _check_ports(config: DaemonConfig, running: bool) -> Iterator[str]:
             if not running:
                 yield f"{flag} {address} is in use by another process"
         # A start waits until the host name in --listen resolves to this host.
-        elif flag != "--listen" or error.errno == errno.EACCES or _is_ip_address(address):
+        elif (
+            flag != "--listen"
+            or error.errno == errno.EACCES
+            or is_ip_address(split_address(address)[0])
+        ):
             yield f"cannot listen on {flag} {address}: {error.strerror}"
 
 
@@ -223,8 +229,3 @@ def _bind_error(address: str) -> OSError | None:
                 return error
             errors.append(error)
     return errors[0] if len(errors) == len(found) else None
-
-
-def _is_ip_address(address: str) -> bool:
-    host = split_address(address)[0]
-    return ":" in host or host.replace(".", "").isdigit()

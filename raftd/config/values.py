@@ -4,6 +4,7 @@ Flags, environment variables and the TOML file share one syntax. A parser takes 
 of them and returns the parsed value, or raises a ValueError that says what is expected.
 """
 
+import ipaddress
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -68,6 +69,15 @@ def listen_address(raw: Any) -> str:
     """Read an address to listen on; ``:PORT`` is all interfaces."""
     value = text(raw).strip()
     return parse_address(re.sub("^(?=:[0-9]+$)", ALL_INTERFACES[0], value))
+
+
+def is_ip_address(host: str) -> bool:
+    """Return whether ``host`` is an IP address rather than a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def scheme_of(raw: Any) -> str:

@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import ipaddress
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -10,6 +9,7 @@ from typing import Final, Protocol
 
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
+from raftd.config.values import is_ip_address
 from raftd.consensus.conditions import Conditions
 from raftd.consensus.health import MemberStatus
 from raftd.consensus.loop import RaftLoop
@@ -182,7 +182,7 @@ class Peers:
                 return await self.inbound.listen(self._config.listen)
             except OSError as error:
                 unknown = isinstance(error, socket.gaierror)
-                if _is_number(name) or not (unknown or error.errno == errno.EADDRNOTAVAIL):
+                if is_ip_address(name) or not (unknown or error.errno == errno.EADDRNOTAVAIL):
                     raise
                 reason = "does not resolve" if unknown else "leads to another host"
                 if reason not in self._not_listening:
@@ -575,11 +575,3 @@ class Peers:
             frame.announce.CopyFrom(announce)
             self.send_frame(leader_id, frame)
         return True
-
-
-def _is_number(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

@@ -93,7 +93,8 @@ def create_pending(
         applied=replace(header.applied, term=term),
         conf_state=ConfState(voters=sorted(peers)),
         addresses={node_id: address for node_id, address in peers.items() if address},
-        settings=header.settings,
+        # A change of the old membership must not continue, even under the old cluster id.
+        settings=replace(header.settings, planned_change=""),
         epoch=epoch,
     )
     bar_earlier_releases(kv, store.identity)

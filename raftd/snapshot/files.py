@@ -318,6 +318,17 @@ class SnapshotStore:
         self._receiver = SnapshotReceiver(self.directory, manifest)
         return self._receiver
 
+    def bytes_present(self, snapshot_id: str) -> int:
+        """Return the bytes that receiving a snapshot reuses or frees: its file, and all parts."""
+        file = self.find(snapshot_id)
+        if file is not None:
+            return file.size
+        total = 0
+        for path in self.directory.glob(f"*{PART}"):
+            with contextlib.suppress(FileNotFoundError):  # A worker thread may delete it.
+                total += path.stat().st_size
+        return total
+
     def drop(self, snapshot_id: str) -> None:
         """Cancel a transfer and delete its partial download."""
         self._parts.discard(snapshot_id)

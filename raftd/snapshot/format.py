@@ -33,6 +33,7 @@ CHUNK_BYTES: Final = 64 * 1024
 """Target size of a chunk: about 0.3 ms of work, so it does not hold up the event loop."""
 
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A larger length is checked before memory is allocated for it, since it may be damaged."""
 HEADER_BYTES_MAX: Final = 4 * 1024 * 1024
 FAMILIES: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS)
 """The column families that a snapshot contains."""
@@ -205,9 +206,7 @@ class StreamReader:
             length, crc = _CHUNK.unpack(self._read(_CHUNK.size))
             if length == 0:
                 break
-            if length > CHUNK_BYTES_MAX:
-                raise SnapshotDamaged(f"a chunk of the snapshot claims {length} bytes")
-            payload = self._read(length)
+            payload = self._read(length) if length <= CHUNK_BYTES_MAX else self._read_large(length)
             if zlib.crc32(payload) != crc:
                 raise SnapshotDamaged("a chunk of the snapshot does not match its checksum")
             records = list(_chunk_records(payload))
@@ -224,6 +223,24 @@ class StreamReader:
         if self._stream.read(1):
             raise SnapshotDamaged("bytes follow after the snapshot's end")
         self.sha256 = self._hash.digest()
+
+    def _read_large(self, length: int) -> bytes:
+        """Read an oversized chunk, if the sizes of its records confirm its length.
+
+        Such a chunk ends with one huge record, which starts within the first ``CHUNK_BYTES``.
+        """
+        implausible = SnapshotDamaged(f"a chunk of the snapshot claims {length} bytes")
+        try:
+            start = self._read(CHUNK_BYTES + _RECORD.size)
+        except SnapshotDamaged:
+            raise implausible from None
+        end = 0
+        while end < CHUNK_BYTES:
+            _, key_bytes, value_bytes = _RECORD.unpack_from(start, end)
+            end += _RECORD.size + key_bytes + value_bytes
+        if end != length:
+            raise implausible
+        return start + self._read(length - len(start))
 
     def _read(self, length: int) -> bytes:
         data = self._stream.read(length)

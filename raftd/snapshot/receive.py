@@ -132,6 +132,7 @@ class Receiving:
             return f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}"
         # The file and the staged records both need space before the old state is deleted.
         needed = 2 * manifest.size + self._node.config.min_free_disk
+        needed -= self._files.bytes_present(manifest.id)
         free = self._store.kv.free_bytes()
         if needed > free:
             return f"it takes {needed} bytes to install, and the disk has {free} free"
@@ -177,9 +178,13 @@ class Receiving:
             self._node.receive_snapshot(session.peer_id, message)
             return ""
         kv = self._store.kv
-        with open_file(file.path) as stream:
-            staged = Stager(kv, stream, self._store.identity, self._applier.epoch)
-            await self._threads.in_steps(staged.step, stream, kv.sync)
+        try:
+            with open_file(file.path) as stream:
+                staged = Stager(kv, stream, self._store.identity, self._applier.epoch)
+                await self._threads.in_steps(staged.step, stream, kv.sync)
+        except SnapshotDamaged:
+            self._files.remove(file)  # Or every later offer would find this copy and fail again.
+            raise
         hit("snapshot.staged")
         applier = self._applier
         machines = {

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftctl.ports import free_port
+from raftd import failpoints
 from raftwire import Client
 from raftwire.peer import PeerFrame
 from tests.harness.ctl import raftctl
@@ -381,3 +382,23 @@ def test_a_follower_that_missed_compacted_entries_gets_a_snapshot() -> None:
         leader = cluster[cluster.leader()]
         whole(cluster, leader, cluster[victim])
         assert sum('"snapshot sent"' in line for line in log_lines(leader)) == 1
+
+
+def test_a_received_file_that_is_damaged_before_its_installation_is_sent_again(
+    alone: Cluster,
+) -> None:
+    with alone[1].client(30.0) as client, joining(alone) as joiner:
+        node = joiner.node
+        node.kill()
+        node.variables = {failpoints.VARIABLE: "snapshot.received"}
+        node.start()
+        client.member_add_learner(node.id, node.address)
+        node.wait()
+        (file,) = files(node, ".raftsnap")
+        content = bytearray(file.read_bytes())
+        content[len(content) // 2] ^= 0x40
+        file.write_bytes(content)
+        node.variables = {}
+        node.start()
+        wait_for("the new node to catch up", lambda: caught_up(client, node))
+        whole(alone, alone[1], node)

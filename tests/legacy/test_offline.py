@@ -3,11 +3,18 @@
 import json
 import random
 import shutil
+from contextlib import closing
 
 import pytest
 
 from raftd import failpoints
+from raftd.check_config import check_start
+from raftd.config.daemon_config import load
+from raftd.legacy.directory import open_store_blocking
 from raftd.storage.identity import encode_json
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.log_store import LogStore
+from raftd.storage.rocksdb import RocksStore
 from raftwire import kv
 from tests.harness.ctl import raftctl, run_ctl
 from tests.harness.processes import Cluster, wait_for
@@ -148,3 +155,35 @@ def test_a_later_format_is_refused_untouched(tmp_path, verb):
     error = raftctl(*verb, "--data-dir", tmp_path / "1", expect=4)
     assert "says format 3" in error["message"]
     assert files(tmp_path / "1") == before
+
+
+def test_check_config_names_a_wrong_state_machine(cluster):
+    flags = {"node_id": "1", "peers": f"1={cluster[1].address}", "state_machine": "log"}
+    paths = {"data_dir": str(cluster[1].data_dir), "admin_socket": str(cluster[1].socket)}
+    (problem,) = check_start(load(flags | paths, {}))
+    assert "--state-machine kv" in problem
+
+
+@pytest.mark.parametrize("damaged", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_data_migrated_before_the_first_election_can_be_salvaged(cluster, written, damaged):
+    node = cluster[1]
+    open_store_blocking(node.data_dir, lambda store: None, lambda progress: None).close()
+    source = node.data_dir.rename(cluster.folder / "damaged")
+    if damaged:
+        with closing(RocksStore.open(source)) as store:
+            batch, epoch = store.new_batch(), bytes([LogStore.open(store).load_epoch()])
+            batch.put(
+                ColumnFamily.STATE, epoch + b"kzzz", (junk := random.Random(1).randbytes(9000))
+            )
+            store.write(batch)
+            store.flush()
+        for table in (source / "db").glob("*.sst"):
+            table.write_bytes(table.read_bytes().replace(junk[100:120], bytes(20)))
+    salvaged = raftctl("offline", "salvage", "--data-dir", source, "--to", node.data_dir)
+    assert salvaged["complete"] != damaged
+    if not damaged:
+        assert_goes_on(cluster, written[2])
+        return
+    cluster.start()
+    with node.client(30) as client:
+        assert client.kv.get("last").value == bytes([2]) * 5000

@@ -622,3 +622,29 @@ def test_a_failed_restore_can_be_repeated(short_dir: Path) -> None:
     store = restore(RocksStore.create(short_dir / "n"), io.BytesIO(intact), *arguments)
     assert store.applied.index == 199
     store.close()
+
+
+def test_a_restore_drops_the_planned_membership_change() -> None:
+    """With --keep-cluster-id the restored cluster would otherwise continue it."""
+    store = bootstrap(machine="kv", settings=ClusterSettings(planned_change="0a00"))
+    restored_store, _ = restored(taken(store, applier(store)))
+    assert restored_store.load_settings().planned_change == ""
+
+
+def test_a_record_above_the_chunk_limit_can_be_read_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing limits the size of a value that a user's state machine stores."""
+    monkeypatch.setattr(snapshot_format, "CHUNK_BYTES_MAX", 200_000)
+    store, by = node(up_to=10)
+    batch, value = store.new_batch(), random.Random(1).randbytes(300_000)
+    batch.put(ColumnFamily.STATE, bytes([by.epoch]) + b"zz", value)
+    store.write(batch)
+    data = taken(store, by)
+    records = [record for chunk in StreamReader(io.BytesIO(data)).chunks() for record in chunk]
+    assert (ColumnFamily.STATE, b"zz", value) in records
+
+    # A damaged length is still refused before that much memory is allocated.
+    stream = io.BytesIO(data)
+    StreamReader(stream)
+    damaged = data[: stream.tell()] + b"\x7f" + data[stream.tell() + 1 :]
+    with pytest.raises(SnapshotDamaged, match="claims"):
+        list(StreamReader(io.BytesIO(damaged)).chunks())
