@@ -582,16 +582,16 @@ class DaemonConfig:
         """Copy the reloadable settings from ``other``, and return which settings differ."""
         adopted = Adopted([], [])
         origins = dict(self.origins)
+        switches_tls = self.tls != other.tls  # The listening sockets keep their protocol.
         for option in OPTIONS:
             new = getattr(other, option.name)
-            if new == getattr(self, option.name):
-                continue
-            if option.reload:
+            reloadable = option.reload and not (switches_tls and option.section == "tls")
+            if new != getattr(self, option.name):
+                (adopted.changed if reloadable else adopted.needs_restart).append(option.key)
+            if reloadable:
                 setattr(self, option.name, new)
+                # Also for an equal value: a leader proposes only settings that are not defaults.
                 origins[option.name] = other.origins[option.name]
-                adopted.changed.append(option.key)
-            else:
-                adopted.needs_restart.append(option.key)
         self.origins = origins
         return adopted
 
