@@ -174,9 +174,12 @@ def _working_leader(facts: Facts) -> int:
         has_quorum = all(len(up) >= majority(len(voters)) for voters, up in _majorities(facts))
         works = facts.commits and has_quorum
     else:
-        # A leader without a majority steps down by itself, so a connected one has a majority, also
-        # if this node is not connected to that majority itself.
-        works = facts.leader not in facts.missing
+        # The leader may reach a majority that this node does not. Without one it steps down, but
+        # only after up to two election timeouts; until then its report tells.
+        lost = facts.missing.keys() & facts.unreached.get(facts.leader, ())
+        works = facts.leader not in facts.missing and all(
+            len({*voters} - lost) >= majority(len(voters)) for voters, _ in _majorities(facts)
+        )
     return facts.leader if works and _commit_blocker(facts) is None else 0
 
 

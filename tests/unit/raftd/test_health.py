@@ -92,3 +92,11 @@ def test_a_healthy_cluster_and_its_tolerance() -> None:
 def test_the_worst_reason_comes_first() -> None:
     found = judge(facts(missing=missing(3), refusals={1: FULL}))
     assert [reason.cause for reason in found.reasons] == ["writes_refused", "member_unreachable"]
+
+
+def test_a_follower_believes_a_leader_that_reports_no_majority() -> None:
+    """The leader steps down only after up to two election timeouts."""
+    lost = {"config": JOINT, "leader": 3, "missing": missing(4, 5)}
+    health = judge(facts(**lost, unreached={3: {4, 5}}))
+    assert (health.state, health.leader, health.reasons[0].cause) == ("unhealthy", 0, "no_quorum")
+    assert judge(facts(**lost, unreached={3: {4}})).state == "degraded"
