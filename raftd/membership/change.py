@@ -13,10 +13,12 @@ from raft.eraftpb import ConfState, member_ids
 from raftd.consensus.health import MemberStatus, out_of_sync
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
-from raftd.membership.planned import LOOK_SECONDS, PlannedChange, in_words, win_for_rollback
+from raftd.membership.planned import LOOK_SECONDS, PlannedChange, win_for_rollback
 from raftd.membership.reach import Probe, Reach, quorum_of, require_majority
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
-from raftd.storage.entry_text import ids_in_words
+from raftd.state_machine.applier import ApplyOutcome
+from raftd.storage.entry_text import change_in_words, ids_in_words
+from raftd.transport.dial import in_words
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, MemberChangeRequest
@@ -83,12 +85,14 @@ class Membership:
         joint = bool(now.voters_outgoing)
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
         if request.kind == Kind.ABORT and self.planned.request and not joint:
+            _check_expected_config(request, now)
             reply = self._with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
             reply = self._preview_end(request, self._require_joint(request))
         elif _is_begun(request, now):
             reply = self._with_current_state(MemberChangeReply(unchanged=reached(request, now)))
         elif request.kind == Kind.SET_ADDR:
+            _check_expected_config(request, now)
             _require_member(request.id, now)
             reply = self._with_current_state(MemberChangeReply())
         else:
@@ -146,18 +150,24 @@ class Membership:
     ) -> MemberChangeReply:
         known = member_ids(before)
         if _is_begun(request, before):
-            await self._correct_addresses(request, known, deadline)
+            for node_id, address in (await self._check_addresses(request, known)).items():
+                await self._replicate_address(node_id, address, deadline)
             return self._with_current_state(MemberChangeReply(unchanged=reached(request, before)))
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             return await self._finalize(end, deadline)
         target = self._target(request, before)
-        await self._correct_addresses(request, known, deadline)
+        moved = await self._check_addresses(request, known)
         if request.kind == Kind.PROMOTE and not request.wait:
             await self._require_caught_up(request.id, deadline)
         addresses = self._addresses(request, target.ids - known)
-        unreachable = await self._reach.unreachable({*target.future_voters, *addresses}, addresses)
-        reply = self._preview(request, before, target, addresses, unreachable)
+        unreachable = await self._reach.unreachable(
+            {*target.future_voters, *addresses}, addresses | moved
+        )
+        reply = self._preview(request, before, target, addresses | moved, unreachable)
+        # Only now, so that a refused request changes nothing.
+        for node_id, address in moved.items():
+            await self._replicate_address(node_id, address, deadline)
         plan = MemberChangeRequest()
         plan.CopyFrom(request)
         for node_id, address in addresses.items():
@@ -220,7 +230,7 @@ class Membership:
             return planned is not None
         raise AdminError(
             Code.CONF_PENDING,
-            f"another change is being carried out: {in_words(planned)}"
+            f"another change is being carried out: {change_in_words(planned)}"
             f"{self.planned.waits_in_words()}",
             hint="wait for it with `raftctl wait stable-config`, or give it up with "
             "`raftctl member abort`",
@@ -230,7 +240,7 @@ class Membership:
     def _is_planned(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""
         planned = self.planned.request
-        return planned is not None and in_words(planned) == in_words(request)
+        return planned is not None and change_in_words(planned) == change_in_words(request)
 
     async def _require_caught_up(self, node_id: int, deadline: float) -> None:
         """Raise LEARNER_LAGGING if a learner is too far behind to be promoted.
@@ -274,10 +284,11 @@ class Membership:
             )
         return found
 
-    async def _correct_addresses(
-        self, request: MemberChangeRequest, known: Collection[int], deadline: float
-    ) -> None:
-        """Verify a request's addresses, and update those of members; raise AdminError if wrong."""
+    async def _check_addresses(
+        self, request: MemberChangeRequest, known: Collection[int]
+    ) -> dict[int, str]:
+        """Verify a request's addresses; return the ones that are new for a ``known`` member."""
+        moved = {}
         for node_id, address in addresses_in(request).items():
             if self._book.replicated.get(node_id) == address:
                 continue
@@ -288,11 +299,13 @@ class Membership:
                 if node_id in known and answers:
                     raise _no_answer_error(node_id, address, error) from None
             if node_id in known:
-                await self._replicate_address(node_id, address, deadline)
+                moved[node_id] = address
+        return moved
 
     async def _set_address(
         self, request: MemberChangeRequest, now: ConfState, deadline: float
     ) -> MemberChangeReply:
+        _check_expected_config(request, now)
         _require_member(request.id, now)
         try:
             await self._reach.check(request.id, request.addr)
@@ -305,7 +318,10 @@ class Membership:
     async def _replicate_address(self, node_id: int, address: str, deadline: float) -> int:
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
-        return (await self._node.proposals.control(command, _seconds_left(deadline))).index
+        applied = await self._node.proposals.control(command, _seconds_left(deadline))
+        if applied.outcome != ApplyOutcome.APPLIED:
+            raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member any more")
+        return applied.index
 
     def _set_addresses(
         self, reply: MemberChangeReply, ids: Iterable[int], more: Mapping[int, str]
@@ -333,6 +349,13 @@ class Membership:
         """Cancel the planned change, or roll back the joint configuration."""
         node = self._node
         if self.planned.request is not None and not node.raft.prs.is_in_membership_change():
+            _check_expected_config(request, node.raft.prs.to_conf_state())
+            if not self.planned.is_settled():
+                raise AdminError(
+                    Code.CONF_PENDING,
+                    "a step of the change may be in the log, and cannot be taken back until it is "
+                    "committed",
+                )
             index = await self.planned.record(None, _seconds_left(deadline))
             return self._with_current_state(MemberChangeReply(index=index))
         before = self._require_joint(request)
@@ -437,9 +460,9 @@ class Membership:
             deadline,
         )
         now = node.cluster.configuration()
-        if {*now.voters} != {
-            *reply.after.voters
-        } and node.cluster.status is not MemberStatus.REMOVED:
+        expected = {*reply.after.voters}, {*reply.after.learners}
+        removed = node.cluster.status is MemberStatus.REMOVED
+        if ({*now.voters}, {*now.learners}) != expected and not removed:
             raise _superseded(now)
         self._with_current_state(reply)
 
@@ -516,7 +539,8 @@ def _superseded(now: ConfState) -> AdminError:
 def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
     return AdminError(
         Code.MEMBER_UNREACHABLE,
-        f"node {node_id} does not answer at {address} ({error}); its address was not changed",
+        f"node {node_id} does not answer at {address} ({in_words(error)}); "
+        "its address was not changed",
         hint="start it there first, or use `raftctl member set-addr --unsafe`",
         retryable=False,
     )

@@ -52,6 +52,8 @@ class PlannedChange:
         self._cluster_id = cluster_id
         self._timer: Timer | None = None
         self._cleared_at = -math.inf
+        # Plans in flight. No step is taken meanwhile, since they may cancel the current one.
+        self._recording = 0
         self.lag_max = lag_max
         # The members that the change waits for, with reasons; known only on the leader.
         self.waits_for: dict[int, str] = {}
@@ -73,7 +75,7 @@ class PlannedChange:
             self.waits_for = {}
             return
         try:
-            if self.is_settled():
+            if self.is_settled() and not self._recording:
                 self._step(request, self._node.raft.prs.to_conf_state())
         except ConfChangeError as error:
             if error.reason in _PERMANENT:
@@ -105,9 +107,13 @@ class PlannedChange:
     async def record(self, request: MemberChangeRequest | None, seconds: float) -> int:
         """Record a change, or cancel the planned one with None; return the entry's index."""
         hit("change.propose")
-        # Under a later leader the configuration may no longer be the one that was checked.
-        command, checked = self.command(request), request is not None
-        return (await self._node.proposals.control(command, seconds, local=checked)).index
+        self._recording += 1
+        try:
+            # Under a later leader the configuration may no longer be the one that was checked.
+            applied = await self._node.proposals.control(self.command(request), seconds, local=True)
+        finally:
+            self._recording -= 1
+        return applied.index
 
     def command(self, request: MemberChangeRequest | None) -> ControlCommand:
         """Return the command that records a change, or cancels it if None."""
@@ -211,16 +217,6 @@ class PlannedChange:
     def _context(self, info: MemberInfo) -> bytes:
         origin = pack_origin(CONTROL, self._node.id, self._node.incarnation, 0)
         return origin + info.SerializeToString(deterministic=True)
-
-
-def in_words(request: MemberChangeRequest) -> str:
-    """Format a request roughly as the operator's command line."""
-    kind = Kind.Kind.Name(request.kind).lower().replace("_", "-")
-    if request.kind in (Kind.BEGIN, Kind.CHANGE):
-        listed = request.learners or request.no_learners
-        learners = f" --learners {ids_in_words(request.learners) or 'none'}" if listed else ""
-        return f"{kind} --voters {ids_in_words(request.voters)}{learners}"
-    return " ".join([kind, *(str(one) for one in (request.id, request.new_id) if one)])
 
 
 _CAMPAIGN_ELECTIONS: Final = 6

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from raft import majority
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
+from raftd.transport.dial import in_words
 from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
 from raftwire.proto.admin_pb2 import Quorum
 
@@ -52,7 +53,7 @@ class Reach:
             try:
                 await self._probe(node_id, address)
             except (OSError, RemoteError) as error:
-                return f"{error} at {address}"
+                return f"{in_words(error)} at {address}"
             return ""
 
         unconnected = [i for i in sorted(ids) if i != node.id and not node.cluster.reachable(i)]

@@ -100,6 +100,18 @@ def _describe_control(data: bytes) -> str:
 
 def _describe_plan(request: bytes) -> str:
     if not request:
-        return "given up"
-    change = MemberChangeRequest.FromString(request)
-    return " ".join(str(change).split())
+        return "cleared"
+    try:
+        return change_in_words(MemberChangeRequest.FromString(request))
+    except (DecodeError, ValueError):
+        return "unreadable request"
+
+
+def change_in_words(request: MemberChangeRequest) -> str:
+    """Format a membership request roughly as the operator's command line."""
+    kind = MemberChangeRequest.Kind.Name(request.kind).lower().replace("_", "-")
+    if request.kind in (MemberChangeRequest.BEGIN, MemberChangeRequest.CHANGE):
+        listed = request.learners or request.no_learners
+        learners = f" --learners {ids_in_words(request.learners) or 'none'}" if listed else ""
+        return f"{kind} --voters {ids_in_words(request.voters)}{learners}"
+    return " ".join([kind, *(str(one) for one in (request.id, request.new_id) if one)])
