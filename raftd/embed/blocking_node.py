@@ -9,17 +9,18 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 
 from raftd.embed import host
+from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
 from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects.link import CALL_TIMEOUT
-from raftwire import Client, Kv, Lock
+from raftwire import Client
 
 T = TypeVar("T")
 
 
-class BlockingNode:
+class BlockingNode(ClientMethods):
     """A `Node` for programs with threads: its event loop runs in a thread of its own.
 
     ::
@@ -125,23 +126,6 @@ class BlockingNode:
     def failure(self) -> BaseException | None:
         """The error that has stopped this node; see `Node.failure`."""
         return self._node.failure
-
-    @property
-    def kv(self) -> Kv:
-        """The cluster's key-value store; see raftwire(3)."""
-        return self.client.kv
-
-    def lock(
-        self,
-        name: str,
-        value: bytes | str = b"",
-        *,
-        ttl: int = 10,
-        timeout: float | None = None,
-        on_lost: Callable[[], object] | None = None,
-    ) -> Lock:
-        """Return a lock of the cluster, for ``with``; see `raftwire.Client.lock`."""
-        return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
 
     def leadership(self) -> Iterator[Term]:
         """Yield a `Term` each time that this node becomes the leader; see `Node.leadership`.

@@ -296,10 +296,16 @@ class Node:
         return self.client.kv
 
     def lock(
-        self, name: str, value: bytes | str = b"", *, ttl: int = 10, timeout: float | None = None
+        self,
+        name: str,
+        value: bytes | str = b"",
+        *,
+        ttl: float = 10,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> AsyncLock:
         """Return a lock of the cluster, for ``async with``; see `raftwire.AsyncClient.lock`."""
-        return self.client.lock(name, value, ttl=ttl, timeout=timeout)
+        return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
 
     # --- commands and queries -----------------------------------------------------------------
 

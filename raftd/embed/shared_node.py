@@ -4,13 +4,14 @@ import asyncio
 import os
 import random
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self, Unpack
 
 from raftd.embed import host
 from raftd.embed.blocking_node import BlockingNode
+from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
@@ -20,7 +21,6 @@ from raftd.objects.local import twin_of
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
-from raftwire import Kv, Lock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
@@ -31,7 +31,7 @@ _RESTART_SECONDS: Final = 5.0
 """Pause after the node has failed in this process, in which one with other code may try."""
 
 
-class SharedNode:
+class SharedNode(ClientMethods):
     """A node that one of several processes runs, and that all of them use.
 
     ::
@@ -177,23 +177,6 @@ class SharedNode:
     def is_leader(self) -> bool:
         """Whether this process runs the node, and the node leads."""
         return self._node.is_leader
-
-    @property
-    def kv(self) -> Kv:
-        """The cluster's key-value store; see raftwire(3)."""
-        return self.client.kv
-
-    def lock(
-        self,
-        name: str,
-        value: bytes | str = b"",
-        *,
-        ttl: int = 10,
-        timeout: float | None = None,
-        on_lost: Callable[[], object] | None = None,
-    ) -> Lock:
-        """Return a lock of the cluster, for ``with``; see `raftwire.Client.lock`."""
-        return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
 
     def leadership(self) -> "Terms":
         """Return the terms in which this process hosts the node and the node leads.

@@ -17,7 +17,12 @@ from raftd.objects.runner import read_here
 from raftd.objects.signatures import mismatch, signature_text
 from raftwire.limits import KEY_BYTES_MAX
 
+if TYPE_CHECKING:
+    from raftd.objects import result_types as results
+
 S = TypeVar("S")
+K = TypeVar("K")
+V = TypeVar("V")
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -32,7 +37,7 @@ class BoundMethod(Generic[P, R]):
         account.withdraw.options(idempotency_key="order-17", timeout=5)(30)
 
     A plain call of a replicated method blocks, unless the object belongs to a `raftd.Node`: then it
-    must be awaited. Type checkers take a plain call to block, so typed asyncio code uses `aio`.
+    must be awaited. Type checkers accept both, so only with `aio` do they find a missing ``await``.
     """
 
     __slots__ = ("__func__", "__self__", "_idempotency_key", "_timeout")
@@ -109,6 +114,21 @@ class BoundMethod(Generic[P, R]):
         return f"<replicated method {self.__func__.function.__qualname__}>"
 
 
+if TYPE_CHECKING:
+
+    class _Typed(BoundMethod[P, R], Generic[P, R, V]):
+        """A replicated method whose plain call has the type ``V``; see `result_types`.
+
+        The union with Any lets a variable that holds such a result be assigned an ordinary value.
+        """
+
+        def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> V | Any: ...  # type: ignore[override]
+
+        def options(
+            self, *, idempotency_key: str | None = None, timeout: float | None = None
+        ) -> Self: ...
+
+
 _Bound = BoundMethod[..., Any]
 _Args = tuple[Any, ...]
 _Keywords = dict[str, Any]
@@ -129,15 +149,44 @@ class Method(Generic[P, R]):
 
     @overload
     def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload  # This one also matches a result of type Any.
+    def __get__(self: "Method[P, None]", instance: object, owner: type) -> "_Typed[P, R, Any]": ...
     @overload
-    def __get__(self, instance: object, owner: type) -> BoundMethod[P, R]: ...
+    def __get__(
+        self: "Method[P, bool]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.BoolResult]": ...
+    @overload
+    def __get__(
+        self: "Method[P, int]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.IntResult]": ...
+    @overload
+    def __get__(
+        self: "Method[P, float]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.FloatResult]": ...
+    @overload
+    def __get__(
+        self: "Method[P, str]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.StrResult]": ...
+    @overload
+    def __get__(
+        self: "Method[P, list[V]]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.ListResult[V]]": ...
+    @overload
+    def __get__(
+        self: "Method[P, dict[K, V]]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.DictResult[K, V]]": ...
+    @overload
+    def __get__(
+        self: "Method[P, results.Delivery[V]]", instance: object, owner: type
+    ) -> "_Typed[P, R, results.DeliveryResult[V]]": ...
+    @overload
+    def __get__(self, instance: object, owner: type) -> "_Typed[P, R, results.OtherResult[R]]": ...
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         return self if instance is None else BoundMethod(self, instance)
 
-    def __call__(self, instance: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, instance: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
         if type(instance._raftd) is Scope:
-            result: R = self._nested(instance, args, kwargs)
-            return result
+            return self._nested(instance, args, kwargs)
         return BoundMethod(self, instance)(*args, **kwargs)
 
     def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
@@ -177,6 +226,15 @@ class Method(Generic[P, R]):
 
 class ReadOnlyMethod(Method[P, R]):
     """A method that only reads."""
+
+    if TYPE_CHECKING:  # A plain call is never awaited.
+
+        @overload  # type: ignore[override]
+        def __get__(self, instance: None, owner: type) -> Self: ...
+        @overload
+        def __get__(self, instance: object, owner: type) -> BoundMethod[P, R]: ...
+        def __get__(self, instance: Any, owner: type | None = None) -> Any: ...
+        def __call__(self, instance: Any, /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         instance = bound.__self__
@@ -266,7 +324,7 @@ def replicated(method: Any = None, *, version: int = 1) -> Any:
     return decorator if method is None else decorator(method)
 
 
-def readonly(method: Callable[Concatenate[S, P], R]) -> Method[P, R]:
+def readonly(method: Callable[Concatenate[S, P], R]) -> ReadOnlyMethod[P, R]:
     """Mark a method of a `Replicated` object that changes nothing. It is not written to the log.
 
     It runs between two calls, so all attributes that it reads are of one moment; the node waits

@@ -9,7 +9,8 @@ import pytest
 from tests.repo.tree import ROOT
 
 PROGRAM = """
-from typing import Generic, TypeVar
+import asyncio
+from typing import Generic, TypedDict, TypeVar
 import raftd
 from raftd.testing import Cluster
 
@@ -31,6 +32,47 @@ class Shop(raftd.Replicated, Generic[T], version=2):
     def query(self) -> list[str]:
         return [name for name, count in self.stock.items() if count > 0]
 
+class Order(TypedDict):
+    count: int
+
+class Till(raftd.Replicated):
+    @raftd.replicated
+    def is_open(self) -> bool: return True
+    @raftd.replicated
+    def names(self) -> list[str]: return []
+    @raftd.replicated
+    def prices(self) -> dict[str, float]: return {}
+    @raftd.replicated
+    def order(self) -> Order: return {"count": 1}
+    @raftd.replicated
+    def find(self) -> str | None: return None
+
+async def awaited(till: Till, counter: raftd.ReplicatedCounter, d: raftd.ReplicatedDict) -> int:
+    await d.set("key", await d.pop("key") + await raftd.ReplicatedQueue().get())
+    await asyncio.gather(asyncio.create_task(counter.add()), d.set("key", 1), till.find())
+    flag: bool = await till.is_open()
+    count: int = (await till.order())["count"] + await counter.add.options(timeout=1)()
+    wrong: bytes = await counter.add()  # assignment
+    wrong = await till.find()  # assignment
+    wrong = await till.order()  # assignment
+    await counter.get()  # misc
+    return await asyncio.wait_for(counter.add(2), 1)
+
+def blocking(till: Till, counter: raftd.ReplicatedCounter, d: raftd.ReplicatedDict) -> list[int]:
+    counter.add()
+    total = counter.add()
+    total += till.order()["count"] + raftd.ReplicatedQueue().get()
+    flag: bool = till.is_open()
+    found: str | None = till.find()
+    order: Order = till.order()
+    names: list[str] = till.names() + list(till.prices())
+    wrong: bytes = till.is_open()  # assignment
+    wrong = till.names()[0]  # assignment
+    wrong = till.prices()["tea"]  # assignment
+    wrong = till.find.blocking()  # assignment
+    totals = [counter.add(), counter.add()]
+    return totals
+
 async def main() -> None:
     shop = raftd.ObjectClient("s").connect(Shop[bytes]())
     number: int = shop.open("a") + await shop.open.options(timeout=1).aio("a", count=2)
@@ -49,6 +91,7 @@ async def main() -> None:
     wrong = await shop.open.aio("a")  # assignment
     wrong = shop.stock["a"]  # assignment
     wrong = shop.jobs.take().item  # assignment
+    wrong = (await shop.jobs.take()).item  # assignment
     wrong = Cluster(Shop[int])[1].sold.value  # assignment
     shop.open.aio("a")  # unused-coroutine
     number = shop.open.aio("a")  # assignment
