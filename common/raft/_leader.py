@@ -15,6 +15,7 @@ from raft.errors import (
     ViolatesContract,
 )
 from raft.progress import Progress, ProgressState
+from raft.progress.progress import REPLICATE
 from raft.raft_log import StorageT
 from raft.read_only import context_of
 from raft.storage import GetEntriesContext
@@ -82,30 +83,38 @@ class LeaderPart(State[StorageT]):
         if m.reject:
             self._handle_rejection(m, progress)
             return
-        was_paused, was_state = progress.is_paused(), progress.state
+        was_paused = progress.is_paused()
         advanced = progress.maybe_update(m.index)
-        if progress.state is ProgressState.Probe:
-            if advanced or self._proves_match(m, progress):
-                progress.become_replicate()
-        elif progress.state is ProgressState.Replicate:
+        if progress.state is REPLICATE:
             progress.ins.free_to(m.index)
-        elif progress.maybe_snapshot_abort(self.raft_log.first_index()):
-            # Any snapshot that reaches this log is enough; if another is needed, it asks again.
-            progress.pending_request_snapshot = 0
-            progress.become_replicate()
-        if not (advanced or was_paused or progress.state is not was_state):
+            if not advanced and not was_paused:
+                return
+        elif not self._start_replicating(m, progress, advanced) and not was_paused:
             return
-        if advanced and self.maybe_commit():
+        if advanced and m.index > self.raft_log.committed and self.maybe_commit():
             if self.should_bcast_commit():
                 self.bcast_append()
         elif was_paused:
             _replication.send_append(self, m.from_, progress)
-        if not self.config.batch_append or was_paused:
+        if was_paused or not self.config.batch_append:
             _replication.send_while_possible(self, m.from_, progress)
         else:
             self.appends_due = True
         if m.from_ == self.transfer.target and progress.matched == self.raft_log.last_index():
             self._send_timeout_now(m.from_)
+
+    def _start_replicating(self, m: pb.Message, progress: Progress, advanced: bool) -> bool:
+        """End probing, or the wait for a snapshot, if the answer `m` allows it; return whether."""
+        if progress.state is ProgressState.Probe:
+            if not advanced and not self._proves_match(m, progress):
+                return False
+        elif progress.maybe_snapshot_abort(self.raft_log.first_index()):
+            # Any snapshot that reaches this log is enough; if another is needed, it asks again.
+            progress.pending_request_snapshot = 0
+        else:
+            return False
+        progress.become_replicate()
+        return True
 
     def _proves_match(self, m: pb.Message, progress: Progress) -> bool:
         """Return whether an answer that advances nothing shows that entries may be streamed."""
@@ -151,13 +160,15 @@ class LeaderPart(State[StorageT]):
     def maybe_commit(self) -> bool:
         """Advance the commit index to what every majority has, if that is of this term (§5.4.2)."""
         index, _ = self.prs.maximal_committed_index()
-        was_readable = bool(self.read_only.postponed) and self.committed_in_own_term()
+        if index <= self.raft_log.committed:
+            return False
+        unreadable = self.read_only.postponed and not self.committed_in_own_term()
         if not self.raft_log.maybe_commit(index, self.term):
             return False
         own = self.prs.progress.get(self.id)
         if own is not None:
             own.committed_index = index
-        if self.read_only.postponed and not was_readable:
+        if unreadable:
             _reads.release_postponed(self)
         return True
 
@@ -187,7 +198,7 @@ class LeaderPart(State[StorageT]):
         """Note that entries up to `index`, the last of `term`, are on disk."""
         if not self.raft_log.maybe_persist(index, term) or self.state is not _LEADER:
             return
-        own = self.prs.get(self.id)
+        own = self.prs.progress.get(self.id)
         if own is None or not own.maybe_update(index) or not self.maybe_commit():
             return
         if self.should_bcast_commit():
@@ -284,6 +295,7 @@ class LeaderPart(State[StorageT]):
             self.appends_due = False
             if self.state is _LEADER:
                 _replication.flush_appends(self)
-        self.read_only.close_round()
+        if self.read_only.open_round is not None:
+            self.read_only.close_round()
         messages, self.msgs = self.msgs, []
         return messages

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from operator import attrgetter
 from typing import Generic
 
 from raft.config import Config
@@ -31,6 +32,7 @@ class StateRole(Enum):
 
 
 _LEADER = StateRole.Leader
+_DATA = attrgetter("data")
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -124,7 +126,7 @@ class UncommittedSize:
         """Add `entries`, or raise `ProposalDropped` if they would exceed the limit."""
         if self.limit == NO_LIMIT:
             return
-        size = sum([len(entry.data) for entry in entries])
+        size = sum(map(len, map(_DATA, entries)))
         # Empty entries are always accepted, and so is the first proposal, of any size.
         if size and self.size and self.size + size > self.limit:
             raise ProposalDropped(
@@ -135,10 +137,11 @@ class UncommittedSize:
         self.size += size
 
     def release(self, entries: list[Entry], term: int) -> None:
-        """Subtract committed `entries`; those of other terms were never added."""
+        """Subtract committed `entries`, at least one; those of other terms were never added."""
         if self.limit != NO_LIMIT:
-            size = sum([len(entry.data) for entry in entries if entry.term == term])
-            self.size = max(0, self.size - size)
+            if entries[0].term != term:
+                entries = [entry for entry in entries if entry.term == term]
+            self.size = max(0, self.size - sum(map(len, map(_DATA, entries))))
 
 
 class State(Generic[StorageT]):

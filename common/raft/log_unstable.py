@@ -34,10 +34,6 @@ class Unstable:
         self.offset = offset
         self.next_index = offset
         self.last_term = last_term
-        # The last range that was measured, and how many of it fitted: a leader sends the same
-        # entries to one follower after another.
-        self._fit_range: tuple[int, int, int] | None = None
-        self._fit_count = 0
 
     @classmethod
     def new(cls, offset: int, tag: str = "") -> Unstable:
@@ -78,6 +74,19 @@ class Unstable:
         self.offset = index + 1
         return True
 
+    def hand_over(self, written: list[Entry]) -> None:
+        """Forget the entries that a Ready gave to the storage, as far as they are still here."""
+        # Lists compare their items by identity first, so this is cheap if nothing has changed.
+        if written == self.entries and self.snapshot is None:
+            self.entries = []
+            self.offset = self.next_index
+        elif self.snapshot is None:
+            # Since the Ready, more may have come, a snapshot may have replaced all, or a leader the
+            # last ones. The others must not be written again: they may be acknowledged already.
+            for entry in reversed(written):
+                if self.stable_to(entry.index, entry.term):
+                    break
+
     def stable_snap_to(self, index: int) -> bool:
         """Forget the snapshot, which the storage now has, if it is the one at `index`."""
         if self.snapshot is None or self.snapshot.metadata.index != index:
@@ -88,11 +97,16 @@ class Unstable:
     def restore(self, snapshot: Snapshot) -> None:
         """Take a snapshot in place of everything here."""
         metadata = snapshot.metadata
-        self._fit_range = None
         self.entries = []
         self.offset = self.next_index = metadata.index + 1
         self.last_term = metadata.term
         self.snapshot = snapshot
+
+    def extend(self, entries: Sequence[Entry]) -> None:
+        """Append entries that are known to follow the last one; there is at least one."""
+        self.entries += entries
+        last = entries[-1]
+        self.next_index, self.last_term = last.index + 1, last.term
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
         """Append entries in place of all from the first one's index on; there is at least one."""
@@ -109,11 +123,8 @@ class Unstable:
                 },
             )
         if first == next_index:
-            self.entries.extend(entries)
-            self.next_index = next_index + len(entries)
-            self.last_term = last.term
+            self.extend(entries)
             return
-        self._fit_range = None
         if first <= self.offset:
             if self.snapshot is not None and first <= self.snapshot.metadata.index:
                 raise InvariantViolation(
@@ -142,10 +153,6 @@ class Unstable:
                 {"low": low, "high": high, "offset": self.offset, "next_index": self.next_index},
             )
         start, stop = low - self.offset, high - self.offset
-        if max_size is None:
-            return self.entries[start:stop]
-        measured = (low, high, max_size)
-        if measured != self._fit_range:
-            self._fit_count = fitting_count(self.entries, start, stop, max_size)
-            self._fit_range = measured
-        return self.entries[start : start + self._fit_count]
+        if stop - start > 1:
+            stop = start + fitting_count(self.entries, start, stop, max_size)
+        return self.entries[start:stop]

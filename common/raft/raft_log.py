@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, cast
 
 from raft.eraftpb import Entry, Snapshot
 from raft.errors import Compacted, InvariantViolation, MessageRefused, Unavailable
@@ -115,11 +115,11 @@ class RaftLog(Generic[StorageT]):
             return unstable.last_term
         if index >= next_index:
             return 0
-        term = unstable.maybe_term(index)
-        if term is not None:
+        if index >= unstable.offset or unstable.snapshot is not None:
+            term = unstable.maybe_term(index)
+            if term is None:
+                raise Compacted
             return term
-        if unstable.snapshot is not None and index < unstable.snapshot.metadata.index:
-            raise Compacted
         try:
             return self.store.term(index)
         except Unavailable:
@@ -127,10 +127,10 @@ class RaftLog(Generic[StorageT]):
 
     def match_term(self, index: int, term: int) -> bool:
         """Return whether the log holds the entry at `index` with this term."""
-        if index >= self.unstable.next_index:
-            return False
+        if index == self.unstable.next_index - 1:
+            return term == self.unstable.last_term
         try:
-            return self.term(index) == term
+            return index < self.unstable.next_index and self.term(index) == term
         except Compacted:
             return False
 
@@ -307,12 +307,9 @@ class RaftLog(Generic[StorageT]):
         The entries must have been handed to the store before (`stable_entries`). If they were
         replaced meanwhile, the new ones are not on the disk yet (etcd#1690, rs#403).
         """
-        if index <= self.persisted:
-            return False
         unstable = self.unstable
-        snapshot = unstable.snapshot
-        first_update_index = unstable.offset if snapshot is None else snapshot.metadata.index
-        if index >= first_update_index or not self.match_term(index, term):
+        replaced_from = unstable.offset if unstable.snapshot is None else self.first_index() - 1
+        if index <= self.persisted or index >= replaced_from or not self.match_term(index, term):
             return False
         self.persisted = index
         return True
@@ -354,16 +351,15 @@ class RaftLog(Generic[StorageT]):
 
     def applied_to(self, index: int) -> None:
         """Note that the state machine has applied all up to `index`; 0 is ignored."""
-        if index == 0:
-            return
         # Not checked against what may be applied unpersisted: that bound shrinks when a leader
         # steps down, and what it handed out before is still applied.
-        if not self.applied <= index <= self.committed:
+        if self.applied <= index <= self.committed:
+            self.applied = index
+        elif index:
             raise InvariantViolation(
                 "the applied index goes back or beyond the commit index",
                 {"index": index, "applied": self.applied, "committed": self.committed},
             )
-        self.applied = index
 
     def applied_index_upper_bound(self) -> int:
         """Return how far committed entries may be handed out now."""
@@ -375,9 +371,6 @@ class RaftLog(Generic[StorageT]):
 
     def has_next_entries_since(self, since_index: int) -> bool:
         """Return whether there are committed entries to apply after `since_index`."""
-        # The commit index first: it is the bound when the disk is ahead, and mostly it is.
-        if self.committed <= since_index:
-            return False
         low = max(since_index + 1, self.first_index())
         return low <= self.applied_index_upper_bound()
 
@@ -390,13 +383,13 @@ class RaftLog(Generic[StorageT]):
 
         `max_size` limits their encoded size in bytes, but the first one is always returned.
         """
-        if self.committed <= since_index:
+        last = self.applied_index_upper_bound()
+        if last <= since_index:
             return []
-        low = max(since_index + 1, self.first_index())
-        high = self.applied_index_upper_bound() + 1
-        if low >= high:
-            return []
-        return self.slice(low, high, max_size)
+        try:
+            return self.slice(since_index + 1, last + 1, max_size)
+        except Compacted:
+            return self.next_entries_since(self.first_index() - 1, max_size)
 
     def entries(
         self, index: int, max_size: int | None = None, context: GetEntriesContext | None = None
@@ -445,32 +438,32 @@ class RaftLog(Generic[StorageT]):
             LogTemporarilyUnavailable: The storage is fetching them; only if `context.can_async`.
         """
         unstable = self.unstable
-        offset = unstable.offset
-        if low >= offset:
+        if low >= unstable.offset:
             return unstable.slice(low, high, max_size)
+        if low < high <= unstable.offset:
+            if low < self.first_index():
+                raise Compacted
+            try:
+                if self.store_takes_context:
+                    store: Any = self.store  # The protocol has only the parameters that all take.
+                    return cast("list[Entry]", store.entries(low, high, max_size, context))
+                return self.store.entries(low, high, max_size)
+            except Unavailable:
+                raise self._lost(low, high) from None
         if not low <= high <= unstable.next_index:
             # Never let a negative position count from the end of a list.
             raise InvariantViolation(
                 "entries were asked for out of the log's range",
                 {"low": low, "high": high, "last_index": self.last_index()},
             )
-        if low < self.first_index():
-            raise Compacted
         if low == high:
+            if low < self.first_index():
+                raise Compacted
             return []
-        stable_high = min(high, offset)
-        try:
-            if self.store_takes_context:
-                store: Any = self.store  # The protocol has only the parameters that all must take.
-                entries: list[Entry] = store.entries(low, stable_high, max_size, context)
-            else:
-                entries = self.store.entries(low, stable_high, max_size)
-        except Unavailable:
-            raise self._lost(low, stable_high) from None
-        if high <= offset or len(entries) < stable_high - low:
-            return entries
-        entries = entries + unstable.slice(offset, high, max_size)
-        limit_size(entries, max_size)
+        entries = self.slice(low, unstable.offset, max_size, context)
+        if len(entries) == unstable.offset - low:
+            entries = entries + unstable.slice(unstable.offset, high, max_size)
+            limit_size(entries, max_size)
         return entries
 
     def _lost(self, low: int, high: int) -> InvariantViolation:

@@ -27,6 +27,8 @@ from raft.status import Status as Status, StatusRef as StatusRef
 from raft.storage import GetEntriesContext
 from raft.util import is_empty_snap as is_empty_snap
 
+_LEADER = StateRole.Leader
+_LOCAL_TYPES = _validate.LOCAL_TYPES
 _IMMEDIATE_TYPES = (
     _validate.LEADER_TYPES | _validate.WITHOUT_TERM | {pb.MsgTimeoutNow, pb.MsgReadIndexResp}
 )
@@ -86,13 +88,18 @@ class RawNode(Generic[StorageT]):
     ) -> None:
         self.raft: Raft[StorageT] = Raft(config, storage, logger, rng)
         raft = self.raft
-        self._soft_state = raft.soft_state()
-        self._hard_state = (raft.term, raft.vote, raft.raft_log.committed)
+        # Term, vote, role, leader and commit index as the application last got them.
+        self._role = (raft.term, raft.vote, raft.state, raft.leader_id)
+        self._commit = raft.raft_log.committed
         if raft.hard_state_repaired:
-            self._hard_state = (0, 0, 0)  # So the first Ready stores it.
-        self._durable_term, _, self._stored_commit = self._hard_state
+            # So the first Ready stores them.
+            self._role, self._commit = (0, 0, raft.state, raft.leader_id), 0
+        self._durable_term = self._role[0]
+        self._stored_commit = self._commit
+        """The commit index of the last `hard_state`; a `LightReady` raises only `_commit`."""
         self._number = 0
         self._written: deque[Ready] = deque()
+        """Readys that wait for `on_persist_ready`."""
         self._handed_out = raft.raft_log.applied
         self._taken: Ready | None = None
         self._durable_unsent: list[Ready] = []
@@ -127,7 +134,7 @@ class RawNode(Generic[StorageT]):
 
     def _propose(self, entries: list[pb.Entry]) -> None:
         raft = self.raft
-        if raft.state is StateRole.Leader:
+        if raft.state is _LEADER:
             _validate.check_proposed(entries)
             raft.propose_entries(entries)
         else:
@@ -219,12 +226,12 @@ class RawNode(Generic[StorageT]):
             ConfChangeError, Exists, ConfigInvalid: it is a forwarded membership change that may not
                 be made now.
         """
-        msg_type = m.msg_type
-        if msg_type in _validate.LOCAL_TYPES:
-            raise StepLocalMsg(pb.MessageType.Name(msg_type))
-        if msg_type in _validate.FROM_PROGRESS_TYPES and m.from_ not in self.raft.prs.progress:
-            raise StepPeerNotFound(m.from_)
-        if msg_type == pb.MsgPropose and m.from_ and self.raft.ignores(m.from_):
+        if m.msg_type in _LOCAL_TYPES:
+            raise StepLocalMsg(pb.MessageType.Name(m.msg_type))
+        if m.from_ not in self.raft.prs.progress and (
+            m.msg_type in _validate.FROM_PROGRESS_TYPES
+            or (m.msg_type == pb.MsgPropose and m.from_ and self.raft.ignores(m.from_))
+        ):
             raise StepPeerNotFound(m.from_)
         self.raft.step(m)
 
@@ -271,22 +278,17 @@ class RawNode(Generic[StorageT]):
 
     def has_ready(self) -> bool:
         """Return whether `ready()` has something to do."""
-        return self._has_ready_since(self._handed_out)
-
-    def _has_ready_since(self, since: int) -> bool:
         raft = self.raft
+        if raft.msgs or raft.appends_due:
+            return True
         log = raft.raft_log
-        unstable = log.unstable
         return bool(
-            raft.msgs
+            log.committed != self._commit
+            or log.unstable.entries
+            or log.unstable.snapshot is not None
             or raft.read_states
-            or unstable.offset < unstable.next_index
-            or raft.appends_due
-            or log.has_next_entries_since(since)
-            or unstable.snapshot is not None
-            or self._hard_state != (raft.term, raft.vote, log.committed)
-            or self._soft_state.raft_state is not raft.state
-            or self._soft_state.leader_id != raft.leader_id
+            or self._role != (raft.term, raft.vote, raft.state, raft.leader_id)
+            or (log.committed > self._handed_out and log.has_next_entries_since(self._handed_out))
             or (self._durable_unsent and any(rd.unsent for rd in self._durable_unsent))
         )
 
@@ -303,38 +305,45 @@ class RawNode(Generic[StorageT]):
             )
         raft = self.raft
         log = raft.raft_log
-        self._number += 1
-        rd = self._taken = Ready(self._number)
-        if (
-            self._soft_state.raft_state is not raft.state
-            or self._soft_state.leader_id != raft.leader_id
-        ):
-            rd.soft_state = self._soft_state = raft.soft_state()
+        self._number = number = self._number + 1
+        rd = self._taken = Ready(number)
         if self._durable_unsent:
             rd.messages += [m for durable in self._durable_unsent for m in durable.unsent]
             self._durable_unsent.clear()
-        self._split_messages(raft.take_messages(), rd.messages, rd.unsent)
-        hard_state = (raft.term, raft.vote, log.committed)
-        unstable = log.unstable
-        # Entries are never on disk without the commit index that they came with, which a LightReady
-        # may have given out unwritten (DESIGN.md, rule 2).
-        writes = unstable.offset < unstable.next_index or unstable.snapshot is not None
-        if hard_state != self._hard_state or (writes and log.committed > self._stored_commit):
-            rd.hard_state = raft.hard_state()
-            rd.must_sync = hard_state[:2] != self._hard_state[:2]
-            self._hard_state = hard_state
-            self._stored_commit = log.committed
+        if raft.msgs or raft.appends_due or raft.read_only.open_round:
+            self._split_messages(raft.take_messages(), rd.messages, rd.unsent)
         if raft.read_states:
             rd.read_states, raft.read_states = raft.read_states, []
-        if unstable.snapshot is not None:
-            rd.snapshot = unstable.snapshot
+        if self._role != (raft.term, raft.vote, raft.state, raft.leader_id):
+            self._add_role(rd)
+        if log.unstable.snapshot is not None:
+            rd.snapshot = log.unstable.snapshot
             rd.must_sync = True
             self._handed_out = max(self._handed_out, rd.snapshot.metadata.index)
-        if unstable.offset < unstable.next_index:
-            rd.entries = log.unstable_entries()
+        if log.unstable.entries:
+            rd.entries = log.unstable.entries.copy()
             rd.must_sync = True
-        rd.committed_entries = self._take_committed()
+        # Entries are never on disk without the commit index that they came with, which a LightReady
+        # may have given out unwritten (DESIGN.md, rule 2).
+        committed = log.committed
+        if committed != self._commit or (rd.must_sync and committed > self._stored_commit):
+            rd.hard_state = pb.HardState(term=raft.term, vote=raft.vote, commit=committed)
+            self._commit = self._stored_commit = committed
+        if committed > self._handed_out:
+            rd.committed_entries = self._take_committed()
         return rd
+
+    def _add_role(self, rd: Ready) -> None:
+        """Put a change of term, vote, role or leader into `rd`."""
+        raft = self.raft
+        term, vote, state, leader_id = self._role
+        self._role = (raft.term, raft.vote, raft.state, raft.leader_id)
+        if (state, leader_id) != (raft.state, raft.leader_id):
+            rd.soft_state = raft.soft_state()
+        if (term, vote) != (raft.term, raft.vote):
+            rd.hard_state = raft.hard_state()
+            rd.must_sync = True
+            self._commit = self._stored_commit = raft.raft_log.committed
 
     def _split_messages(
         self, messages: list[pb.Message], immediate: list[pb.Message], persisted: list[pb.Message]
@@ -355,7 +364,7 @@ class RawNode(Generic[StorageT]):
         )
         if committed:
             self._handed_out = committed[-1].index
-            if raft.state is StateRole.Leader:
+            if raft.state is _LEADER:
                 raft.uncommitted.release(committed, raft.term)
         return committed
 
@@ -379,13 +388,13 @@ class RawNode(Generic[StorageT]):
         self.advance_append_async(rd)
         self.on_persist_ready(rd.number)
         raft, log = self.raft, self.raft.raft_log
-        term, vote, told = self._hard_state
+        told = self._commit
         # Messages may have been stepped since the Ready: the commit index may lie beyond what is on
         # disk, and their answers leave with the next Ready.
         committed = max(told, min(log.committed, log.persisted))
-        self._hard_state = (term, vote, committed)
+        self._commit = committed
         all_on_disk = (
-            (term, vote) == (raft.term, raft.vote)
+            self._role[:2] == (raft.term, raft.vote)
             and log.unstable.offset == log.unstable.next_index
             and log.unstable.snapshot is None
         )
@@ -403,31 +412,30 @@ class RawNode(Generic[StorageT]):
         """Report that the write of `rd` has begun: the storage can read it, synced or not.
 
         Take further Readys meanwhile. When it is on disk, send its `persisted_messages` and call
-        `on_persist_ready`.
+        `on_persist_ready`. That call is not needed for a Ready without `must_sync` whose
+        `persisted_messages` were read before.
         """
         if rd is not self._taken:
             raise ViolatesContract(f"Ready {rd.number} was advanced before, or is of another node")
         self._taken = None
-        log = self.raft.raft_log
-        if rd.snapshot is not None:
-            log.stable_snap_to(rd.snapshot.metadata.index)
-        # Since the Ready, a snapshot may have replaced all of its entries, or a leader the last
-        # ones. The others must not be written again: they may be acknowledged and committed.
-        if log.unstable.snapshot is None:
-            for entry in reversed(rd.entries):
-                if log.unstable.stable_to(entry.index, entry.term):
-                    break
-        self._written.append(rd)
+        if rd.entries or rd.snapshot is not None:
+            unstable = self.raft.raft_log.unstable
+            if rd.snapshot is not None:
+                unstable.stable_snap_to(rd.snapshot.metadata.index)
+            unstable.hand_over(rd.entries)
+            self._written.append(rd)
+        elif rd.must_sync or rd.unsent:
+            self._written.append(rd)
 
     def on_persist_ready(self, number: int) -> None:
         """Report that the Ready `number` and all before it are on disk.
 
         Their `persisted_messages` that were not read come in the next Ready's `messages`.
         """
-        raft = self.raft
+        waiting = self._written
         last: pb.Entry | None = None
-        while self._written and self._written[0].number <= number:
-            written = self._written.popleft()
+        while waiting and waiting[0].number <= number:
+            written = waiting.popleft()
             if written.unsent:
                 self._durable_unsent.append(written)
             if written.hard_state is not None:
@@ -435,14 +443,16 @@ class RawNode(Generic[StorageT]):
             if written.snapshot is not None:
                 # It replaced the log: entries written before it are no longer there.
                 last = None
-                index = written.snapshot.metadata.index
-                raft.on_persist_snap(index)
-                if index > raft.raft_log.applied:
-                    raft.commit_apply(index)
+                self._on_persist_snapshot(written.snapshot.metadata.index)
             if written.entries:
                 last = written.entries[-1]
         if last is not None:
-            raft.on_persist_entries(last.index, last.term)
+            self.raft.on_persist_entries(last.index, last.term)
+
+    def _on_persist_snapshot(self, index: int) -> None:
+        self.raft.on_persist_snap(index)
+        if index > self.raft.raft_log.applied:
+            self.raft.commit_apply(index)
 
     def advance_apply_to(self, applied: int) -> None:
         """Report that the state machine has applied everything up to `applied`.
@@ -496,7 +506,12 @@ class RawNode(Generic[StorageT]):
 
     def has_ready_since(self, applied: int | None) -> bool:
         """`has_ready`, counting committed entries after `applied` (None: as `has_ready`)."""
-        return self._has_ready_since(self._handed_out if applied is None else applied)
+        handed_out = self._handed_out
+        try:
+            self._handed_out = handed_out if applied is None else applied
+            return self.has_ready()
+        finally:
+            self._handed_out = handed_out
 
     def ready_since(self, applied_idx: int) -> Ready:
         """`ready`, with committed entries from `applied_idx` + 1 on."""

@@ -66,6 +66,7 @@ class ReadOnly:
         option: Safe (a round a read) or LeaseBased (no round while the lease is live).
         postponed: Requests that came before this leader's first own commit; until then it does not
             know the newest commit index (Raft §8).
+        open_round: The round whose heartbeats are not handed out yet; new reads join it.
         rounds_made: Heartbeat rounds that were made for reads, beside those that were due anyway.
     """
 
@@ -74,7 +75,7 @@ class ReadOnly:
         self.postponed: list[Message] = []
         self.rounds_made = 0
         self._next = 1
-        self._open: Round | None = None
+        self.open_round: Round | None = None
         self._rounds: deque[Round] = deque()
         self._lease_from = 1
         """The first round that may give a lease: earlier ones left before time was lost."""
@@ -88,7 +89,7 @@ class ReadOnly:
         """Forget everything but the counter, so that late answers match no new round."""
         self.postponed.clear()
         self._rounds.clear()
-        self._open = None
+        self.open_round = None
         self.lease_until = 0
         self.lease_usable = True
 
@@ -111,11 +112,11 @@ class ReadOnly:
 
         Returns its number, and whether the round is new, so that its heartbeats must be sent.
         """
-        if new := self._open is None:
-            self._open = Round(self._next, tick)
+        if new := self.open_round is None:
+            self.open_round = Round(self._next, tick)
             self._next += 1
-            self._rounds.append(self._open)
-        one = self._open
+            self._rounds.append(self.open_round)
+        one = self.open_round
         assert one is not None
         if request is not None:
             one.reads.append(request)
@@ -123,7 +124,7 @@ class ReadOnly:
 
     def close_round(self) -> None:
         """Close the open round: its heartbeats leave, so later reads need another one."""
-        self._open = None
+        self.open_round = None
 
     def last_pending_context(self) -> bytes:
         """Return the newest round's context, for heartbeats that are due anyway; empty: none."""
@@ -155,7 +156,7 @@ class ReadOnly:
         confirmed = []
         while self._rounds and self._rounds[0].number <= number:
             one = self._rounds.popleft()
-            if one is self._open:
-                self._open = None
+            if one is self.open_round:
+                self.open_round = None
             confirmed.append(one)
         return confirmed

@@ -35,15 +35,16 @@ class Ready(FormerReadyNames):
     Source: raft-rs 0.7 ``Ready``.
     """
 
+    soft_state: SoftState | None = None
+    snapshot: Snapshot | None = None
+    hard_state: HardState | None = None
+    must_sync = False
+
     def __init__(self, number: int) -> None:
         self.number = number
-        self.soft_state: SoftState | None = None
         self.read_states: list[ReadState] = []
         self.messages: list[Message] = []
-        self.snapshot: Snapshot | None = None
         self.entries: list[Entry] = []
-        self.hard_state: HardState | None = None
-        self.must_sync = False
         self.committed_entries: list[Entry] = []
         self._persisted: list[Message] = []
         self.unsent = self._persisted

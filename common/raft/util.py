@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate, takewhile
+from operator import ge
 from typing import Final
 
 from raft import eraftpb
@@ -59,12 +62,8 @@ def fitting_count(entries: Sequence[Entry], start: int, stop: int, max_size: int
     """
     if stop - start <= 1 or max_size is None or max_size == NO_LIMIT:
         return stop - start
-    size = 0
-    for position in range(start, stop):
-        size += entry_size(entries[position])
-        if size > max_size:
-            return max(position - start, 1)
-    return stop - start
+    totals = accumulate(map(entry_size, map(entries.__getitem__, range(start, stop))))
+    return len(list(takewhile(partial(ge, max_size), totals))) or 1
 
 
 def limit_size(entries: list[Entry], max_size: int | None) -> None:

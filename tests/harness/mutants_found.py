@@ -27,11 +27,7 @@ plant(
     "found-answer-to-a-former-life-refused",
     "a node that lost unsynced entries refuses answers to them as a violation of the protocol",
     "I14",
-    (
-        "raft._validate:check_message",
-        "raft.is_leader()\n            and m.term == raft.term",
-        "m.term == raft.term",
-    ),
+    ("raft._validate:_check_append_response", "and raft.is_leader()", ""),
 )
 plant(
     "found-learner-of-a-later-term-is-silent",
@@ -65,7 +61,7 @@ plant(
     "found-entries-stored-without-their-commit",
     "entries are stored without the commit index of an earlier LightReady",
     "search",
-    ("raft.raw_node:RawNode.ready", " or (writes and log.committed > self._stored_commit)", ""),
+    ("raft.raw_node:RawNode.ready", " or (rd.must_sync and committed > self._stored_commit)", ""),
     ("raft.core:Raft._load", "self._repair_hard_state()", "pass"),
 )
 _LIGHT = {"mode": "core", "styles": ("append",), "flush_ms": (1.0, 10.0)}

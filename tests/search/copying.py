@@ -92,7 +92,7 @@ _LEFT_OUT: Final[dict[type, frozenset[str]]] = {
     Raft: _SAME_FOR_ALL | _CLOCKS,
     Transfer: frozenset({"elapsed", "timeout"}),
     # Between events a node has nothing ready: what it last handed out is what is.
-    RawNode: _SAME_FOR_ALL | {"_number", "_soft_state", "_hard_state", "_written"},
+    RawNode: _SAME_FOR_ALL | {"_number", "_role", "_commit", "_written"},
     # The log is compared as the disk's, which the unstable part is empty beside.
     RaftLog: _SAME_FOR_ALL | {"store", "unstable"},
     # Derived from the others (`_changed`).

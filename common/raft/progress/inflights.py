@@ -18,6 +18,7 @@ class Inflights:
         cap: How many messages may be in flight; change it by `set_cap()`.
         max_bytes: How many bytes of entries may be; 0: no limit.
         bytes: How many bytes of entries are.
+        filled: `full()` as of the last change; a leader asks far more often than that.
     """
 
     def __init__(self, cap: int, max_bytes: int = 0) -> None:
@@ -25,6 +26,7 @@ class Inflights:
         self.max_bytes = max_bytes
         self.bytes = 0
         self._messages: deque[tuple[int, int]] = deque()
+        self.filled = self.full()
 
     @classmethod
     def new(cls, cap: int) -> Inflights:
@@ -38,20 +40,19 @@ class Inflights:
 
     def full(self) -> bool:
         """Return whether no further message may be sent."""
-        if len(self._messages) >= self.cap:
-            return True
-        return 0 < self.max_bytes <= self.bytes
+        return len(self._messages) >= self.cap or self.bytes >= self.max_bytes > 0
 
     def set_cap(self, cap: int, max_bytes: int | None = None) -> None:
         """Change the bounds; `max_bytes` None: as before. What is in flight stays."""
         self.cap = cap
         if max_bytes is not None:
             self.max_bytes = max_bytes
+        self.filled = self.full()
 
     def add(self, index: int, bytes: int = 0) -> None:
         """Add a message whose last entry is at `index`, with `bytes` bytes of entries."""
         messages = self._messages
-        if self.full():
+        if self.filled:
             raise InvariantViolation(
                 "a message was sent beyond a full window",
                 {
@@ -68,19 +69,24 @@ class Inflights:
             )
         messages.append((index, bytes))
         self.bytes += bytes
+        self.filled = self.full()
 
     def free_to(self, index: int) -> None:
         """Free every message whose last entry is at or below `index`."""
         messages = self._messages
         while messages and messages[0][0] <= index:
             self.bytes -= messages.popleft()[1]
+        if self.filled:
+            self.filled = self.full()
 
     def free_first_one(self) -> None:
         """Free the oldest message, if there is one: it may have been lost."""
         if self._messages:
             self.bytes -= self._messages.popleft()[1]
+            self.filled = self.full()
 
     def reset(self) -> None:
         """Free all messages."""
         self._messages.clear()
         self.bytes = 0
+        self.filled = self.full()

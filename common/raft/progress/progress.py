@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, unique
+from typing import Final
 
 from raft.errors import InvariantViolation
 from raft.progress.inflights import Inflights
@@ -21,6 +22,10 @@ class ProgressState(Enum):
 
     Snapshot = 2
     """None: a snapshot is on its way."""
+
+
+# Looked up for every message, and a member of an enum is slow to look up.
+REPLICATE: Final = ProgressState.Replicate
 
 
 @dataclass(slots=True)
@@ -196,8 +201,8 @@ class Progress:
 
     def is_paused(self) -> bool:
         """Return whether nothing may be sent now."""
-        if self.state is ProgressState.Replicate:
-            return self.ins.full()
+        if self.state is REPLICATE:
+            return self.ins.filled
         return self.paused or self.state is ProgressState.Snapshot
 
     def pause(self) -> None:
@@ -210,7 +215,7 @@ class Progress:
 
     def update_state(self, last: int, size: int = 0) -> None:
         """Note that entries up to `last` were sent, `size` bytes of them."""
-        if self.state is ProgressState.Replicate:
+        if self.state is REPLICATE:
             self.next_idx = last + 1
             self.ins.add(last, size)
         elif self.state is ProgressState.Probe:

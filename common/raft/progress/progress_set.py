@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from operator import attrgetter
 
 from raft.eraftpb import ConfState
 from raft.errors import (
@@ -23,6 +24,8 @@ from raft.progress.quorum import (
     votes_decide,
 )
 
+_MATCHED = attrgetter("matched")
+
 
 class ProgressSet:
     """The `Progress` of all members, and the one or two majorities that decide.
@@ -37,6 +40,7 @@ class ProgressSet:
 
     def __init__(self, logger: Logger | None = None) -> None:
         self.progress: dict[int, Progress] = {}
+        """By id, in ascending order."""
         self.configuration = Configuration()
         self.next_configuration: Configuration | None = None
         self.auto_leave = False
@@ -289,6 +293,8 @@ class ProgressSet:
 
     def _changed(self) -> None:
         self._ids = tuple(sorted(self.progress))
+        for node_id in self._ids:
+            self.progress[node_id] = self.progress.pop(node_id)
         new = self.next_configuration
         self.awaiting_promotion &= (new or self.configuration).learners
         self.awaiting_promotion_outgoing &= self.configuration.learners if new else frozenset()
@@ -313,17 +319,24 @@ class ProgressSet:
 
         While joint it is the lower one of both: an entry needs each (Raft §6).
         """
+        if self.group_commit:
+            return self._committed_by_groups()
+        progress_of = self.progress.__getitem__
+        indexes = []
+        for voters in self.quorum_rule:
+            indexes.append(committed_by(map(progress_of, voters), _MATCHED))
+        return min(indexes), False
+
+    def _committed_by_groups(self) -> tuple[int, bool]:
         progress = self.progress
         if not all(self.quorum_rule):
             return 0, False
-
-        def matched(node_id: int) -> int:
-            return progress[node_id].matched
-
-        if not self.group_commit:
-            return min(committed_by(voters, matched) for voters in self.quorum_rule), False
         decided = [
-            committed_by_groups(voters, matched, lambda node_id: progress[node_id].commit_group_id)
+            committed_by_groups(
+                voters,
+                lambda node_id: progress[node_id].matched,
+                lambda node_id: progress[node_id].commit_group_id,
+            )
             for voters in self.quorum_rule
         ]
         return min(index for index, _ in decided), any(grouped for _, grouped in decided)

@@ -7,9 +7,11 @@ old and new configurations").
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from enum import Enum
+from typing import TypeVar
 
+VoterT = TypeVar("VoterT")
 QuorumRule = tuple[frozenset[int], ...]
 
 
@@ -40,10 +42,10 @@ def all_have_quorum(rule: QuorumRule, ids: Set[int]) -> bool:
     return all(len(voters & ids) * 2 > len(voters) for voters in rule)
 
 
-def committed_by(voters: frozenset[int], matched: Callable[[int], int]) -> int:
-    """Return the highest index that a majority of `voters`, at least one, has reached."""
+def committed_by(voters: Iterable[VoterT], matched: Callable[[VoterT], int]) -> int:
+    """Return the highest index that a majority of `voters` has reached; 0 if there are none."""
     reached = sorted(map(matched, voters))
-    return reached[(len(reached) - 1) // 2]
+    return reached[(len(reached) - 1) // 2] if reached else 0
 
 
 def committed_by_groups(
