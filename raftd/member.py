@@ -6,21 +6,21 @@ process: no signals, exception handler, logging, environment, umask or working d
 
 import asyncio
 import random
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
+from time import perf_counter
 from typing import Final, Protocol
 
 from raft import Config, RawNode, ReadOnlyOption, Ready
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.compaction import Compaction
+from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
 from raftd.consensus.flush import Threads
 from raftd.consensus.health import Health, judge
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
-from raftd.failpoints import hit_changes
+from raftd.failpoints import armed
 from raftd.legacy.replay import Replay
 from raftd.membership.change import Membership
 from raftd.membership.peers import RequestServer
@@ -50,7 +50,7 @@ class FrontEnd(RequestServer, Protocol):
         """Return how many clients and requests were refused, by name."""
 
     def flush(self) -> None:
-        """Send the answers that are queued: a turn of the node has ended."""
+        """Send the answers that are queued."""
 
 
 class Member(Wiring):
@@ -95,14 +95,15 @@ class Member(Wiring):
             ),
             machines=machines,
         )
-        self._writer = Replica(
+        replica, driver = (CrashingReplica, CrashingDriver) if armed() else (Replica, Driver)
+        self._writer = replica(
             store, self.applier, Replay(store, self.applier, raw.apply_conf_entry)
         )
         self._threads = Threads()
         self.wire(
             config,
             self._writer,
-            Driver(raw, self._persist, partial(hit_changes, "durable")),
+            driver(raw, self._persist),
             incarnation=incarnation,
             security=security,
             log=log,
@@ -118,9 +119,9 @@ class Member(Wiring):
         return compaction, (compaction.consider, self.snapshots.consider)
 
     def _persist(self, ready: Ready) -> Sequence[Applied]:
-        started = time.perf_counter()
+        started = perf_counter()
         applied = self._writer.persist(ready)
-        self.apply_times.note(time.perf_counter() - started)
+        self.apply_times.note(perf_counter() - started)
         return applied
 
     # --- life ---------------------------------------------------------------------------------
@@ -144,7 +145,7 @@ class Member(Wiring):
             target = node.cluster.best_successor()
             if target:
                 self._log.info("handing leadership over", to=target)
-                node.call(lambda: node.raw.transfer_leader(target))
+                node.transfer_leader(target)
                 patience = self.loop.time() + 2 * self.config.election_timeout
                 await node.until(lambda: not node.is_leader, min(deadline, patience))
         await node.until(
@@ -184,8 +185,13 @@ class Member(Wiring):
         record_failure(self._data_dir, error)
         self._on_failure(error)
 
-    def turn_ended(self) -> None:
-        """Send what was answered."""
+    def ticked(self) -> None:
+        """A tick has passed."""
+        super().ticked()
+        self.apply_times.fold()
+
+    def answered(self) -> None:
+        """Send the answers that are queued."""
         self.requests.flush()
 
     # --- what it tells ------------------------------------------------------------------------

@@ -84,19 +84,20 @@ class Wiring(ABC):
         self.conditions = Conditions(node, self.quota, applier, environment.wall_ms)
         self.versions = Versions(node, applier, environment.wall_ms)
         self.leases = LeaseKeeper(node, applier, environment.lease_second)
-        self._after_applying = (
+        self._replica = replica
+        self._maintained_index, self._maintained_saves = applier.index, replica.saves
+        self._maintenance = (
             self.peers.entries_applied,
             self.planned.consider,
             self.quota.consider,
             *storage_steps,
             self.duties.consider,
             self.versions.consider,
-            self.leases.entries_applied,
         )
 
     @abstractmethod
     def _wire_storage(self) -> tuple[Compaction, tuple[Callable[[], None], ...]]:
-        """Make what compacts the log; return it, and what to call after entries were applied."""
+        """Create the log compaction; return it, and the storage's maintenance steps."""
 
     def start_parts(self) -> None:
         """Start the timers."""
@@ -117,12 +118,23 @@ class Wiring(ABC):
         """The member must stop."""
 
     @abstractmethod
-    def turn_ended(self) -> None:
-        """Send what was answered."""
+    def answered(self) -> None:
+        """Send the answers that are queued."""
 
     def entries_applied(self) -> None:
-        """Entries were applied: see what is due."""
-        for step in self._after_applying:
+        """Entries were applied. Members and settings change only in a batch that is saved."""
+        self.leases.entries_applied()
+        if self._replica.saves != self._maintained_saves:
+            self._maintain()
+
+    def ticked(self) -> None:
+        """A tick has passed: do the maintenance for the entries that were applied in it."""
+        if self.applier.index != self._maintained_index:
+            self._maintain()
+
+    def _maintain(self) -> None:
+        self._maintained_index, self._maintained_saves = self.applier.index, self._replica.saves
+        for step in self._maintenance:
             step()
 
     def elected(self) -> None:

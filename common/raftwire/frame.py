@@ -65,14 +65,14 @@ class FrameDecoder:
         Frames that precede a bad length in the same piece are lost with it: the sender is broken
         or hostile.
         """
-        # bytes(bytes) is the same object: the common case copies nothing but the frames.
-        source = bytes(data)
+        if not self.pending_bytes and not self._left:
+            size = len(data) - HEADER_BYTES
+            if size > 0 and _unpack_from(data)[0] == size <= self.bytes_max:
+                return [bytes(data[HEADER_BYTES:])]  # One frame and nothing else, as most often.
+        source = bytes(data)  # For bytes this is the same object.
         if self._left:
             source, self._left = source[self._left :], max(0, self._left - len(source))
         if not self.pending_bytes:
-            size = len(source) - HEADER_BYTES
-            if 0 < size <= self.bytes_max and _unpack_from(source)[0] == size:
-                return [source[HEADER_BYTES:]]  # One frame and nothing else, as most often.
             return self._cut(source)
         need, total = self._need, self.pending_bytes + len(source)
         if total < need:

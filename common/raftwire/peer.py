@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from raft.eraftpb import ConfState, member_ids
 from raftwire.encoding import parse
 from raftwire.envelope import Origin, split_origin
@@ -297,10 +299,14 @@ def _double(node_id: int) -> str:
     return f"another process runs as node {node_id} too, with a copy of its data"
 
 
+_SMALL_FRAME_BYTES: Final = 2 * ENTRIES_PER_FRAME_MAX
+_parse_frame: Final = PeerFrame.FromString  # An attribute of a generated class is slow to look up.
+
+
 def parse_frame(frame: bytes) -> PeerFrame:
     """Read a frame of an accepted connection; MessageError if it has too many parts."""
     # An empty entry takes two bytes of the frame, and forty times that in memory.
-    if len(frame) > 2 * ENTRIES_PER_FRAME_MAX:
+    if len(frame) > _SMALL_FRAME_BYTES:
         parts = parse(pb.FrameParts, frame, _NO_FRAME)
         # In this order: of millions of messages none is looked into.
         if len(parts.messages) > MESSAGES_PER_FRAME_MAX or _entries(parts) > ENTRIES_PER_FRAME_MAX:
@@ -310,7 +316,10 @@ def parse_frame(frame: bytes) -> PeerFrame:
             )
         if sum(map(len, parts.refused)) > _REFUSED_BYTES_MAX:
             raise MessageError("a frame refuses more proposals than a frame holds")
-    return parse(PeerFrame, frame, _NO_FRAME)
+    try:
+        return _parse_frame(frame)
+    except DecodeError:
+        raise MessageError(_NO_FRAME) from None
 
 
 def _entries(parts: pb.FrameParts) -> int:

@@ -73,8 +73,11 @@ class Owner(Protocol):
     def configuration_changed(self, state: ConfState) -> None:
         """Another configuration is in force; also called once at the start."""
 
-    def turn_ended(self) -> None:
-        """What was answered in this turn can be sent."""
+    def ticked(self) -> None:
+        """A tick has passed."""
+
+    def answered(self) -> None:
+        """Clients were answered: send those answers now, not in the next round of the loop."""
 
 
 @dataclass(slots=True)
@@ -116,14 +119,14 @@ class NodeContext:
         self.refusals: Counter[Reason] = Counter()  # Messages of peers that were refused.
         self.failed = False
         self.closing = False
-        self._scheduled = False
+        self._scheduled = False  # Stays true once the node has stopped: no more turns.
 
     def _turn(self) -> None:
         raise NotImplementedError
 
     def schedule(self) -> None:
         """Take a turn in the next round of the event loop."""
-        if not self._scheduled and not self.failed:
+        if not self._scheduled:
             self._scheduled = True
             self.loop.call_soon(self._turn)
 

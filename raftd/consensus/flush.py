@@ -25,15 +25,10 @@ class FlushTimes(Durations):
         super().__init__()
         self.mean = 0.0
 
-    def note(self, seconds: float) -> None:
-        """Take one flush into account."""
+    def add(self, seconds: float) -> None:
+        """Note one flush, also in the mean."""
         self.mean += (seconds - self.mean) * _SMOOTHING
-        super().note(seconds)
-
-    @property
-    def inline(self) -> bool:
-        """Whether the next flush should run on the event loop."""
-        return self.mean < INLINE_SECONDS_MAX
+        self.note(seconds)
 
 
 class Flusher:

@@ -1,9 +1,10 @@
 """The loop that owns the Raft core: other code hands it work, and it reports the results.
 
-Work collects in lists until the event loop has read every socket that was ready. Then one `_turn`
-steps the messages, appends or forwards the proposals, and carries out the core's Readys
-(`ready.Driver`). So batches form by themselves: what arrives during a flush is the next batch. This
-path creates no task or future for a single request, and logs nothing.
+Messages are stepped as they arrive, and proposals collect in a list, until the event loop has read
+every socket that was ready. Then one `_turn` appends or forwards the proposals and carries out the
+core's Ready (`ready.Driver`). So batches form by themselves: what arrives during a flush is the
+next batch. This path creates no task or future for a single request, logs nothing, and calls no
+part that has nothing to do.
 
 `proposals` and `reads` hold what clients ask; `cluster_view` knows the other members.
 """
@@ -12,7 +13,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from raft import (
     Error,
@@ -24,23 +25,21 @@ from raft import (
     StateRole,
     StepLocalMsg,
 )
-from raft.eraftpb import ConfState, Message, MsgPropose, MsgRequestVoteResponse, MsgSnapshot
+from raft.eraftpb import ConfState, Entry, Message
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
-from raftd.consensus.flush import Flusher, FlushTimes
+from raftd.consensus.flush import INLINE_SECONDS_MAX, Flusher, FlushTimes
 from raftd.consensus.proposals import Proposals
 from raftd.consensus.reads import Reads
-from raftd.consensus.ready import Driver, Effects
-from raftd.consensus.validate import Reason, misdirected
-from raftd.failpoints import armed, hit
+from raftd.consensus.ready import Driver
+from raftd.consensus.validate import NOT_ON_LINKS, RELAYED, Reason
+from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.logger import Log
 from raftwire.errors import AdminError, Code, HelloRefused
 
 T = TypeVar("T")
-
-_ELSEWHERE: Final = frozenset({MsgSnapshot, MsgPropose})
 
 
 class RaftLoop(NodeContext):
@@ -63,7 +62,6 @@ class RaftLoop(NodeContext):
     ) -> None:
         super().__init__(config, raw, network, owner, incarnation, log, loop, clock)
         self._driver = driver
-        self._turn_ended = owner.turn_ended
         self._leases = config.read_mode == "lease"
         self.election_timeout = config.election_timeout
         """Least time without a leader after which a voter campaigns, in seconds."""
@@ -79,19 +77,17 @@ class RaftLoop(NodeContext):
         self._sync = sync if config.fsync == "always" else lambda: None
         self._flusher = flusher(loop, self._sync, self._flushed)
         self._flushing = False
-        self._sync_queued = False
-        self._flushed_now = False
-        driver.send = self._send if armed() == "vote" else network.send
+        driver.send = network.send
 
-        self._inbox: list[tuple[int, Message]] = []
         self._applied_term = 0
         self._timer: Timer | None = None
         self._next_tick = 0.0
         self.leader_heard = self.loop.time()
         self._led = False
         self._led_term = 0
-        self._change = asyncio.Event()
-        self._conf_seen: tuple[int, int, tuple[int, ...]] = (-1, 0, ())
+        self._change: asyncio.Event | None = None  # None while nobody waits for a change.
+        self._conf_seen: tuple[int, int, tuple[int, ...]] | None = None
+        self._config_index = -1
 
     # --- life ---------------------------------------------------------------------------------
 
@@ -104,45 +100,79 @@ class RaftLoop(NodeContext):
 
     def stop(self) -> None:
         """Stop, and refuse the requests that wait, each with what is known of its outcome."""
-        self.failed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self._halt()
         self.proposals.stop()
         self.reads.stop()
         self._flusher.close()
-        self._turn_ended()
+        self.owner.answered()
         self.wake()
 
     def fail(self, error: BaseException) -> None:
         """Stop permanently: nothing that this node says after ``error`` can be trusted."""
-        if self.failed:
-            return
-        self.failed = True
+        if not self.failed:
+            self._halt()
+            self.owner.failed(error)
+
+    def _halt(self) -> None:
+        self.failed = self._scheduled = True
         if self._timer is not None:
             self._timer.cancel()
-        self.owner.failed(error)
 
     # --- input --------------------------------------------------------------------------------
 
     def receive(self, peer_id: int, messages: Sequence[Message]) -> None:
-        """Take Raft messages of a peer; the next turn checks and steps them."""
-        if self.cluster.unmet or self.raft.ignores(peer_id):
+        """Step the Raft messages of a peer; the next turn carries out their results."""
+        raft = self.raft
+        if self.failed or self.cluster.unmet:
             return
-        for message in messages:
-            if message.msg_type in _ELSEWHERE:
+        if peer_id == raft.leader_id:
+            self.leader_heard = self.loop.time()
+        if peer_id not in raft.prs.progress and raft.ignores(peer_id):
+            return
+        if self._leases:
+            self._expire_lease_if_late()
+        for message in messages[:]:  # Slicing a protobuf field is faster than iterating over it.
+            if message.msg_type in NOT_ON_LINKS:
                 self.refused(peer_id, Reason.WRONG_CONNECTION)
             else:
-                self._inbox.append((peer_id, message))
+                self._step(peer_id, message)
         self.schedule()
 
     def receive_snapshot(self, peer_id: int, message: Message) -> None:
-        """Take the message of a snapshot that is received and staged."""
-        self._inbox.append((peer_id, message))
-        self.schedule()
+        """Step the message of a snapshot that is received and staged."""
+        if not self.failed:
+            self._step(peer_id, message)
+            self.schedule()
+
+    def _step(self, peer_id: int, message: Message) -> None:
+        if message.to != self.id:
+            self.refused(peer_id, Reason.WRONG_RECIPIENT)
+        elif message.from_ != peer_id and message.msg_type not in RELAYED:
+            self.refused(peer_id, Reason.WRONG_SENDER)
+        else:
+            try:
+                self.raw.step(message)
+            except Exception as error:
+                self._not_stepped(peer_id, error)
+
+    def _not_stepped(self, peer_id: int, error: Exception) -> None:
+        if isinstance(error, MessageRefused) and error.data_lost:
+            words = (
+                "entries that this node has acknowledged are gone: its data is an old "
+                f"copy, or its disk has lost writes; leader {peer_id}: {error.reason}"
+            )
+            self.fail(HelloRefused(Code.DATA_LOST, words, Code.DATA_LOST.facts.hint))
+        elif isinstance(error, MessageRefused | StepLocalMsg):
+            self.refused(peer_id, Reason.PROTOCOL, str(error))
+        elif isinstance(error, Error):
+            # For example a late answer: the core refuses it and does not change.
+            self.log.debug("message not taken", peer=peer_id, reason=str(error))
+        else:
+            self.fail(error)
 
     def take_turn(self) -> None:
-        """Take the next turn now if messages wait for it. Only for callbacks of the event loop."""
-        if self._inbox:
+        """Take the next turn now if there is work. Only for callbacks of the event loop."""
+        if self._scheduled:
             self._turn()
 
     @property
@@ -198,6 +228,8 @@ class RaftLoop(NodeContext):
 
     async def changed(self) -> None:
         """Return after the next change of leader, role, configuration, links or applied index."""
+        if self._change is None:
+            self._change = asyncio.Event()
         await self._change.wait()
 
     async def until(self, condition: Callable[[], T], deadline: float) -> T:
@@ -227,10 +259,19 @@ class RaftLoop(NodeContext):
         finally:
             self.schedule()
 
+    def transfer_leader(self, target: int) -> None:
+        """Ask the leader to hand over to the voter ``target``."""
+        self.call(lambda: self.raw.transfer_leader(target))
+
+    def step_down(self) -> None:
+        """Stop leading, without a successor."""
+        self.call(lambda: self.raft.become_follower(self.raft.term, 0))
+        self.wake()
+
     @property
     def flush_waits(self) -> bool:
         """Whether there are writes that are not durable yet."""
-        return self._driver.needs_sync
+        return bool(self._driver.unsynced)
 
     # --- time ---------------------------------------------------------------------------------
 
@@ -267,6 +308,11 @@ class RaftLoop(NodeContext):
         self.reads.expire(now)
         self.proposals.update_window()
         self.reads.update_window()
+        self.proposals.apply_lag = self.raft.raft_log.committed - self.raft.raft_log.applied
+        self.proposals.times.fold()
+        self.flush_times.fold()
+        self._guard(self._note_election)
+        self._guard(self.owner.ticked)
         self.schedule()
 
     def _ticks(self, count: int) -> None:
@@ -289,146 +335,119 @@ class RaftLoop(NodeContext):
         except Exception as error:
             self.fail(error)
 
-    def _work(self, action: Callable[[], object]) -> None:
-        """Do a part of a turn, then send what was answered."""
-        self._guard(action)
-        if not self.failed:
-            self._turn_ended()
-
     def _turn(self) -> None:
+        if self.failed:
+            return
         self._scheduled = False
-        self._work(self._run_turn)
-
-    def _run_turn(self) -> None:
         self.counters.turns += 1
-        if self._leases and self.clock() > self._next_tick + self.config.tick_interval / 2:
-            # By the clock itself: the event loop's does not advance during a round.
+        proposals = self.proposals
+        try:
+            if proposals.forwards or proposals.waiting.held:
+                if self.raft.term != self._led_term:
+                    self._note_election()
+                proposals.turn()
+            if self.reads.active:
+                self._turn_with_reads()
+            elif self.raw.has_ready():
+                self._carry_out()
+            # Last: no client waits for it. With few requests, once in a tick is enough.
+            if proposals.crowded:
+                proposals.update_window()
+        except Exception as error:
+            self.fail(error)
+
+    def _turn_with_reads(self) -> None:
+        if self._leases:
+            self._expire_lease_if_late()
+        self.reads.turn()
+        if self.raw.has_ready():
+            self._carry_out()
+        self.reads.recount()
+
+    def _expire_lease_if_late(self) -> None:
+        # By the clock itself: the event loop's does not advance during a round.
+        if self.clock() > self._next_tick + self.config.tick_interval / 2:
             self.raw.expire_lease()
-        if self._inbox:
-            self._step_inbox()
+
+    def _note_election(self) -> None:
+        """Tell the owner if this node has become the leader, before it appends any proposal."""
         if self.raft.leader_id == self.id and self.raft.term != self._led_term:
             self._led_term = self.raft.term
             self.owner.elected()
-        proposals, reads = self.proposals, self.reads
-        proposals.turn()
-        if reads.active:
-            reads.turn()
-        self._pump()
-        # Last: no client waits for these. With few requests, once in a tick is enough.
-        if proposals.crowded:
-            proposals.update_window()
-        if reads.active:
-            reads.recount()
-
-    def _step_inbox(self) -> None:
-        inbox, self._inbox = self._inbox, []
-        step = self.raw.step
-        leader_id = self.raft.leader_id
-        for peer_id, message in inbox:
-            reason = misdirected(message, peer_id, self.id)
-            if reason is not None:
-                self.refused(peer_id, reason)
-                continue
-            if peer_id == leader_id:
-                self.leader_heard = self.loop.time()
-            try:
-                step(message)
-            except (MessageRefused, StepLocalMsg) as error:
-                if isinstance(error, MessageRefused) and error.data_lost:
-                    raise HelloRefused(
-                        Code.DATA_LOST,
-                        "entries that this node has acknowledged are gone: its data is an old "
-                        f"copy, or its disk has lost writes; leader {peer_id}: {error.reason}",
-                        Code.DATA_LOST.facts.hint,
-                    ) from error
-                self.refused(peer_id, Reason.PROTOCOL, str(error))
-            except Error as error:
-                # For example a late answer: the core refuses it and does not change.
-                self.log.debug("message not taken", peer=peer_id, reason=str(error))
 
     # --- the core's results -------------------------------------------------------------------
 
-    def _pump(self) -> None:
-        effects = self._driver.pump()
-        if effects.applied_index or effects.read_states or effects.soft_state or effects.snapshot:
-            self._carry_out(effects)
-        elif self.reads.active:
-            self.reads.answer()  # A snapshot counts as applied only once it is durable.
-        if effects.more:
+    def _carry_out(self) -> None:
+        """Carry out one Ready. If that makes another one ready, it is for the next turn."""
+        ready = self.raw.ready()
+        applied = self._driver.carry_out(ready)
+        if ready.soft_state is not None:
+            self._soft_state(ready.soft_state)
+        if ready.snapshot is not None:
+            self._snapshot_installed(ready.snapshot.metadata.term)
+        if applied and self.proposals.answer(applied):
+            self.owner.answered()  # Clients first; the rest of the work can wait.
+        if self.reads.active and self.reads.answer(ready.read_states):
+            self.owner.answered()
+        if ready.committed_entries:
+            self._entries_applied(ready.committed_entries[-1])
+        if self._driver.unsynced and not self._flushing:
+            self._flush()
+
+    def _entries_applied(self, last: Entry) -> None:
+        raft = self.raft
+        if last.term > self._applied_term:
+            # After the answers: entries of former leaders come before this term's.
+            self._applied_term = last.term
+            self.proposals.retry_from_old_terms(last.term)
+        self.counters.applied_index = last.index
+        self.proposals.apply_lag = lag = raft.raft_log.committed - last.index
+        # Applying may let the core end a joint change, or campaign.
+        if lag or raft.appends_due or raft.msgs:
             self.schedule()
-        raft_log = self.raft.raft_log
-        self.proposals.apply_lag = raft_log.committed - raft_log.applied
-        if self._driver.needs_sync and not self._flushing and not self._sync_queued:
-            if not self.flush_times.inline:
-                self._flushing = True
-                self._flusher.flush(self._driver.begin_sync())
-            elif effects.more or self._flushed_now:
-                self._sync_queued = True
-                self.loop.call_soon(self._flush_inline)
-            else:
-                if effects.applied or effects.read_states:
-                    self._turn_ended()  # Send answers before the flush.
-                self._flushed_now = True
-                self._flush()
-                self._flushed_now = False
+        self.owner.entries_applied()
+        if raft.prs.config_index != self._config_index:
+            self._note_conf_state()
+        if self._change is not None:
+            self.wake()
+
+    def _snapshot_installed(self, term: int) -> None:
+        self.proposals.fail_covered_by_snapshot(term)
+        self._applied_term = max(self._applied_term, term)
+        self._note_conf_state()
+        self.wake()
 
     def _flush(self) -> None:
-        """Flush in line, and carry out what that allows."""
+        """Make the writes durable: here while the disk is fast, otherwise in a thread."""
         mark = self._driver.begin_sync()
-        started = self.clock()
-        self._sync()
-        self.flush_times.note(self.clock() - started)
-        self._durable(mark)
-
-    def _flush_inline(self) -> None:
-        self._sync_queued = False
-        if self._driver.needs_sync:
-            self._work(self._flush)
+        if self.flush_times.mean < INLINE_SECONDS_MAX:
+            started = self.clock()
+            self._sync()
+            self._durable(mark, self.clock() - started)
+        else:
+            self._flushing = True
+            self._flusher.flush(mark)
 
     def _flushed(self, mark: int, seconds: float, failure: BaseException | None) -> None:
+        """The thread has ended a flush."""
         self._flushing = False
         if failure is not None:
             self.fail(failure)
-            return
-        self.flush_times.note(seconds)
-        self._work(lambda: self._durable(mark))
+        self._guard(lambda: self._durable(mark, seconds))
+        if self._driver.unsynced and not self._flushing:
+            self._guard(self._flush)
 
-    def _durable(self, mark: int) -> None:
-        hit("durable")
+    def _durable(self, mark: int, seconds: float) -> None:
+        self.flush_times.add(seconds)
+        log = self.raft.raft_log
+        applied = log.applied
         self._driver.end_sync(mark)
-        self._pump()
-
-    def _send(self, messages: Sequence[Message]) -> None:
-        if any(
-            message.msg_type == MsgRequestVoteResponse and not message.reject
-            for message in messages
-        ):
-            hit("vote")
-        self.network.send(messages)
-
-    def _carry_out(self, effects: Effects[Applied]) -> None:
-        if effects.soft_state is not None:
-            self._soft_state(effects.soft_state)
-        if effects.snapshot is not None:
-            snapshot_term = effects.snapshot.metadata.term
-            self.proposals.fail_covered_by_snapshot(snapshot_term)
-            self._applied_term = max(self._applied_term, snapshot_term)
-        if effects.applied and self.proposals.answer(effects.applied):
-            self._turn_ended()  # Clients first; the rest of the work can wait.
-        if effects.applied_term > self._applied_term:
-            # After the answers: entries of former leaders come before this term's.
-            self._applied_term = effects.applied_term
-            self.proposals.retry_from_old_terms(effects.applied_term)
-        if effects.applied_index:
-            self.counters.applied_index = effects.applied_index
-            self.owner.entries_applied()
-        if self.reads.active:
-            for read_state in effects.read_states:
-                self.reads.confirmed(read_state)
-            self.reads.answer()
-        if effects.applied_index or effects.snapshot or effects.soft_state:
-            self._note_conf_state()
-            self.wake()
+        if applied < log.committed:
+            # The flush may have completed a majority, or what is committed may have waited for it.
+            if self.raw.has_ready():
+                self._carry_out()
+            elif self.reads.active and self.reads.answer(()):
+                self.owner.answered()  # A snapshot counts as applied only once it is durable.
 
     def _soft_state(self, soft_state: SoftState) -> None:
         self.counters.leader_changes += 1
@@ -445,23 +464,28 @@ class RaftLoop(NodeContext):
             term=self.raft.term,
         )
         if soft_state.leader_id:
+            self._note_election()
             self.proposals.new_leader()
             self.reads.new_leader()
             self.schedule()
+        self._note_conf_state()
+        self.wake()
 
     def _note_conf_state(self) -> None:
         prs = self.raft.prs
         seen = (prs.config_index, prs.begin_index, prs.ids())
         if seen != self._conf_seen:
-            if self._conf_seen[0] >= 0:  # The first call, at the start, is no change.
+            if self._conf_seen is not None:  # The first call, at the start, is no change.
                 hit("change.seen")
-            self._conf_seen = seen
+            self._conf_seen, self._config_index = seen, prs.config_index
             self.cluster.configuration_applied()
             self._update_membership()
             self.owner.configuration_changed(prs.to_conf_state())
             self.cluster.update_links()
+            self.schedule()  # A removed leader has stepped down.
 
     def wake(self) -> None:
-        """Have those that wait for a change look again."""
-        self._change.set()
-        self._change = asyncio.Event()
+        """End all waits for `changed`."""
+        if self._change is not None:
+            self._change.set()
+            self._change = None

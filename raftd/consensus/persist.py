@@ -13,7 +13,7 @@ from typing import Protocol
 
 from raft import InvariantViolation, Ready
 from raft.eraftpb import Entry, HardState, SnapshotMetadata
-from raftd.failpoints import hit, hit_changes
+from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied, Applier
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
@@ -40,75 +40,73 @@ class Replica:
         # The snapshot that was received and checked, until a Ready installs it.
         self.staged: StagedSnapshot | None = None
         self.bytes_written = 0  # Roughly, since the start.
+        self.saves = 0
+        """How often a Ready has saved or replaced the state. One does whenever members, addresses
+        or settings change, and after some hundred entries."""
         # Not written yet: differs from what is by the commit index alone.
         self._hard_state: HardState | None = None
-        self._unused: Batch | None = None
+        # The batch of the next write. It is empty between calls.
+        self._batch = store.new_batch()
 
     def persist(self, ready: Ready) -> Sequence[Applied]:
         """Write all that a Ready brings, not flushed; if this fails, the node must stop."""
-        store, applier = self.store, self.applier
-        batch, self._unused = self._unused, None
-        if batch is None:  # An empty one counts as false.
-            batch = store.new_batch()
         if ready.hard_state is not None:
             self._hard_state = ready.hard_state
         if ready.snapshot is not None:
-            metadata = ready.snapshot.metadata
-            staged, self.staged = self.staged, None
-            if staged is None:
-                raise InvariantViolation(
-                    "a snapshot is to be installed that was never received",
-                    {"index": metadata.index, "term": metadata.term},
-                )
-            hit("snapshot.install")
-            staged.install(batch, store, metadata)
-        if ready.entries:
-            hit_changes("append", ready.entries)
-            store.append(batch, ready.entries)
-        if ready.snapshot is not None:
-            self._write(batch)
-            hit("snapshot.installed")
-            applier.reload()
-            if not ready.committed_entries:
-                return ()
-            batch = store.new_batch()
+            self._install(ready.snapshot.metadata, ready.entries)
+        elif ready.entries:
+            self.store.append(self._batch, ready.entries)
         applied: Sequence[Applied] = ()
-        if committed := ready.committed_entries:
-            hit("apply")
-            hit_changes("apply", committed)
-            if (applier.inherited or committed[0].sync_log) and self._replay is not None:
-                changes, rest = self._replay(batch, committed)
-                self._write(batch)
-                applier.reload()
-                batch = store.new_batch()
-                applied = changes + applier.stage(batch, rest)
-            else:
-                applied = applier.stage(batch, committed)
-            hit("applied")
-            hit_changes("applied", committed)
-        if applier.due:
-            applier.save(batch)
-            self._write(batch)
-        elif ready.must_sync and ready.snapshot is None:
-            self._write(batch)
-        elif not len(batch):
-            # Half of all Readys carry only a commit; making a batch for each takes 1.4 us.
-            self._unused = batch
+        if ready.committed_entries:
+            applied = self._apply(ready.committed_entries)
+            if self.applier.due:
+                self.applier.save(self._batch)
+                self.saves += 1
+                self._write()
+                return applied
+        if ready.must_sync and ready.snapshot is None:
+            self._write()
         return applied
+
+    def _install(self, metadata: SnapshotMetadata, entries: Sequence[Entry]) -> None:
+        """Write the staged snapshot, with the entries that follow it."""
+        staged, self.staged = self.staged, None
+        if staged is None:
+            raise InvariantViolation(
+                "a snapshot is to be installed that was never received",
+                {"index": metadata.index, "term": metadata.term},
+            )
+        hit("snapshot.install")
+        staged.install(self._batch, self.store, metadata)
+        self.store.append(self._batch, entries)
+        self._write()
+        hit("snapshot.installed")
+        self._reload()
+
+    def _apply(self, entries: Sequence[Entry]) -> Sequence[Applied]:
+        if (self.applier.inherited or entries[0].sync_log) and self._replay is not None:
+            changes, rest = self._replay(self._batch, entries)
+            self._write()
+            self._reload()
+            return changes + self.applier.stage(self._batch, rest)
+        return self.applier.stage(self._batch, entries)
+
+    def _reload(self) -> None:
+        self.applier.reload()
+        self.saves += 1
 
     def save(self) -> None:
         """Write what was left for later, not flushed; if this fails, the node must stop."""
-        batch = self.store.new_batch()
         if self.applier.unsaved:
-            self.applier.save(batch)
-        if len(batch) or self._hard_state is not None:
-            self._write(batch)
+            self.applier.save(self._batch)
+        if len(self._batch) or self._hard_state is not None:
+            self._write()
 
-    def _write(self, batch: Batch) -> None:
+    def _write(self) -> None:
+        store, batch = self.store, self._batch
         if self._hard_state is not None:
-            self.store.set_hard_state(batch, self._hard_state)
+            store.set_hard_state(batch, self._hard_state)
             self._hard_state = None
         self.bytes_written += batch.size_bytes
-        hit("persist")
-        self.store.write(batch)
-        hit("written")
+        store.write(batch)
+        self._batch = store.new_batch()

@@ -7,10 +7,12 @@ The node that took a proposal answers its client when it applies the entry itsel
 
 from collections.abc import Callable, Container, Sequence
 from itertools import groupby
+from operator import attrgetter
 from struct import Struct
 from typing import Final
 
 from raft import DropReason, ProposalDropped
+from raft.eraftpb import Entry
 from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
@@ -25,7 +27,6 @@ from raftd.consensus.pending import (
     over_limit,
 )
 from raftd.consensus.validate import Reason, valid_forward
-from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
 from raftwire.envelope import CONTROL, NAMED, PROPOSAL, pack_named, pack_origin, split_named
@@ -38,6 +39,9 @@ _WHO: Final = Struct(">QQQ")
 """Node, incarnation and sequence; they follow the kind in an entry's context."""
 
 _FORWARD_BYTES_MAX: Final = 4 * MIB
+"""Of the commands in one frame; this leaves enough of the frame for their contexts."""
+
+_DATA: Final = attrgetter("data")
 
 _REFUSALS: Final = {
     DropReason.TOO_LARGE: Code.TOO_LARGE,
@@ -74,8 +78,8 @@ class Proposals(AdmittedRequests):
         # From taking a client's proposal to answering it, for those that were applied.
         self.times = Durations()
         self._sequence = 0
-        self._proposals = PendingProposals()
-        self._forwards: list[tuple[int, Forward]] = []
+        self.waiting = PendingProposals()
+        self.forwards: list[tuple[int, list[Entry]]] = []
         self._forward_after = 0.0
         # Until then a held proposal may have a condition, so each must be looked at.
         self._conditions_until = 0.0
@@ -83,12 +87,12 @@ class Proposals(AdmittedRequests):
 
     def __len__(self) -> int:
         """Return the number of proposals that wait for an answer."""
-        return len(self._proposals)
+        return len(self.waiting)
 
     @property
     def held(self) -> int:
         """Number of proposals that no leader has received yet."""
-        return len(self._proposals.held)
+        return len(self.waiting.held)
 
     # --- from clients and followers -----------------------------------------------------------
 
@@ -124,8 +128,8 @@ class Proposals(AdmittedRequests):
             machine = ""
         if (machine or "" in self._checked) and (refusal := self._vet(machine, data)) is not None:
             return refusal
-        if (refusal := self._refused_here()) is not None and not self._frees_space(data, machine):
-            return refusal
+        if self.refusal is not None and self._stays_leader and not self._frees_space(data, machine):
+            return self.refusal
         if self.apply_lag > config.max_apply_lag > 0:
             words = f"{self.apply_lag} committed entries wait to be applied"
             return over_limit("max_apply_lag", self.apply_lag, config.max_apply_lag, words)
@@ -136,7 +140,7 @@ class Proposals(AdmittedRequests):
 
     def _bind_to_term(self) -> Proposal:
         """Let only the present leadership of this node append the newest proposal; return it."""
-        proposal = self._proposals.held[-1]
+        proposal = self.waiting.held[-1]
         proposal.only_in_term = self._raft.term if self._raft.leader_id == self._id else -1
         self._conditions_until = max(self._conditions_until, proposal.deadline)
         return proposal
@@ -146,10 +150,9 @@ class Proposals(AdmittedRequests):
             return no_such_machine(machine)
         return self._check(machine, data) if machine in self._checked else None
 
-    def _refused_here(self) -> AdminError | None:
-        """Return the refusal of proposals if this node leads and continues to lead."""
-        leads = self._raft.leader_id == self._id and not self._raft.lead_transferee
-        return self.refusal if leads else None
+    @property
+    def _stays_leader(self) -> bool:
+        return self._raft.leader_id == self._id and not self._raft.lead_transferee
 
     def propose_control(
         self,
@@ -171,7 +174,7 @@ class Proposals(AdmittedRequests):
         if refusal is None and local:
             self._bind_to_term()
         if refusal is None and first:
-            self._proposals.held.rotate(1)
+            self.waiting.held.rotate(1)
         return refusal
 
     def _hold(
@@ -184,8 +187,8 @@ class Proposals(AdmittedRequests):
         seconds: float,
         machine: str = "",
     ) -> AdminError | None:
-        proposals, config = self._proposals, self._config
-        waiting = len(proposals)
+        proposals, config = self.waiting, self._config
+        waiting = len(proposals.held) + len(proposals.pending)
         if waiting >= CROWD:
             self.crowded = True
         if (full := self._full(waiting)) is not None:
@@ -222,8 +225,9 @@ class Proposals(AdmittedRequests):
 
     def receive_forward(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
-        self._forwards.append((peer_id, forward))
-        self._schedule()
+        if entries := forward.entries[:]:
+            self.forwards.append((peer_id, entries))
+            self._schedule()
 
     def receive_refusal(self, refused: ForwardRefused) -> None:
         """A leader has refused forwarded proposals: they will not be applied."""
@@ -231,10 +235,10 @@ class Proposals(AdmittedRequests):
             return
         again: list[Proposal] = []
         for sequence in refused.sequences:
-            proposal = self._proposals.pending.get(sequence)
+            proposal = self.waiting.pending.get(sequence)
             if proposal is None or proposal.term != refused.term:
                 continue  # It was sent to a later leader since, which may append it.
-            del self._proposals.pending[sequence]
+            del self.waiting.pending[sequence]
             if refused.code in _HELD_CODES:
                 again.append(proposal)
                 continue
@@ -249,21 +253,23 @@ class Proposals(AdmittedRequests):
         if again:
             # Wait a moment for the next leader instead of asking the same one again and again.
             self._forward_after = self._loop.time() + self._config.heartbeat / 2
-            self._proposals.give_back(again)
+            self.waiting.give_back(again)
         self._schedule()
 
     # --- to the leader ------------------------------------------------------------------------
 
     def turn(self) -> None:
         """Append or forward the proposals that have arrived since the last turn."""
-        if self._forwards:
-            self._take_forwards()
-        if self._proposals.held:
+        if self.forwards:
+            forwards, self.forwards = self.forwards, []
+            for peer_id, entries in forwards:
+                self._take_forward(peer_id, entries)
+        if self.waiting.held:
             self._send_proposals()
 
     def update_window(self) -> None:
         """Update the limit for proposals that wait."""
-        proposals = self._proposals
+        proposals = self.waiting
         self._update_window(
             self._counters.proposals_applied,
             len(proposals),
@@ -282,18 +288,21 @@ class Proposals(AdmittedRequests):
         if leader_id == self._id:
             # Without a majority the outcome would only become unknown.
             if self._cluster.quorum_linked and not self._raft.lead_transferee:
-                proposals = self._proposals.take_held()
+                proposals = self.waiting.take_held()
                 if self._conditions_until:
                     self._append_with_conditions(proposals)
                 else:
                     self._append(proposals)
         elif self._network.reachable(leader_id) and self._loop.time() >= self._forward_after:
-            self._forward(leader_id, self._proposals.take_held())
+            proposals = self.waiting.take_held()
+            if self._conditions_until:
+                self._fail([each for each in proposals if each.only_in_term], self._deposed())
+                proposals = [each for each in proposals if not each.only_in_term]
+            if proposals and (unsent := self._forward(leader_id, proposals)):
+                self.waiting.give_back(unsent)
 
     def _append_with_conditions(self, proposals: list[Proposal]) -> None:
         """Append proposals; a condition is checked just before its proposal would get an index."""
-        if self._loop.time() > self._conditions_until:
-            self._conditions_until = 0.0
         for conditional, run in groupby(proposals, key=lambda each: each.only_in_term != 0):
             if not conditional:
                 self._append(list(run))
@@ -324,99 +333,87 @@ class Proposals(AdmittedRequests):
                 self._append(proposals[half:])
                 return
             if error.reason in _PASSING:
-                self._proposals.give_back(proposals)
+                self.waiting.give_back(proposals)
             else:
                 self._fail(proposals, AdminError(_REFUSALS[error.reason], error.message))
         else:
-            self._proposals.sent(proposals, term)
+            self.waiting.sent(proposals, term)
 
-    def _forward(self, leader_id: int, proposals: list[Proposal]) -> None:
-        """Forward proposals to the leader, as many in a frame as it can hold."""
-        term = self._raft.term
-        if local := [proposal for proposal in proposals if proposal.only_in_term]:
-            self._fail(local, self._deposed())
-            proposals = [proposal for proposal in proposals if not proposal.only_in_term]
-        start = 0
-        while start < len(proposals):
-            frame = PeerFrame()
-            entries = frame.forward.entries
-            size, end = 0, start
-            while end < len(proposals) and end - start < ENTRIES_PER_FRAME_MAX:
-                proposal = proposals[end]
-                size += len(proposal.data) + len(proposal.context) + 16
-                if size > _FORWARD_BYTES_MAX and end > start:
-                    break
-                # Only the leader of this term may append it.
-                entries.add(term=term, context=proposal.context, data=proposal.data)
-                end += 1
-            group = proposals[start:end]
-            if not self._network.send_frame(leader_id, frame):
-                self._proposals.give_back(proposals[start:])
-                return
-            self._proposals.sent(group, term)
-            self._counters.proposals_forwarded += len(group)
-            start = end
+    def _forward(self, leader_id: int, proposals: list[Proposal]) -> list[Proposal]:
+        """Forward proposals to the leader, in several frames if need be; return those not sent."""
+        if len(proposals) > 1 and (
+            len(proposals) > ENTRIES_PER_FRAME_MAX
+            or sum(map(len, map(_DATA, proposals))) > _FORWARD_BYTES_MAX
+        ):
+            half = len(proposals) // 2
+            if unsent := self._forward(leader_id, proposals[:half]):
+                return unsent + proposals[half:]
+            return self._forward(leader_id, proposals[half:])
+        term, frame = self._raft.term, PeerFrame()
+        add = frame.forward.entries.add
+        for proposal in proposals:
+            # Only the leader of this term may append it.
+            add(term=term, context=proposal.context, data=proposal.data)
+        if not self._network.send_frame(leader_id, frame):
+            return proposals
+        self.waiting.sent(proposals, term)
+        self._counters.proposals_forwarded += len(proposals)
+        return []
 
-    def _take_forwards(self) -> None:
-        forwards, self._forwards = self._forwards, []
-        for peer_id, forward in forwards:
-            entries = forward.entries
-            limit = self._config.max_entry_bytes
-            good: list[tuple[bytes, bytes]] = []
-            late: list[bytes] = []
+    def _take_forward(self, peer_id: int, entries: list[Entry]) -> None:
+        """Append the proposals of one frame; refuse those that this node may not append."""
+        meant = entries[0].term
+        good: list[tuple[bytes, bytes]] = []
+        for entry in entries:
+            context, data = entry.context, entry.data
+            if entry.term != meant or not valid_forward(context, data, peer_id):
+                self._context.refused(peer_id, Reason.BAD_FORWARD)
+            elif len(data) > self._config.max_entry_bytes:
+                limit = self._config.max_entry_bytes
+                words = f"the proposal has {len(data)} bytes; the limit of the leader is {limit}"
+                self._refuse_forward(peer_id, meant, [context], Code.TOO_LARGE, words)
+            elif context[0] != NAMED or self._can_apply(peer_id, meant, context, data):
+                good.append((context, data))
+        if not good:
+            return
+        raft = self._raft
+        # A node that is not a member has nothing to propose: a command may administer.
+        if meant != raft.term or not raft.is_leader() or peer_id not in raft.prs.progress:
+            words = f"node {self._id} does not lead in the term the proposal was meant for"
+            contexts = [context for context, _ in good]
+            self._refuse_forward(peer_id, meant, contexts, Code.NOT_LEADER, words)
+        elif (
+            self.refusal is None
+            or raft.lead_transferee
+            or (good := self._refuse_writes(peer_id, good, self.refusal))
+        ):
+            self._append_forwarded(peer_id, good)
+
+    def _can_apply(self, peer_id: int, term: int, context: bytes, data: bytes) -> bool:
+        """As leader, refuse a command for a named machine unless all members can apply it."""
+        if term != self._raft.term or not self._raft.is_leader():
+            return True  # It is refused for that, and sent to the next leader.
+        refusal = self._vet(_machine_of(context), data)
+        if refusal is not None:
+            # This leader may not have applied the entry that raised the version yet.
+            code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]
+            self._refuse_forward(peer_id, term, [context], code, refusal.message, refusal.hint)
+        return refusal is None
+
+    def _refuse_writes(
+        self, peer_id: int, items: list[tuple[bytes, bytes]], refusal: AdminError
+    ) -> list[tuple[bytes, bytes]]:
+        """Refuse forwarded proposals, except deletes and the daemon's own; return those."""
+        refused = {
+            context
+            for context, data in items
+            if context[0] != CONTROL and not self._frees_space(data, _machine_of(context))
+        }
+        if refused:
+            words, code = f"on leader {self._id}: {refusal.message}", Code[refusal.code]
             term = self._raft.term
-            # A node that is not a member has nothing to propose: a command may administer.
-            leading = self._raft.is_leader() and peer_id in self._raft.prs.ids()
-            meant = entries[0].term if entries else 0
-            for entry in entries:
-                context, data = entry.context, entry.data
-                if not valid_forward(context, data, peer_id) or entry.term != meant:
-                    self._context.refused(peer_id, Reason.BAD_FORWARD)
-                elif len(data) > limit:
-                    self._refuse_forward(
-                        peer_id,
-                        meant,
-                        [context],
-                        Code.TOO_LARGE,
-                        f"the proposal has {len(data)} bytes; the limit of the leader is {limit}",
-                    )
-                elif not leading or meant != term:
-                    late.append(context)
-                elif context[0] == NAMED and (refusal := self._vet(_machine_of(context), data)):
-                    # This leader may not have applied the entry that raised the version yet.
-                    code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]
-                    self._refuse_forward(
-                        peer_id, meant, [context], code, refusal.message, refusal.hint
-                    )
-                else:
-                    good.append((context, data))
-            if good and (refusal := self._refused_here()) is not None:
-                # Commands of the daemon itself are never refused for this; see `propose_control`.
-                full = {
-                    context
-                    for context, data in good
-                    if context[0] != CONTROL and not self._frees_space(data, _machine_of(context))
-                }
-                good = [item for item in good if item[0] not in full]
-                if full:
-                    self._refuse_forward(
-                        peer_id,
-                        meant,
-                        sorted(full),
-                        Code[refusal.code],
-                        f"on leader {self._id}: {refusal.message}",
-                        refusal.hint,
-                    )
-            if late:
-                self._refuse_forward(
-                    peer_id,
-                    meant,
-                    late,
-                    Code.NOT_LEADER,
-                    f"node {self._id} does not lead in the term the proposal was meant for",
-                )
-            if good:
-                self._append_forwarded(peer_id, good)
+            self._refuse_forward(peer_id, term, sorted(refused), code, words, refusal.hint)
+        return [item for item in items if item[0] not in refused]
 
     def _append_forwarded(self, peer_id: int, items: list[tuple[bytes, bytes]]) -> None:
         try:
@@ -455,19 +452,15 @@ class Proposals(AdmittedRequests):
 
     def answer(self, applied: Sequence[Applied]) -> bool:
         """Answer the clients whose proposals were applied; return whether there was one."""
-        hit("answer")
-        pending = self._proposals.pending
-        mine, node_id = self._incarnation, self._id
-        counters = self._counters
-        now, note = self._loop.time(), self.times.note
+        now = self._loop.time()
         youngest: Proposal | None = None
         for one in applied:
-            if one.node == node_id and one.incarnation == mine:
-                proposal = pending.pop(one.sequence, None)
+            if one.incarnation == self._incarnation and one.node == self._id:
+                proposal = self.waiting.pending.pop(one.sequence, None)
                 if proposal is not None:
                     youngest = proposal
-                    counters.proposals_applied += 1
-                    note(now - proposal.started)
+                    self._counters.proposals_applied += 1
+                    self.times.note(now - proposal.started)
                     proposal.client.proposal_applied(proposal.request_id, one)
         if youngest is None:
             return False
@@ -476,7 +469,7 @@ class Proposals(AdmittedRequests):
 
     def retry_from_old_terms(self, term: int) -> None:
         """Propose again what was sent to leaders of earlier terms: it will never be applied."""
-        lost = self._proposals.of_earlier_terms(term)
+        lost = self.waiting.of_earlier_terms(term)
         if not lost:
             return
         now = self._loop.time()
@@ -489,18 +482,20 @@ class Proposals(AdmittedRequests):
             retryable=True,
         )
         self._fail([proposal for proposal in lost if now >= proposal.hold_until], error)
-        self._proposals.give_back([proposal for proposal in lost if now < proposal.hold_until])
+        self.waiting.give_back([proposal for proposal in lost if now < proposal.hold_until])
         self._schedule()
 
     def fail_covered_by_snapshot(self, term: int) -> None:
         """A snapshot of ``term`` was installed: the outcome of earlier proposals is unknown."""
         words = "this node caught up by a snapshot, which does not name the proposals it holds"
         error = AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words)
-        self._fail(self._proposals.of_earlier_terms(term + 1), error)
+        self._fail(self.waiting.of_earlier_terms(term + 1), error)
 
     def expire(self, now: float) -> None:
         """Answer the proposals whose time is over."""
-        expired = self._proposals.expired(now)
+        expired = self.waiting.expired(now)
+        if now > self._conditions_until:
+            self._conditions_until = 0.0  # No proposal is held after its deadline.
         if expired:
             self._end(expired, self._cluster.no_leader_error(), self._cluster.unknown_error())
 
@@ -511,7 +506,7 @@ class Proposals(AdmittedRequests):
             f"node {self._id} was removed before it knew whether the proposal is applied",
             hint="look for it on a member, or repeat it there with the same key",
         )
-        self._end(self._proposals.everything(), self._cluster.not_member_error(), unknown)
+        self._end(self.waiting.everything(), self._cluster.not_member_error(), unknown)
 
     def stop(self) -> None:
         """The node stops: refuse all proposals, each with what is known of its outcome."""
@@ -519,7 +514,7 @@ class Proposals(AdmittedRequests):
         held = AdminError(Code.SHUTTING_DOWN, f"{words}; the proposal was not passed on")
         words += " before it knows whether the proposal is applied"
         unknown = AdminError(Code.SHUTTING_DOWN, words, outcome=Outcome.UNKNOWN)
-        self._end(self._proposals.everything(), held, unknown)
+        self._end(self.waiting.everything(), held, unknown)
 
     def _end(self, proposals: Sequence[Proposal], held: AdminError, unknown: AdminError) -> None:
         """Fail proposals: ``held`` if no leader has received them, else with unknown outcome."""

@@ -10,6 +10,7 @@ may have waited in a socket, come from a deposed leader, or reach a node that la
 
 import heapq
 import math
+from collections.abc import Iterable
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -130,17 +131,15 @@ class Reads(AdmittedRequests):
             self._new += read_round.reads
         self._sent.clear()
 
-    def confirmed(self, read_state: ReadState) -> None:
-        """The leader has answered: the reads can be answered once its index is applied."""
-        found = self._sent.pop(bytes(read_state.request_ctx), None)
-        if found is not None:
-            self._asked += 1
-            heapq.heappush(self._confirmed, (read_state.index, self._asked, found))
-
-    def answer(self) -> None:
-        """Answer all reads whose index has been applied."""
-        applied = self._raft.raft_log.applied
+    def answer(self, read_states: Iterable[ReadState]) -> bool:
+        """Take the leader's answers, and answer the reads whose index is applied; return if any."""
         confirmed = self._confirmed
+        for read_state in read_states:
+            found = self._sent.pop(bytes(read_state.request_ctx), None)
+            if found is not None:
+                self._asked += 1
+                heapq.heappush(confirmed, (read_state.index, self._asked, found))
+        applied, answered = self._raft.raft_log.applied, False
         while confirmed and confirmed[0][0] <= applied:
             _, _, read_round = heapq.heappop(confirmed)
             self._fresh_at = max(self._fresh_at, read_round.asked_at)
@@ -148,6 +147,8 @@ class Reads(AdmittedRequests):
             self._admission.took(self._loop.time() - read_round.sent)
             for read in read_round.reads:
                 read.client.read_ready(read.request_id, applied, read.data)
+            answered = True
+        return answered
 
     def expire(self, now: float) -> None:
         """Refuse the reads whose time is over; ask again for those without an answer."""

@@ -22,29 +22,12 @@ The order, and why:
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
-from raft import RawNode, ReadState, Ready, SoftState
-from raft.eraftpb import Entry, Message, Snapshot
+from raft import RawNode, Ready
+from raft.eraftpb import Message
 
 AppliedT = TypeVar("AppliedT")
-
-READYS_PER_PUMP = 64
-"""Readys taken in one go; then other work gets its turn."""
-
-
-@dataclass(slots=True)
-class Effects(Generic[AppliedT]):
-    """What came out of a pump: to be answered by the caller."""
-
-    applied: list[AppliedT] = field(default_factory=list)  # In log order.
-    applied_index: int = 0
-    applied_term: int = 0  # Of the last entry that was applied; 0 if none was.
-    read_states: list[ReadState] = field(default_factory=list)
-    soft_state: SoftState | None = None  # The newest, if leader or role changed.
-    snapshot: Snapshot | None = None  # Set when a snapshot replaced the state.
-    more: bool = False  # There is more to pump; the driver stopped to let other work in.
 
 
 class Driver(Generic[AppliedT]):
@@ -57,85 +40,46 @@ class Driver(Generic[AppliedT]):
         persist: Writes a Ready's snapshot, entries, hard state and applied changes as one atomic
             batch, not flushed, and returns what it applied. If it raises, the node must stop: a
             failed write may or may not be on disk, so nothing after it can be trusted.
-        on_durable: Called with entries that are durable, before any acknowledgement is sent.
     """
 
-    def __init__(
-        self,
-        raw: RawNode[Any],
-        persist: Callable[[Ready], Sequence[AppliedT]],
-        on_durable: Callable[[Sequence[Entry]], None] = lambda entries: None,
-    ) -> None:
+    def __init__(self, raw: RawNode[Any], persist: Callable[[Ready], Sequence[AppliedT]]) -> None:
         self.raw = raw
         self._persist = persist
-        self._on_durable = on_durable
-        # Readys that are written but not durable yet, oldest first.
-        self._waiting: deque[Ready] = deque()
+        self.unsynced: deque[Ready] = deque()
+        """Readys that are written and wait for a flush, oldest first."""
         self.send: Callable[[Sequence[Message]], None]  # Set by the user of this object.
 
-    @property
-    def needs_sync(self) -> bool:
-        """Whether something written waits for a flush."""
-        return bool(self._waiting)
+    def carry_out(self, ready: Ready) -> Sequence[AppliedT]:
+        """Carry out a Ready, up to what must wait for a flush; return what was applied."""
+        if ready.messages:
+            # Before the write, so that the peers' disks work while this one does.
+            self.send(ready.messages)
+        applied: Sequence[AppliedT] = ()
+        if ready.must_sync or ready.committed_entries or ready.hard_state is not None:
+            applied = self._persist(ready)
+        if ready.must_sync or self.unsynced:
+            self.unsynced.append(ready)
+        elif ready.unsent:
+            self.send(ready.persisted_messages)
+        self.raw.advance_append_async(ready)
+        if ready.committed_entries:
+            self.raw.advance_apply_to(ready.committed_entries[-1].index)
+        return applied
 
     def begin_sync(self) -> int:
         """Return the mark of a flush that starts now, for `end_sync`."""
-        return self._waiting[-1].number
+        return self.unsynced[-1].number
 
     def end_sync(self, mark: int) -> None:
-        """A flush begun at ``mark`` has succeeded: what it covers is durable. Pump afterwards."""
+        """A flush begun at ``mark`` has succeeded: what it covers is durable."""
         released: list[Message] = []
-        waiting, durable = self._waiting, 0
-        # Those behind that need no flush of their own come along: nothing before them waits.
-        while waiting and (waiting[0].number <= mark or not waiting[0].must_sync):
-            ready = waiting.popleft()
-            self._on_durable(ready.entries)
+        unsynced, durable = self.unsynced, 0
+        # Later Readys that need no flush of their own come along: nothing before them waits.
+        while unsynced and (unsynced[0].number <= mark or not unsynced[0].must_sync):
+            ready = unsynced.popleft()
             released += ready.persisted_messages
             durable = ready.number
         if released:
             # First: a leader waits for an acknowledgement; what follows may take its time.
             self.send(released)
         self.raw.on_persist_ready(durable)
-
-    def pump(self) -> Effects[AppliedT]:
-        """Carry out every Ready there is, up to what must wait for a flush."""
-        raw = self.raw
-        effects: Effects[AppliedT] = Effects()
-        messages: list[Message] = []
-        for _ in range(READYS_PER_PUMP):
-            if not raw.has_ready():
-                break
-            ready = raw.ready()
-            if ready.soft_state is not None:
-                effects.soft_state = ready.soft_state
-            effects.read_states.extend(ready.read_states)
-            messages.extend(ready.messages)
-            committed = ready.committed_entries
-            if (
-                committed
-                or ready.entries
-                or ready.hard_state is not None
-                or ready.snapshot is not None
-            ):
-                if messages:
-                    # Before the write, so that the peers' disks work while this one does.
-                    self.send(messages)
-                    messages = []
-                effects.applied.extend(self._persist(ready))
-            raw.advance_append_async(ready)
-            if ready.snapshot is not None:
-                effects.snapshot = ready.snapshot
-            if ready.must_sync or self._waiting:
-                self._waiting.append(ready)
-            else:
-                messages.extend(ready.persisted_messages)
-                raw.on_persist_ready(ready.number)
-            if committed:
-                last = committed[-1]
-                raw.advance_apply_to(last.index)
-                effects.applied_index, effects.applied_term = last.index, last.term
-        else:
-            effects.more = raw.has_ready()
-        if messages:
-            self.send(messages)
-        return effects

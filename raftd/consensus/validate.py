@@ -8,7 +8,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raft.eraftpb import Message, MsgReadIndex, MsgReadIndexResp, MsgTransferLeader
+from raft.eraftpb import MsgPropose, MsgReadIndex, MsgReadIndexResp, MsgSnapshot, MsgTransferLeader
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL, unpack_origin
 from raftwire.errors import MessageError
 from raftwire.peer import ControlCommand
@@ -28,17 +28,11 @@ class Reason(StrEnum):
 LEADERS_OWN: Final = frozenset({"set_version", "set_support", "lease_deadlines"})
 """Control commands that state what a leader knows; they are never forwarded to another."""
 
-_RELAYED: Final = frozenset({MsgReadIndex, MsgReadIndexResp, MsgTransferLeader})
+RELAYED: Final = frozenset({MsgReadIndex, MsgReadIndexResp, MsgTransferLeader})
 """Followers pass these on in the name of another member."""
 
-
-def misdirected(message: Message, peer_id: int, node_id: int) -> Reason | None:
-    """Return why a message that `peer_id` sent is not for the core of `node_id`; None if it is."""
-    if message.to != node_id:
-        return Reason.WRONG_RECIPIENT
-    if message.from_ != peer_id and message.msg_type not in _RELAYED:
-        return Reason.WRONG_SENDER
-    return None
+NOT_ON_LINKS: Final = frozenset({MsgSnapshot, MsgPropose})
+"""See `Reason.WRONG_CONNECTION`."""
 
 
 def valid_forward(context: bytes, data: bytes, peer_id: int) -> bool:

@@ -1,16 +1,18 @@
 """Accepted connections of other nodes: where each part of their frames goes."""
 
 import asyncio
-from typing import Protocol
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol
 
 from raftd.consensus.conditions import Conditions
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.versions import MemberVersion, Versions
 from raftd.membership.peer_requests import Relays
 from raftd.transport.inbound import Connection, Session
-from raftd.transport.links import Outbound
+from raftd.transport.links import LinkState, Outbound
 from raftwire.peer import Hello, PeerFrame, Relay
-from raftwire.proto.peer_pb2 import Announce
+from raftwire.proto.peer_pb2 import Announce, ForwardRefused, RelayReply, Support
 
 
 class RelayedRequests(Protocol):
@@ -47,6 +49,10 @@ class FrameReceiver(Protocol):
         """Forget a closed connection."""
 
 
+def _ignore(part: object) -> None:
+    """Handle a part that only snapshot connections carry."""
+
+
 class PeerSession(Session):
     """The frames of one member."""
 
@@ -54,36 +60,54 @@ class PeerSession(Session):
         self._peers = peers
         self._peer_id = peer_id
         self._connection = connection
+        self._link_state = LinkState()  # Of the link to that member; looked up while it is down.
+        # By field of `PeerFrame`. A handler returns False for a malformed part.
+        self._handlers: dict[str, Callable[[Any], bool | None]] = {
+            "messages": partial(peers.node.receive, peer_id),
+            "forward": partial(peers.node.proposals.receive_forward, peer_id),
+            "refused": self._refused,
+            "relay": self._relay,
+            "relay_reply": self._relay_reply,
+            "announce": self._announce,
+            "condition": partial(peers.conditions.heard, peer_id),
+            "support": self._support,
+        }
 
     def frame(self, frame: PeerFrame) -> bool:
-        """Hand on all parts of a frame; False if one is malformed."""
-        peers, peer_id = self._peers, self._peer_id
-        peers.heard[peer_id] = peers.loop.time()
-        link = peers.outbound.link(peer_id)
-        if link is not None and not link.state.reachable:
-            link.speaks()
-        if messages := frame.messages:
-            peers.node.receive(peer_id, messages)
-            if len(frame.ListFields()) == 1:
-                return True
-        if frame.HasField("forward"):
-            peers.node.proposals.receive_forward(peer_id, frame.forward)
-        member = not peers.node.raft.ignores(peer_id)
-        if frame.HasField("refused") and member:
-            peers.node.proposals.receive_refusal(frame.refused)
-        fine = True
-        if frame.HasField("relay"):
-            fine &= peer_id in peers.requests and peers.requests[peer_id].serve(frame.relay)
-        if frame.HasField("relay_reply"):
-            reply = frame.relay_reply
-            fine &= peers.relays.answered(peer_id, reply.id, reply.response)
-        if frame.HasField("condition"):
-            peers.conditions.heard(peer_id, frame.condition)
-        if frame.HasField("support") and peer_id in peers.connections:
-            peers.versions.heard(peer_id, frame.support)
-        if frame.HasField("announce") and member:
-            fine &= peers.announced(frame.announce, direct=False)
-        return fine
+        """Pass each part of a frame to its handler; False if one is malformed."""
+        self._peers.heard[self._peer_id] = self._peers.loop.time()
+        if not self._link_state.reachable:
+            self._revive_link()
+        for field, part in frame.ListFields():
+            if self._handlers.get(field.name, _ignore)(part) is False:
+                return False
+        return True
+
+    def _revive_link(self) -> None:
+        link = self._peers.outbound.link(self._peer_id)
+        if link is not None:
+            self._link_state = link.state
+            if not link.state.reachable:
+                link.speaks()
+
+    def _refused(self, refused: ForwardRefused) -> None:
+        if not self._peers.node.raft.ignores(self._peer_id):
+            self._peers.node.proposals.receive_refusal(refused)
+
+    def _relay(self, relay: Relay) -> bool:
+        requests = self._peers.requests.get(self._peer_id)
+        return requests is not None and requests.serve(relay)
+
+    def _relay_reply(self, reply: RelayReply) -> bool:
+        return self._peers.relays.answered(self._peer_id, reply.id, reply.response)
+
+    def _announce(self, announce: Announce) -> bool:
+        peers = self._peers
+        return peers.node.raft.ignores(self._peer_id) or peers.announced(announce, direct=False)
+
+    def _support(self, support: Support) -> None:
+        if self._peer_id in self._peers.connections:
+            self._peers.versions.heard(self._peer_id, support)
 
     def lost(self) -> None:
         """The connection is gone."""

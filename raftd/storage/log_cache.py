@@ -1,7 +1,7 @@
 """What of the log is kept in memory: its newest entries, and where each term begins."""
 
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import accumulate
 from operator import itemgetter
 from typing import Final
@@ -17,8 +17,8 @@ an object; of large ones, those under way should be here until they are applied.
 class Tail:
     """The entries from ``first`` to the end of the log, as objects; bounded.
 
-    ``entries`` and ``sizes`` (encoded, in bytes) run in parallel. Code that appends to them adds to
-    ``bytes`` and calls ``trim`` afterwards.
+    ``entries`` and ``sizes`` (encoded, in bytes) run in parallel. To append, put the sizes into
+    ``sizes``, then call ``add`` with the entries.
     """
 
     def __init__(self) -> None:
@@ -55,11 +55,16 @@ class Tail:
         self._drop(min(first - self.first, len(self.entries)))
         self.first = first
 
-    def trim(self) -> None:
-        """Hold the bounds; let go of a quarter or more at once, so that this is rare."""
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Append entries whose sizes are in ``sizes`` already."""
+        self.bytes += sum(self.sizes[len(self.entries) :])
+        self.entries += entries
+        if len(self.entries) > TAIL_ENTRIES or self.bytes > TAIL_BYTES:
+            self._trim()
+
+    def _trim(self) -> None:
+        """Drop a quarter of the bounds or more at once, so that this is rare."""
         count = len(self.entries)
-        if count <= TAIL_ENTRIES and self.bytes <= TAIL_BYTES:
-            return
         excess = self.bytes - TAIL_BYTES * 3 // 4
         dead = max(0, count - TAIL_ENTRIES * 3 // 4)
         freed = sum(self.sizes[:dead])
@@ -76,9 +81,9 @@ class Tail:
 
     def read(self, low: int, high: int, max_size: int | None) -> list[Entry]:
         """Return the entries in ``[low, high)`` that fit in ``max_size`` bytes, at least one."""
+        if high - low <= 1 or max_size is None:
+            return self.entries[low - self.first : high - self.first]
         start, stop = low - self.first, high - self.first
-        if max_size is None or stop - start <= 1:
-            return self.entries[start:stop]
         # By the sizes kept, as measuring an entry encodes it.
         fitting = bisect_right(list(accumulate(self.sizes[start:stop])), max_size)
         return self.entries[start : start + max(fitting, 1)]
@@ -89,11 +94,8 @@ class TermRuns:
 
     def __init__(self) -> None:
         self.runs: list[tuple[int, int]] = []  # First index and term of each, ascending.
-
-    @property
-    def last(self) -> int:
+        self.last = -1
         """The term of the last entry; -1 if there is none."""
-        return self.runs[-1][1] if self.runs else -1
 
     def find(self, index: int) -> int:
         """Return the term at ``index``, which must be in the log."""
@@ -106,16 +108,18 @@ class TermRuns:
     def begin(self, index: int, term: int) -> None:
         """Note that the entries from ``index`` on have ``term``."""
         self.runs.append((index, term))
+        self.last = term
 
     def cut(self, first: int) -> None:
         """Forget the entries from index ``first`` on."""
         while self.runs and self.runs[-1][0] >= first:
             self.runs.pop()
+        self.last = self.runs[-1][1] if self.runs else -1
 
     def drop(self, first: int, end: int) -> None:
         """Forget the entries before index ``first`` of a log that ends before ``end``."""
         if first >= end:
-            self.runs.clear()
+            self.cut(0)
         elif (position := self._position(first)) >= 0:
             self.runs[: position + 1] = [(first, self.runs[position][1])]
 
@@ -124,7 +128,7 @@ class TermRuns:
 
         Reads about log2(length) entries a term, whatever the length.
         """
-        self.runs = []
+        self.cut(0)
         index = first
         while index < end:
             term = term_at(index)

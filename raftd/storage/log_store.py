@@ -94,6 +94,8 @@ class LogStore:
     def __init__(self, kv: KeyValueStore, identity: Identity) -> None:
         """Prepare an object for ``open``; use ``create`` or ``open``."""
         self.kv = kv
+        self.new_batch: Callable[[], Batch] = kv.new_batch
+        """Return an empty batch of the underlying store."""
         self.identity = identity
         # The newest that was given to ``set_hard_state``; not to be changed.
         self.hard_state = HardState()
@@ -107,7 +109,8 @@ class LogStore:
         self.applied = AppliedState()  # How far entries are applied.
         self.opens = 0  # How often this store has been opened, this time included.
         self._bounds = Bounds()
-        self._written = Bounds()
+        # As of the last write; `sync` reads it in another thread.
+        self._written = self.hard_state, self.applied
         # Entries appended since the start, and how many when the bounds were last written.
         self._appended = 0
         self._appended_at_bounds = 0
@@ -201,7 +204,8 @@ class LogStore:
         store._load_meta()
         # First: a lost write-ahead log can also make the records contradict each other.
         position = kv.recovered
-        reached = replace(store._reached(), sequence=position.sequence, wal=position.wal)
+        reached = store._reached(store.hard_state, store.applied)
+        reached = replace(reached, sequence=position.sequence, wal=position.wal)
         store._bounds = load_bounds(kv, reached)
         store._load_log(verify_entries)
         if not read_only:
@@ -291,9 +295,8 @@ class LogStore:
             raise CorruptionError(f"entry {index} is missing from the log")
         return decode_entry(index, sealed)
 
-    def _reached(self) -> Bounds:
-        hard_state = self.hard_state
-        commit = max(hard_state.commit, self.applied.index)
+    def _reached(self, hard_state: HardState, applied: AppliedState) -> Bounds:
+        commit = max(hard_state.commit, applied.index)
         return Bounds(hard_state.term, hard_state.vote, commit, self.opens)
 
     def _count_opening(self) -> None:
@@ -301,7 +304,7 @@ class LogStore:
         batch = self.kv.new_batch()
         batch.put(_META, keys.OPENS, keys.seal(_pack_u64(self.opens)))
         self.kv.write(batch)
-        self._written = self._reached()
+        self._written = self.hard_state, self.applied
         self._sync_and_raise_bounds(self._bounds)
 
     # -- raft.Storage ----------------------------------------------------------------------------
@@ -334,6 +337,8 @@ class LogStore:
 
     def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
         """Return the entries in ``[low, high)``, from memory as far as they are there."""
+        if self._tail.first <= low <= high <= self._last_index + 1:
+            return self._tail.read(low, high, max_size)
         if low <= self._truncated_index:
             raise Compacted
         if not low <= high <= self._last_index + 1:
@@ -342,8 +347,6 @@ class LogStore:
                 {"low": low, "high": high, "last_index": self._last_index},
             )
         tail = self._tail
-        if low >= tail.first:
-            return tail.read(low, high, max_size)
         found: list[Entry] = []
         left = max_size
         for entry, size in self.iterate(low, min(high, tail.first)):
@@ -377,69 +380,51 @@ class LogStore:
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def new_batch(self) -> Batch:
-        """Return an empty batch of the underlying store."""
-        return self.kv.new_batch()
-
     def append(self, batch: Batch, entries: Sequence[Entry]) -> None:
         """Put ``entries`` into ``batch``; what the log holds from the first one's index on goes."""
         if not entries:
             return
-        first = entries[0].index
-        last = self._last_index
-        if not self._truncated_index < first <= last + 1 or first <= self.applied.index:
+        index = entries[0].index
+        if index != self._last_index + 1:
+            self._truncate(batch, index)
+        sizes = self._tail.sizes
+        for entry in entries:
+            if entry.index != index:
+                raise InvariantViolation(
+                    "appended entries are not in one sequence",
+                    {"expected": index, "index": entry.index},
+                )
+            if entry.term != self._runs.last:
+                self._runs.begin(index, entry.term)
+            data = entry.SerializeToString()
+            # The index seeds the checksum: an entry that turns up in another's place is noticed.
+            batch.put(_LOG, _pack_u64(index), _pack_u32(_crc32(data, index & 0xFFFFFFFF)) + data)
+            sizes.append(len(data))
+            index += 1
+        self._last_index = index - 1
+        self._appended += len(entries)
+        self._tail.add(entries)
+
+    def _truncate(self, batch: Batch, first: int) -> None:
+        """Drop the entries from ``first`` on: a leader has others in their place (Raft 5.3)."""
+        if not max(self._truncated_index, self.applied.index) < first <= self._last_index:
             raise InvariantViolation(
                 "appended entries leave a gap, or overwrite what is compacted or applied",
                 {
                     "first": first,
                     "first_index": self._truncated_index + 1,
-                    "last_index": last,
+                    "last_index": self._last_index,
                     "applied": self.applied.index,
                 },
             )
-        if first <= last:
-            self._truncate(batch, first)
-        tail = self._tail
-        records: list[tuple[bytes, bytes]] = []
-        kept, sizes = tail.entries, tail.sizes
-        run_term = self._runs.last
-        expected = first
-        total = 0
-        for entry in entries:
-            index = entry.index
-            if index != expected:
-                raise InvariantViolation(
-                    "appended entries are not in one sequence",
-                    {"expected": expected, "index": index},
-                )
-            expected += 1
-            if entry.term != run_term:
-                run_term = entry.term
-                self._runs.begin(index, run_term)
-            data = entry.SerializeToString()
-            # The index seeds the checksum: an entry that turns up in another's place is noticed.
-            checksum = _pack_u32(_crc32(data, index & 0xFFFFFFFF))
-            records.append((_pack_u64(index), checksum + data))
-            kept.append(entry)
-            size = len(data)
-            sizes.append(size)
-            total += size
-        batch.put_all(_LOG, records)
-        self._last_index = expected - 1
-        self._appended += len(entries)
-        tail.bytes += total
-        tail.trim()
-
-    def _truncate(self, batch: Batch, first: int) -> None:
-        """Drop the entries from ``first`` on: a leader has others in their place (Raft 5.3)."""
         batch.delete_range(_LOG, _pack_u64(first), _pack_u64(self._last_index + 1))
         self._runs.cut(first)
         self._tail.cut(first)
         self._last_index = first - 1
 
     def set_hard_state(self, batch: Batch, hard_state: HardState) -> None:
-        """Put term, vote and commit index into ``batch``."""
-        self.hard_state.CopyFrom(hard_state)
+        """Put term, vote and commit index into ``batch``; ``hard_state`` is kept, not copied."""
+        self.hard_state = hard_state
         batch.put(_META, keys.HARD_STATE, keys.seal(hard_state.SerializeToString()))
 
     def set_conf_state(self, batch: Batch, conf_state: ConfState) -> None:
@@ -542,14 +527,14 @@ class LogStore:
     def write(self, batch: Batch) -> None:
         """Write ``batch``: visible at once, durable with the next ``sync``."""
         self.kv.write(batch)
-        self._written = self._reached()
+        self._written = self.hard_state, self.applied
 
     def sync(self) -> None:
         """Make durable all that was written before the call, then raise the bounds if it is time.
 
         Blocks; meant for a worker thread, beside which the node's thread may continue to write.
         """
-        written, bounds = self._written, self._bounds
+        written, bounds = self._written[0], self._bounds
         if (
             written.term != bounds.term
             or written.vote != bounds.vote
@@ -561,7 +546,7 @@ class LogStore:
 
     def _sync_and_raise_bounds(self, position: Position | Bounds) -> None:
         """Make durable what is written; then note that, and how far the WAL had come."""
-        written, appended = self._written, self._appended
+        written, appended = self._reached(*self._written), self._appended
         self.kv.sync()
         bounds = replace(written, sequence=position.sequence, wal=position.wal)
         save_bounds(self.kv, bounds)
@@ -581,7 +566,7 @@ class LogStore:
     def close(self) -> None:
         """Sync, record the exact bounds, close the store. Blocks."""
         if self.kv.failure is None:
-            self._written = self._reached()
+            self._written = self.hard_state, self.applied
             self._sync_and_raise_bounds(self.kv.position())
         self.kv.close()
 

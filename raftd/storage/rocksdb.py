@@ -64,27 +64,24 @@ class _RocksBatch:
         self._handles = handles
         #: Keys and ranges that are deleted.
         self.deletes = 0
-        self._put = self.raw.put
-        self._delete = self.raw.delete
-        self._delete_range = self.raw.delete_range
 
     def put(self, cf: ColumnFamily, key: bytes, value: bytes) -> None:
-        self._put(key, value, self._handles[cf])
+        self.raw.put(key, value, self._handles[cf])
 
     def put_all(self, cf: ColumnFamily, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         # Saves a quarter of what as many calls of ``put`` take.
-        put, handle = self._put, self._handles[cf]
+        put, handle = self.raw.put, self._handles[cf]
         for key, value in pairs:
             put(key, value, handle)
 
     def delete(self, cf: ColumnFamily, key: bytes) -> None:
         self.deletes += 1
-        self._delete(key, self._handles[cf])
+        self.raw.delete(key, self._handles[cf])
 
     def delete_range(self, cf: ColumnFamily, start: bytes, end: bytes) -> None:
         if start < end:
             self.deletes += 1
-            self._delete_range(start, end, self._handles[cf])
+            self.raw.delete_range(start, end, self._handles[cf])
 
     def __len__(self) -> int:
         return self.raw.len()
@@ -474,7 +471,8 @@ class RocksStore:
         """Refuse a write to a closed store, or after one that failed."""
         if self.failure is not None:
             raise self.failure
-        self._check_open()
+        if self._closed:
+            self._check_open()
 
 
 def _walk(

@@ -28,7 +28,7 @@ from raftd.transport.tls import (
 )
 from raftwire import limits
 from raftwire.errors import Code, FrameError, RemoteError
-from raftwire.frame import FrameDecoder, encode_frame
+from raftwire.frame import HEADER_BYTES, FrameDecoder, encode_frame
 from raftwire.peer import (
     Expectations,
     Hello,
@@ -48,6 +48,9 @@ _EXCLUDED_MOST: Final = 60.0
 """Seconds for which a node is refused that has sent what no correct node sends."""
 _FRAMES_MANY: Final = 100
 """After so many in one piece others have their turn: the event loop reads 32 pieces in a row."""
+_SMALL_READ_BYTES: Final = _FRAMES_MANY * (HEADER_BYTES + 1)
+"""A read of whole frames up to this size needs no accounting: it cannot hold too many, and it has
+emptied the socket, so it is the last of its connection in this round of the event loop."""
 _UNDIGESTED_MAX: Final = 16 * limits.MIB
 """Bytes of whole frames after which what they hold is dealt with, before another is read: frames
 that many connections finish at one moment are no part of the budget of unfinished ones, and in
@@ -118,33 +121,47 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Cut the bytes into frames and hand them on."""
-        if self._transport is None:
-            return  # It was turned away.
-        if self._session is None and not self._decoder.pending_bytes:
-            other = _other_protocol(data)
-            if other:
-                self.close("other_protocol", other)
-                return
+        if self._session is None and not self._may_say_hello(data):
+            return
         try:
             frames = self._decoder.feed(data)
-            if frames:
-                self.unfinished_since = 0.0
-            if len(frames) > _FRAMES_MANY:
-                self.pause()
-                asyncio.get_running_loop().call_soon(self.resume)
             for frame in frames:
                 if self._session is None:
                     self._hello(frame)
                     if self._session is None:
                         return
-                else:
-                    self._frame(self._session, frame)
+                elif not self._session.frame(parse_frame(frame)):
+                    self.strike()
         except FrameError as error:
             self.close("bad_frame", str(error))
         except RemoteError as error:
             self.close("bad_message", str(error))
-        if self.held or self._decoder.pending_bytes:
-            self._count_unfinished()
+        else:
+            if self.held or self._decoder.pending_bytes or len(data) > _SMALL_READ_BYTES:
+                self._keep_limits(frames)
+
+    def _may_say_hello(self, data: bytes) -> bool:
+        """Return whether bytes before the hello are to be read; close if of another protocol."""
+        if self._transport is None:
+            return False  # It was turned away.
+        if not self._decoder.pending_bytes and (other := _other_protocol(data)):
+            self.close("other_protocol", other)
+            return False
+        return True
+
+    def _keep_limits(self, frames: list[bytes]) -> None:
+        """Bound the memory and the time that this connection takes; ``frames`` were just read."""
+        inbound = self._inbound
+        if frames:
+            self.unfinished_since = 0.0
+        if len(frames) > _FRAMES_MANY:
+            self.pause()
+            asyncio.get_running_loop().call_soon(self.resume)
+        inbound.undigested += sum(map(len, frames))
+        if inbound.undigested > _UNDIGESTED_MAX:
+            inbound.undigested = 0
+            inbound.receiver.digest()
+        self._count_unfinished()
 
     def _count_unfinished(self) -> None:
         """Note how much of a frame is here, and since when it is waited for."""
@@ -184,15 +201,6 @@ class Connection(asyncio.Protocol):
         self.node_id = hello.node_id
         inbound.accept(self)
         self._session = inbound.receiver.session(hello, self)
-
-    def _frame(self, session: Session, frame: bytes) -> None:
-        if not session.frame(parse_frame(frame)):
-            self.strike()
-        inbound = self._inbound
-        inbound.undigested += len(frame)
-        if inbound.undigested > _UNDIGESTED_MAX:
-            inbound.undigested = 0
-            inbound.receiver.digest()
 
     def strike(self) -> None:
         """The other side has sent what no correct node does: after a few times it is excluded."""

@@ -8,9 +8,9 @@ deliver old promises late.
 import asyncio
 import contextlib
 import random
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, Protocol
 
 from raft.eraftpb import ConfState, Message, MsgSnapshot
@@ -20,7 +20,7 @@ from raftd.transport.tls import PLAINTEXT, Security
 from raftwire import limits
 from raftwire.encoding import varint
 from raftwire.errors import HelloRefused
-from raftwire.frame import encode_frame
+from raftwire.frame import HEADER_BYTES, encode_frame
 from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 
 _FAREWELL: Final = 3.0
@@ -45,20 +45,32 @@ several. Larger ones are handed on in pieces: to copy a value costs more, with a
 hundredths of what a follower's append takes."""
 
 
+_SMALL_BYTES: Final = 2 * limits.ENTRIES_PER_FRAME_MAX
+"""A smaller message cannot have too many entries for a frame: each takes two bytes at least."""
+
+
+@lru_cache(maxsize=1024)
+def _head_of_single(size: int) -> bytes:
+    """Return the bytes before a message of ``size`` bytes that has a frame to itself."""
+    field = _MESSAGES_TAG + varint(size)
+    return (len(field) + size).to_bytes(HEADER_BYTES, "big") + field
+
+
 def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
     """Return the bytes of ``messages`` as frames within the limits, in order, in pieces.
 
     A message that alone exceeds a frame is left out: the core's size limits make that impossible
     for any that it sends.
     """
-    if len(messages) == 1 and len(messages[0].entries) <= limits.ENTRIES_PER_FRAME_MAX:
+    if len(messages) == 1:
         # The usual case, which needs none of the counting below.
         encoded = messages[0].SerializeToString()
-        head = _MESSAGES_TAG + varint(len(encoded))
-        if (size := len(head) + len(encoded)) < _JOINED_MAX:
-            return [size.to_bytes(4, "big") + head + encoded]
-        if size <= limits.PEER_FRAME_BYTES_MAX:
-            return [size.to_bytes(4, "big"), head, encoded]
+        if len(encoded) < _SMALL_BYTES:
+            return [_head_of_single(len(encoded)) + encoded]
+        if len(messages[0].entries) <= limits.ENTRIES_PER_FRAME_MAX:
+            head = _head_of_single(len(encoded))
+            if len(head) - HEADER_BYTES + len(encoded) <= limits.PEER_FRAME_BYTES_MAX:
+                return [head, encoded]
     pieces: list[bytes] = []
     parts: list[bytes] = []
     size = count = entries = 0
@@ -158,12 +170,12 @@ class Link:
         # A closed handle raises at whatever is asked of it, before anybody hears that it closed.
         return None if transport is None or transport.is_closing() else transport
 
-    def write(self, frames: Iterable[bytes]) -> bool:
+    def write(self, frames: Sequence[bytes]) -> bool:
         """Send ``frames`` now; False if they were dropped: no connection, or its queue is full."""
         transport = self._transport
         if transport is None or transport.get_write_buffer_size() > limits.PEER_QUEUE_BYTES_MAX:
             return False
-        transport.writelines(list(frames))
+        transport.writelines(frames)
         return True
 
     @property
@@ -413,12 +425,12 @@ class Outbound:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send Raft messages, those to one peer in one piece."""
-        by_peer: defaultdict[int, list[Message]] = defaultdict(list)
+        by_peer: dict[int, list[Message]] = {}
         for message in messages:
             if message.msg_type == MsgSnapshot:
                 self.owner.send_snapshot(message)
             else:
-                by_peer[message.to].append(message)
+                by_peer.setdefault(message.to, []).append(message)
         for peer_id, group in by_peer.items():
             link = self._links.get(peer_id)
             if link is None or link.held or not link.write(encode_message_frames(group)):

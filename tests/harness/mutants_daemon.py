@@ -206,9 +206,9 @@ plant(
     "a leader takes commands, those that administer too, from a node that is no member",
     "outsider",
     (
-        "raftd.consensus.proposals:Proposals._take_forwards",
-        "self._raft.is_leader() and peer_id in self._raft.prs.ids()",
-        "self._raft.is_leader()",
+        "raftd.consensus.proposals:Proposals._take_forward",
+        " or peer_id not in raft.prs.progress",
+        "",
     ),
     needs={**_OUTSIDER, "mode": "engine"},
 )

@@ -89,11 +89,7 @@ plant(
     "term-not-stored",
     "a later term without a vote is not stored",
     "I8",
-    (
-        f"{_NODE}.ready",
-        "rd.must_sync = hard_state[:2] != self._hard_state[:2]",
-        "rd.must_sync = hard_state[1] != self._hard_state[1]",
-    ),
+    (f"{_NODE}._add_role", "rd.must_sync = True", "rd.must_sync = vote != raft.vote"),
     number=2,
 )
 plant(
@@ -102,8 +98,13 @@ plant(
     "I8 I6",
     (
         f"{_NODE}.ready",
-        "rd.entries = log.unstable_entries()\n        rd.must_sync = True",
-        "rd.entries = log.unstable_entries()",
+        "entries.copy()\n        rd.must_sync = True",
+        "entries.copy()",
+    ),
+    (
+        "raftd.consensus.ready:Driver.carry_out",
+        "if ready.must_sync or ready.c",
+        "if True or ready.c",
     ),
     number=20,
 )
@@ -113,10 +114,10 @@ plant(
     "I9 I6",
     (
         "raft._replication:append_own",
-        "raft.raft_log.append(entries)",
-        "raft.raft_log.append(entries)\n"
-        "    if raft.prs.get(raft.id):\n"
-        "        raft.prs.progress[raft.id].maybe_update(index)",
+        "unstable.extend(entries)",
+        "unstable.extend(entries)\n"
+        "        if raft.prs.get(raft.id):\n"
+        "            raft.prs.progress[raft.id].maybe_update(index - 1)",
     ),
     number=22,
 )
@@ -176,9 +177,9 @@ plant(
     "answers of an earlier term count",
     "I9 I1 I10",
     (
-        f"{_RAFT}.step",
-        "elif m.term < self.term:",
-        "elif m.term < self.term and msg_type not in (4, 6, 18):",
+        f"{_RAFT}._admit",
+        "if m.term < self.term:",
+        "if m.term < self.term and msg_type not in (4, 6, 18):",
     ),
     number=17,
 )
@@ -338,8 +339,7 @@ plant(
         "return min(self.committed, self.persisted + self.max_apply_unpersisted_log_limit)",
         "return self.persisted",
     ),
-    (f"{_LOG}.has_next_entries_since", "if self.committed <= since_index:", "if False:"),
-    (f"{_LOG}.next_entries_since", "if self.committed <= since_index:", "if False:"),
+    (f"{_NODE}.ready", "if committed > self._handed_out:", "if True:"),
     number=21,
 )
 
@@ -396,8 +396,8 @@ plant(
     "I14 I3 I5",
     (
         f"{_LOG}.slice",
-        "self.store.entries(low, stable_high, max_size)",
-        "self.store.entries(\nlow + (low + 1 < stable_high), stable_high, max_size)",
+        "self.store.entries(low, high, max_size)",
+        "self.store.entries(low + (low + 1 < high), high, max_size)",
     ),
     number=38,
 )
@@ -448,8 +448,8 @@ plant(
     "I14",
     (
         "raft._replication:send_append",
-        "log.entries(next_idx, raft.config.max_size_per_msg)",
-        "log.entries(next_idx, None)",
+        "log.entries(next_idx, config.max_size_per_msg, context)",
+        "log.entries(next_idx, None, context)",
     ),
     needs={"max_size_per_msg": 60, "max_inflight_bytes": 0, "loss": 0.1},
     number=36,
@@ -512,8 +512,8 @@ plant(
     "I10",
     (
         f"{_SET}.maximal_committed_index",
-        "for voters in self.quorum_rule)",
-        "for voters in self.quorum_rule[:1])",
+        "for voters in self.quorum_rule:",
+        "for voters in self.quorum_rule[:1]:",
     ),
     number=9,
 )
@@ -560,8 +560,8 @@ plant(
     "liveness",
     (
         f"{_RAFT}.commit_apply",
-        "self._leave_joint_if_due()",
-        "if self.prs.begin_index == applied:\n        self._leave_joint_if_due()",
+        "if self.prs.next_configuration is not None:",
+        "if self.prs.begin_index == applied:",
     ),
     (
         f"{_RAFT}.become_leader",
@@ -852,7 +852,7 @@ plant(
     ),
     (
         "raftd.consensus.persist:Replica._write",
-        "self.store.set_hard_state(batch, self._hard_state)",
+        "store.set_hard_state(batch, self._hard_state)",
         "old = self.store.hard_state.commit\n"
         "        new = self._hard_state\n"
         "        self.store.set_hard_state("

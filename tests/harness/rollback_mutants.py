@@ -99,10 +99,11 @@ D = plant(
     "rollback-d",
     "the commit index is not durable with the entries it came with",
     _UNSAFE,
+    ("raft.raw_node:RawNode.ready", "commit=committed)", "commit=log.applied)"),
     (
-        "raft.raw_node:RawNode.ready",
+        "raft.raw_node:RawNode._add_role",
         "rd.hard_state = raft.hard_state()",
-        "rd.hard_state = pb.HardState(term=raft.term, vote=raft.vote, commit=log.applied)",
+        "rd.hard_state = raft.hard_state(); rd.hard_state.commit = raft.raft_log.applied",
     ),
     ("raft.core:Raft._load", "self._repair_hard_state()", "pass"),
     needs=_SMALL,
@@ -198,8 +199,8 @@ J = plant(
     _UNSAFE,
     (
         "raft._replication:send_append",
-        "commit=log.committed,",
-        "commit=0 if entries else log.committed,",
+        "commit=commit,",
+        "commit=0 if entries else commit,",
     ),
     needs=_SMALL,
 )

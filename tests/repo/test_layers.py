@@ -138,8 +138,6 @@ RULES = {
     "ready has no I/O": Rule(
         ("raftd.consensus.ready",),
         (*IO, "raftwire", "raftd", "raftctl", "google"),
-        # A crash point for tests.
-        save=("raftd.failpoints.hit_changes",),
     ),
     "the daemon does not import the client": Rule(("raftd",), ("raftctl",)),
     "the client does not import the daemon": Rule(("raftctl",), ("raftd", "raft")),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
@@ -107,7 +107,7 @@ def test_a_late_refusal_is_ignored_if_the_proposal_was_sent_to_a_later_leader() 
     world = World(Settings(mode="engine", voters=3), random.Random(0))
     node = world.nodes[1]
     assert isinstance(node, EngineNode)
-    proposals = cast("Any", node.engine.proposals)._proposals
+    proposals = node.engine.proposals.waiting
     proposal = Proposal(7, b"", b"x", node.waiter, 1, 9.0, 9.0, 0.0)
     proposals.sent([proposal], 4)
     refused = ForwardRefused(incarnation=node.incarnation, sequences=[7], code="NOT_LEADER", term=3)

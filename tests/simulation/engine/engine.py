@@ -374,7 +374,7 @@ class EngineNode(DaemonNode, Wiring):
         )
         self.engine.proposals.submit(self.planned.command(request), self._patience())
 
-    def turn_ended(self) -> None:
+    def answered(self) -> None:
         """Do nothing: clients have their answers already."""
 
     def for_member(self, peer_id: int) -> MemberRequests:
@@ -499,6 +499,8 @@ class EngineNode(DaemonNode, Wiring):
             raise failure
         if self.replica.staged is not None and not self.engine.has_work:
             self.replica.staged = None
+        if not self.engine.has_work and self.raw.has_ready():
+            raise Violation("liveness", f"node {self.id} has a Ready and has scheduled no turn")
         refused = self.engine.counters.messages_refused
         if refused != self.refused_before:
             raise Violation("I14", f"node {self.id} refused a valid message or forwarded proposal")

@@ -104,7 +104,7 @@ class SimulatedCluster:
 
     def _answer(self) -> None:
         self._budget = min(self._budget + self.capacity * STEP, self.capacity * STEP + 1)
-        pending = cast("Any", self.proposals)._proposals.pending
+        pending = self.proposals.waiting.pending
         ready = []
         for sequence, proposal in pending.items():
             if self._budget < 1 or self.now - proposal.started < self.latency:
@@ -272,8 +272,7 @@ class Readers:
             self._budget = min(self._budget + self.capacity * STEP, self.capacity * STEP)
             while self._asked and self._budget > 0 and self.now - self._asked[0][0] >= self.latency:
                 before = len(self.took)
-                self.reads.confirmed(ReadState(1, self._asked.pop(0)[1]))
-                self.reads.answer()
+                self.reads.answer([ReadState(1, self._asked.pop(0)[1])])
                 self._budget -= len(self.took) - before
 
 

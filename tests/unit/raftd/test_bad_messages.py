@@ -146,6 +146,5 @@ def test_a_bad_message(name: str) -> None:
     before = state()
     assert before[3] == 20
     engine.receive(2, [bad])
-    engine._step_inbox()
     assert engine.refusals == {reason: 1}
     assert state() == before

@@ -21,7 +21,7 @@ class Leader:
             lead_transferee=0,
             is_leader=lambda: self.raft.leader_id == 1,
             raft_log=SimpleNamespace(last_index=lambda: len(self.log)),
-            prs=SimpleNamespace(ids=lambda: (1, 2, 3)),
+            prs=SimpleNamespace(progress=dict.fromkeys((1, 2, 3))),
         )
         context = SimpleNamespace(
             id=1,

@@ -44,13 +44,17 @@ class Member:
         self.sent: list[Message] = []
         self.driver.send = self.sent.extend
 
+    def pump(self) -> None:
+        while self.raw.has_ready():
+            self.driver.carry_out(self.raw.ready())
+
     def settle(self) -> list[Message]:
         """Pump and flush until there is nothing to do; return the sent messages."""
         while True:
-            effects = self.driver.pump()
-            if self.driver.needs_sync:
+            self.pump()
+            if self.driver.unsynced:
                 self.driver.end_sync(self.driver.begin_sync())
-            elif not effects.more and not self.raw.has_ready():
+            elif not self.raw.has_ready():
                 sent, self.sent[:] = self.sent[:], []
                 return sent
 
@@ -78,9 +82,9 @@ def test_appends_are_sent_before_the_leaders_own_write_is_durable() -> None:
     elect(members, 1)
     leader = members[1]
     leader.raw.propose(b"", b"x")
-    leader.driver.pump()
+    leader.pump()
     assert {m.to for m in leader.sent if m.msg_type == MsgAppend} == {2, 3}
-    assert leader.driver.needs_sync
+    assert leader.driver.unsynced
 
 
 @pytest.mark.parametrize("kind", [MsgAppendResponse, MsgRequestVoteResponse])
@@ -95,11 +99,11 @@ def test_promises_wait_for_the_flush(kind: int) -> None:
         message = next(m for m in members[1].settle() if m.to == 2)
     follower = members[2]
     follower.raw.step(message)
-    follower.driver.pump()
+    follower.pump()
     assert not [m for m in follower.sent if m.msg_type == kind]
     mark = follower.driver.begin_sync()
     follower.driver.end_sync(mark)
-    follower.driver.pump()
+    follower.pump()
     assert [m.msg_type for m in follower.sent] == [kind]  # Once.
 
 
@@ -108,18 +112,18 @@ def test_proposals_during_a_flush_are_the_next_batch() -> None:
     elect(members, 1)
     leader = members[1]
     leader.raw.propose(b"", b"first")
-    leader.driver.pump()
+    leader.pump()
     mark = leader.driver.begin_sync()
     for number in range(5):
         leader.raw.propose(b"", b"%d" % number)
-    leader.driver.pump()
+    leader.pump()
     leader.driver.end_sync(mark)
-    assert leader.driver.needs_sync
+    assert leader.driver.unsynced
     written = [len(done.entries) for done in leader.disk.written if done.entries]
     assert written[-2:] == [1, 5]
     before = leader.driver.begin_sync()
     leader.driver.end_sync(before)
-    assert not leader.driver.needs_sync
+    assert not leader.driver.unsynced
 
 
 def test_appends_are_sent_before_the_write() -> None:
@@ -138,5 +142,5 @@ def test_appends_are_sent_before_the_write() -> None:
         f"send {[(m.to, [entry.index for entry in m.entries]) for m in messages]}"
     )
     leader.raw.propose(b"", b"x")
-    leader.driver.pump()
+    leader.pump()
     assert order == ["send [(2, [3]), (3, [3])]", "write [3]"]
