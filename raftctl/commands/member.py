@@ -145,7 +145,8 @@ _TARGET = {
 _EXPECT = {
     "expect_config": option(
         "--expect-config INDEX",
-        "Refuse unless the current configuration has this index, which member list shows.",
+        "Refuse unless the current configuration has this index, which member list shows. A "
+        "cluster that was never changed has no such index.",
         FROM_ONE,
     )
 }

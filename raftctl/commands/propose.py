@@ -333,7 +333,7 @@ def outcome(session: Session, key: str = argument("KEY")) -> None:
     \b
     applied    it was applied, at the index that is printed
     refused    the state machine refused it
-    not_seen   not applied so far, but it may be in flight; to be sure, propose it again
+    not_seen   not applied so far; it may be in flight, so propose it again
     expired    the key is too old
 
     The cluster forgets old keys. Once it has, not_seen also prints an index: a proposal up to that

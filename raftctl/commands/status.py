@@ -186,7 +186,7 @@ def _print_more(out: Output, reply: StatusReply) -> None:
     )
     out.line(
         f"pending {limits.pending}/{limits.pending_max} · connections "
-        f"{limits.connections}/{limits.connections_max} · keys {limits.sessions}/"
+        f"{limits.connections}/{limits.connections_max} · idempotency keys {limits.sessions}/"
         f"{limits.sessions_max}"
     )
     if reply.HasField("snapshot") and snapshot.index:
