@@ -197,9 +197,13 @@ def test_log_show_as_json(node: FakeNode, ctl: Ctl) -> None:
 
 def test_log_show_of_a_key_value_store(node: FakeNode, ctl: Ctl) -> None:
     commands = [
-        kv.put("k", "v\x07"), kv.put("k", "v", lease=3), kv.delete("a", "b"), kv.delete("a"),
-        kv.cas("k", "new", expect_absent=True), b"\xff",
-    ]  # fmt: skip
+        kv.put("k", "v\x07"),
+        kv.put("k", "v", lease=3),
+        kv.delete("a", "b"),
+        kv.delete("a"),
+        kv.cas("k", "new", expect_absent=True),
+        b"\xff",
+    ]
     entries = [LogEntry(index=n, term=1, type="normal", data=c) for n, c in enumerate(commands, 1)]
     node.answer("log_read", Response(log_read=LogReadReply(entries=entries)))
     shown = [line.split("B ", 1)[1] for line in ctl("log", "show").out.splitlines()]

@@ -114,8 +114,12 @@ def test_keep_prints_how_to_use_and_stop_the_cluster() -> None:
         assert stop
         done = subprocess.run(
             [sys.executable, "-m", "raftctl", *talk[1].split()],
-            cwd=folder, env=environment(), capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            cwd=folder,
+            env=environment(),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         assert done.returncode == 0, done.stderr
         subprocess.run(["bash", "-c", stop[1]], check=True)
         wait_until_gone(folder)

@@ -178,8 +178,14 @@ def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None
     peers = {str(node.id): node.address for node in cluster.nodes.values()}
 
     def diagnose(data_dir: Path, more: str = "") -> Ran:
-        lines = ["[node]", "id = 2", f'data_dir = "{data_dir}"', more, "[cluster.peers]",
-                 *(f'{node_id} = "{address}"' for node_id, address in peers.items())]  # fmt: skip
+        lines = [
+            "[node]",
+            "id = 2",
+            f'data_dir = "{data_dir}"',
+            more,
+            "[cluster.peers]",
+            *(f'{node_id} = "{address}"' for node_id, address in peers.items()),
+        ]
         file.write_text("\n".join(lines))
         ran = on(cluster[2], "doctor", "--config", str(file))
         assert ran.code == 7

@@ -47,9 +47,14 @@ def test_no_code_of_the_working_directory_is_run(tmp_path: Path) -> None:
         "-s no.sock doctor --config raftd.toml",
     ):
         done = subprocess.run(
-            [RAFTCTL, *line.split()], cwd=here, env=environment(), capture_output=True, text=True,
-            timeout=60, check=False,
-        )  # fmt: skip
+            [RAFTCTL, *line.split()],
+            cwd=here,
+            env=environment(),
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
         assert not ran.exists(), f"raftctl {line} ran {ran.read_text()}"
         assert done.returncode not in (0, 3), done.stdout
         assert "Traceback" not in done.stderr, done.stderr
@@ -69,8 +74,11 @@ def shell(line: str, node: FakeNode, **variables: str) -> subprocess.CompletedPr
     node.answer("log_read", lambda request: [Response(log_read=page)] * 9999)
     return subprocess.run(
         ["bash", "-c", f'ctl() {{ {RAFTCTL} -s {node.socket} "$@"; }}\n{line}'],
-        env=environment() | variables, capture_output=True, timeout=60, check=False,
-    )  # fmt: skip
+        env=environment() | variables,
+        capture_output=True,
+        timeout=60,
+        check=False,
+    )
 
 
 @pytest.mark.parametrize(
@@ -107,8 +115,9 @@ def test_a_terminal_that_is_not_utf_8(node: FakeNode, tmp_path: Path) -> None:
     """JSON is always UTF-8; text has escapes for characters that the terminal does not have."""
     made = subprocess.run(
         ["localedef", "-i", "de_DE", "-f", "ISO-8859-1", tmp_path / "de_DE.ISO-8859-1"],
-        capture_output=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        check=False,
+    )
     if made.returncode:
         pytest.skip("the locale cannot be created")
     german = {"LOCPATH": str(tmp_path), "LC_ALL": "de_DE.ISO-8859-1"}

@@ -158,12 +158,16 @@ def test_list_and_status(node: FakeNode, ctl: Ctl) -> None:
         majorities=[
             Majority(name="incoming", voters=[1, 3], needed=2, acked=[1], missing=[3]),
             Majority(
-                name="outgoing", voters=[1, 2, 3], needed=2, acked=[1, 2], missing=[3],
+                name="outgoing",
+                voters=[1, 2, 3],
+                needed=2,
+                acked=[1, 2],
+                missing=[3],
                 satisfied=True,
             ),
         ],
         advice="raftctl member finalize",
-    )  # fmt: skip
+    )
     node.answer("member_status", Response(member_status=reply))
     text = ctl("member", "status").out
     assert text.startswith("JOINT for 4.0s")

@@ -42,10 +42,13 @@ def test_config_show(node: FakeNode, ctl: Ctl) -> None:
     data = ctl("config", "show", "log", "--json").data
     assert data["items"] == [
         {
-            "key": "log.level", "value": "debug", "default_value": "info",
-            "origin": "env RAFTD_LOG_LEVEL", "reloadable": True,
+            "key": "log.level",
+            "value": "debug",
+            "default_value": "info",
+            "origin": "env RAFTD_LOG_LEVEL",
+            "reloadable": True,
         }
-    ]  # fmt: skip
+    ]
     rows = ctl("config", "show", "-o", "ndjson").out.splitlines()
     assert [json.loads(row)["key"] for row in rows] == ["node.id", "raft.heartbeat", "log.level"]
 
@@ -66,8 +69,9 @@ def test_reload_lists_changes_and_settings_that_need_a_restart(node: FakeNode, c
     node.answer("reload", Response(reload=reply))
     assert ctl("reload").out == "changed settings: log.level\nneeds a restart: raft.heartbeat\n"
     assert ctl("reload", "--json").data == {
-        "changed": ["log.level"], "needs_restart": ["raft.heartbeat"],
-    }  # fmt: skip
+        "changed": ["log.level"],
+        "needs_restart": ["raft.heartbeat"],
+    }
     node.answer("reload", Response(reload=ReloadReply()))
     assert ctl("reload").out == "changed settings: none\n"
     node.answer("reload", Error(code="INVALID_REQUEST", message="bad", outcome="NOT_APPLIED"))
@@ -76,13 +80,21 @@ def test_reload_lists_changes_and_settings_that_need_a_restart(node: FakeNode, c
 
 def events() -> list[Response]:
     first = Event(
-        sequence=1, time_ms=1_700_000_000_000, kind="election", message="leadership",
-        level="info", fields={"leader": "2", "term": "7"},
-    )  # fmt: skip
+        sequence=1,
+        time_ms=1_700_000_000_000,
+        kind="election",
+        message="leadership",
+        level="info",
+        fields={"leader": "2", "term": "7"},
+    )
     second = Event(
-        sequence=2, time_ms=1_700_000_001_000, kind="peer", message="peer unreachable",
-        level="warning", fields={"reason": "\x1b[31mred"},
-    )  # fmt: skip
+        sequence=2,
+        time_ms=1_700_000_001_000,
+        kind="peer",
+        message="peer unreachable",
+        level="warning",
+        fields={"reason": "\x1b[31mred"},
+    )
     return [
         Response(events=EventsReply(events=[first])),
         Response(events=EventsReply(events=[second])),

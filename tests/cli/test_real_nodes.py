@@ -58,8 +58,11 @@ def test_log_tail_continues_after_a_restart_of_its_node(cluster: Cluster) -> Non
     line = f"-s {cluster[3].socket} log tail -f -n 1 --type normal --json --timeout 30s"
     process = subprocess.Popen(
         [sys.executable, "-m", "raftctl", *line.split()],
-        env=environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
+        env=environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     assert process.stdout is not None
     try:
         first = json.loads(process.stdout.readline())["index"]
@@ -115,8 +118,18 @@ def test_without_a_quorum_nothing_is_applied_and_status_still_answers(cluster: C
     assert error["code"] in ("NO_LEADER", "NO_QUORUM")
     assert error["hint"]
     # Commands that help to find the cause need no leader.
-    for line in ("log show", "log stat", "member list", "member status", "progress", "events",
-                 "config show", "metrics", "version", "status --cluster"):  # fmt: skip
+    for line in (
+        "log show",
+        "log stat",
+        "member list",
+        "member status",
+        "progress",
+        "events",
+        "config show",
+        "metrics",
+        "version",
+        "status --cluster",
+    ):
         ran = ctl(cluster, 1, f"{line} --timeout 3s")
         assert ran.code == 0, f"{line}: {ran.err}"
     rows = ctl(cluster, 1, "progress --json").data["rows"]

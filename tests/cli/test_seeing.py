@@ -51,8 +51,16 @@ def test_status_as_json(node: FakeNode, ctl: Ctl) -> None:
     assert envelope["cluster_id"] == "9f0c1122334455667788990011223344"
     data = envelope["data"]
     for name in (
-        "id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index",
-    ):  # fmt: skip
+        "id",
+        "role",
+        "leader",
+        "term",
+        "vote",
+        "commit",
+        "applied",
+        "last_index",
+        "first_index",
+    ):
         assert name in data
     for name in ("joint", "voters", "learners", "voters_outgoing", "learners_next"):
         assert name in data["config"]

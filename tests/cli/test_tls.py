@@ -31,9 +31,16 @@ def test_init_and_issue_create_all_files_of_three_nodes(folder: Path) -> None:
     made = ran.data["certificates"]
     assert [one["name"] for one in made] == [f"raftd://blue/{n}" for n in (1, 2, 3)]
     assert {path.name for path in folder.iterdir()} == {
-        "ca.crt", "ca.key", "node-1.crt", "node-1.key", "node-2.crt", "node-2.key",
-        "node-3.crt", "node-3.key", "issued",
-    }  # fmt: skip
+        "ca.crt",
+        "ca.key",
+        "node-1.crt",
+        "node-1.key",
+        "node-2.crt",
+        "node-2.key",
+        "node-3.crt",
+        "node-3.key",
+        "issued",
+    }
     assert mode(folder) == 0o700
     assert {mode(path) for path in folder.glob("*.key")} == {0o600}
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

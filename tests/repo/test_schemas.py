@@ -71,9 +71,14 @@ def test_a_message_can_contain_itself() -> None:
 
 def envelope(data: object) -> dict[str, Any]:
     return {
-        "schema": "raftctl/v1", "ok": True, "node": 1, "leader": 1, "term": 1,
-        "as_of": "2026-01-01T00:00:00.000Z", "data": data,
-    }  # fmt: skip
+        "schema": "raftctl/v1",
+        "ok": True,
+        "node": 1,
+        "leader": 1,
+        "term": 1,
+        "as_of": "2026-01-01T00:00:00.000Z",
+        "data": data,
+    }
 
 
 @pytest.mark.parametrize("place", ["", "data"])

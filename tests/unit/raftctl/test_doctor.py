@@ -43,7 +43,12 @@ DAY_MS = 24 * 3600 * 1000
 def well() -> RunningNode:
     """Return the state of a healthy cluster of three, as its leader reports it."""
     status = StatusReply(
-        id=1, role="leader", leader=1, term=7, version="1.0", now_ms=NOW,
+        id=1,
+        role="leader",
+        leader=1,
+        term=7,
+        version="1.0",
+        now_ms=NOW,
         config=Configuration(voters=[1, 2, 3]),
         health=Health(state="healthy", tolerance=1),
         storage=StorageStatus(
@@ -52,7 +57,7 @@ def well() -> RunningNode:
         peers=[
             PeerStatus(id=n, addr=f"10.0.0.{n}:7001", reachable=True, rtt_us=400) for n in (2, 3)
         ],
-    )  # fmt: skip
+    )
     for n in (1, 2, 3):
         status.members.add(id=n).status.CopyFrom(StatusReply(id=n, version="1.0", now_ms=NOW))
     return RunningNode(

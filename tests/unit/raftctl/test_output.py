@@ -100,9 +100,14 @@ def test_results_and_errors_are_one_json_object() -> None:
     assert envelope["as_of"].endswith("Z")
     del envelope["as_of"]
     assert envelope == {
-        "schema": "raftctl/v1", "ok": True, "node": 1, "leader": 2, "term": 7,
-        "cluster_id": "ab", "data": {"x": 1},
-    }  # fmt: skip
+        "schema": "raftctl/v1",
+        "ok": True,
+        "node": 1,
+        "leader": 2,
+        "term": 7,
+        "cluster_id": "ab",
+        "data": {"x": 1},
+    }
     shown, out, err = output("json")
     shown.error(CtlError("NO_QUORUM", "1 of 3"))
     failed = json.loads(out.getvalue())

@@ -15,8 +15,10 @@ def test_a_free_port_is_reserved_for_the_daemon() -> None:
     port = free_port()
     other = subprocess.run(
         [sys.executable, "-c", f"import socket; socket.socket().bind(('127.0.0.1', {port}))"],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert "Address already in use" in other.stderr
     for _ in range(2):
         with socket.create_server(("127.0.0.1", port)), pytest.raises(OSError, match="in use"):
