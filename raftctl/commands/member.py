@@ -166,7 +166,8 @@ def add(
 
     It joins as a learner, and is promoted to a voter when it has caught up. HOST:PORT is not needed
     for a node that runs with --join and has announced itself. Prints the command that starts the
-    new node. To correct a wrong address, repeat the command with the right one.
+    new node; in a cluster with TLS, add the node's certificate to it. To correct a wrong address,
+    repeat the command with the right one.
     """
     id_ = fields["member"]
     if voter:

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import textwrap
 import tomllib
 
 import pytest
@@ -20,9 +21,9 @@ def blocks(page, section="Examples", language="sh"):
     """Return the code blocks in a section of a page, except those that are generated."""
     text = (MAN / page).read_text().split(f"\n## {section}\n")[1].split("\n## ")[0]
     text = re.sub(r"<!-- begin .*?<!-- end -->", "", text, flags=re.DOTALL)
-    found = re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    found = re.findall(rf"^ *```{language}\n(.*?)^ *```$", text, re.MULTILINE | re.DOTALL)
     assert found, f"{page} has no {language} block in {section}"
-    return found
+    return [textwrap.dedent(block) for block in found]
 
 
 def run(terminal, *scripts, status=0):
@@ -158,3 +159,23 @@ def test_a_state_machine_of_your_own(terminal):
     (commands,) = blocks("raftd-machine.7.md")
     printed = run(terminal, "PYTHONPATH+=:$PWD", commands.replace(" &", " 2>log &"))
     assert printed.endswith('{"bob": 30}')
+
+
+@pytest.mark.long
+def test_the_commands_of_an_upgrade(terminal):
+    """Only this release runs here; `make upgrade` follows the page with the earlier ones."""
+    (hold,) = blocks("upgrade.md", "From 5dae991", "toml")
+    prepare, start = blocks("upgrade.md", "From 5dae991")
+    (terminal.folder / "1.toml").write_text(hold)
+    service = ONE_NODE.replace("--id 1", "--id 1 --config 1.toml")
+    run(terminal, start.replace("systemctl start raftd@1", service), prepare)
+    assert "cluster version 1 of 2; held back" in run(terminal, "raftctl status")
+    run(terminal, ": > 1.toml", "raftctl reload")
+    wait_for("version 2", lambda: "cluster version 2\n" in run(terminal, "raftctl status"), 120)
+    assert "all members agree" in run(terminal, *blocks("upgrade.md", "From 8f384db"))
+
+
+def test_the_protocol_page_finds_the_proto_files(terminal):
+    (command,) = blocks("raftd-admin.7.md", "Description")
+    folder = terminal.folder / run(terminal, command).strip()
+    assert (folder / "raftwire" / "proto" / "admin.proto").is_file()
