@@ -16,6 +16,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.versions import Versions
 from raftd.membership.addresses import AddressBook
 from raftd.membership.join import announce
+from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ
 from raftd.membership.peer_requests import Relays
 from raftd.membership.sessions import JoinSession, PeerSession, Protocol1Session, RelayedRequests
 from raftd.state_machine.applier import Applier
@@ -32,7 +33,6 @@ from raftd.version import __version__
 from raftwire.errors import Code
 from raftwire.limits import ADDR_BYTES_MAX, MEMBERS_MAX
 from raftwire.peer import (
-    ControlCommand,
     Expectations,
     Hello,
     HelloReply,
@@ -40,7 +40,7 @@ from raftwire.peer import (
     RefusedByPeer,
     TimelineFacts,
 )
-from raftwire.proto.peer_pb2 import Announce, SetAddr
+from raftwire.proto.peer_pb2 import Announce
 from raftwire.values import split_address
 
 _RETRY_SECONDS: Final = 0.5
@@ -161,7 +161,7 @@ class Peers:
         """
         await self._listen()
         self.listening()
-        self._log_other_addresses()
+        warn_if_peers_differ(self._config, self.book.replicated, self._log)
         self._announcing = [
             self.loop.create_task(
                 announce(address, self.mine, self._is_waiting, self._log, self._security)
@@ -201,21 +201,6 @@ class Peers:
 
     def _is_waiting(self) -> bool:
         return self.node.cluster.status in (MemberStatus.WAITING, MemberStatus.LEFT_OUT)
-
-    def _log_other_addresses(self) -> None:
-        """Warn where --peers differs from the replicated addresses, which are tried first."""
-        config, agreed = self._config, self.book.replicated
-        if not agreed or config.origins["peers"] == "default":
-            return
-        for node_id in sorted({*config.peers, *agreed}):
-            given, known = config.peers.get(node_id), agreed.get(node_id)
-            if given != known:
-                self._log.warning(
-                    "peers differ",
-                    peer=node_id,
-                    flag=given or "absent",
-                    group=known or "absent",
-                )
 
     # --- handshakes and links -----------------------------------------------------------------
 
@@ -359,26 +344,8 @@ class Peers:
         self._send_reports()
         for link in self.outbound.links():
             link.listen(self.heard.get(link.peer_id, 0.0))
-        self._replicate_moved_addresses()
-
-    def _replicate_moved_addresses(self) -> None:
-        """Propose the new addresses of members that have moved.
-
-        A member has moved if it answers at its self-reported address instead of the replicated one.
-        The leader proposes this. Followers do so for the leader, and for members that the leader
-        cannot reach.
-        """
-        node, leader_id = self.node, self.node.raft.leader_id
-        for_followers = {leader_id, *self.conditions.unreached().get(leader_id, ())}
-        for peer_id, agreed in self.book.replicated.items():
-            link = self.outbound.link(peer_id)
-            if link is None or not (node.is_leader or peer_id in for_followers):
-                continue
-            found = link.found_elsewhere(agreed)
-            if found and found == self.book.said.get(peer_id):
-                self._log.info("a member has moved", peer=peer_id, addr=found, previous=agreed)
-                command = ControlCommand(set_addr=SetAddr(id=peer_id, addr=found))
-                node.proposals.submit(command, _CHECK_SECONDS)
+        lost_by_leader = self.conditions.unreached().get(self.node.raft.leader_id, ())
+        propose_new_addresses(self.node, self.book, self.outbound, lost_by_leader)
 
     def link_lost(self, peer_id: int) -> None:
         """Handle a lost link: fail the requests that were relayed over it."""
