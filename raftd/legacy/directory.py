@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, cast
@@ -23,7 +23,7 @@ from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
-from raftd.storage.data_dir import DB_DIR, DirectoryLock, check_data_dir, sync_dir
+from raftd.storage.data_dir import DB_DIR, DirectoryLock, bytes_in, check_data_dir, sync_dir
 from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format, stored_identity
 from raftd.storage.kvstore import (
     ColumnFamily,
@@ -201,7 +201,7 @@ def _build(
     except BaseException as error:
         shutil.rmtree(folder, ignore_errors=True)
         if isinstance(error, OSError | StoreWriteError | StoreReadError | DataDirError):
-            needed = 2 * _bytes_in(directory / DB_DIR)
+            needed = 2 * bytes_in(directory / DB_DIR)
             raise StoreWriteError(
                 f"the data of release {layout.RELEASE} could not be migrated"
                 f" ({error.__cause__ or error}); it is unchanged; the converted copy needs about"
@@ -278,14 +278,6 @@ def _complete(directory: Path) -> None:
     hit("migrate.removed")
     shutil.rmtree(folder)
     sync_dir(directory)
-
-
-def _bytes_in(folder: Path) -> int:
-    total = 0
-    for file in folder.glob("*"):
-        with suppress(OSError):  # RocksDB removes files in the background.
-            total += file.stat().st_size
-    return total
 
 
 def _read(path: Path) -> bytes:

@@ -6,9 +6,9 @@ start.
 """
 
 import os
-import tempfile
+import shutil
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
@@ -24,7 +24,7 @@ from raftd.snapshot.install import put_records
 from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.data_dir import DB_DIR
+from raftd.storage.data_dir import DB_DIR, bytes_in
 from raftd.storage.identity import SIDE_IDENTITY, Identity
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, KeyValueStore
 from raftd.storage.records import AppliedState, decode_addresses, decode_entry
@@ -56,15 +56,27 @@ def run(arguments: Arguments) -> Result:
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
         if not (source / DB_DIR).is_dir():
             raise CorruptionError(f"{source / DB_DIR} is gone", "restore a backup")
-        size = sum(file.stat().st_size for file in (source / DB_DIR).iterdir())
+        size = bytes_in(source / DB_DIR)
         with (
             closing(RocksStore.create(target)) as kv,
-            tempfile.TemporaryDirectory(prefix="salvage-", dir=target) as work,
-            closing(DamagedStore(source, Path(work), Progress("bytes copied", size))) as damaged,
+            _work_dir(target) as work,
+            closing(DamagedStore(source, work, Progress("bytes copied", size))) as damaged,
         ):
             salvage = _Salvage(source, damaged)
             check_node_id(arguments, salvage.identity.node_id)
             return {**salvage.copy_to(kv), "data_dir": str(target)}
+
+
+@contextmanager
+def _work_dir(target: Path) -> Iterator[Path]:
+    """Provide an empty folder for the copy, replacing the one that a killed attempt left."""
+    work = target / "salvage.tmp"
+    shutil.rmtree(work, ignore_errors=True)
+    work.mkdir(mode=0o700)
+    try:
+        yield work
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
 
 
 class _Salvage:

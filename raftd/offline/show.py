@@ -14,6 +14,7 @@ from raftd.snapshot.files import SnapshotFile, load
 from raftd.snapshot.format import SnapshotError
 from raftd.state_machine.clock import ClusterClock
 from raftd.storage.damage import recorded_damage
+from raftd.storage.data_dir import bytes_in
 from raftd.storage.entry_text import describe
 from raftd.storage.timeline import TimelineState, load_timeline
 
@@ -48,7 +49,7 @@ def info(arguments: Arguments) -> Result:
             "addresses": store.load_addresses(),
             "settings": asdict(store.load_settings()),
             "keys": applied.sessions_next - applied.sessions_oldest,
-            "bytes": sum(f.stat().st_size for f in directory.rglob("*") if f.is_file()),
+            "bytes": bytes_in(directory),
             "snapshots": [_snapshot(file) for file in _snapshots(arguments)],
             "timeline": None if state is None else _timeline(state),
             "damaged": recorded_damage(directory),

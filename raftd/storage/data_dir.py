@@ -121,6 +121,16 @@ def is_initialized(data_dir: Path) -> bool:
     return (data_dir / "identity.json").exists() or (data_dir / DB_DIR).exists()
 
 
+def bytes_in(directory: Path) -> int:
+    """Return the total size of the files below ``directory``."""
+    total = 0
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(OSError):  # RocksDB deletes files in the background.
+                total += os.stat(os.path.join(folder, name)).st_size
+    return total
+
+
 def write_file(directory: Path, name: str, data: bytes) -> None:
     """Replace ``<directory>/<name>.json``: temporary file, fsync, rename, fsync of the folder."""
     temporary = directory / f".{name}.tmp"

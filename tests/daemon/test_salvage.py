@@ -189,3 +189,17 @@ def test_keys_of_other_tables_are_kept_across_a_damaged_block(tmp_path):
     (hole,) = damaged.holes
     assert sorted(current.keys() - found.keys()) == hole.named
     assert len(hole.named) < 50
+
+
+def test_a_second_attempt_removes_the_copy_that_a_killed_one_left(cluster):
+    """That copy is as large as the database, and nothing else would ever delete it."""
+    source = cluster[1].data_dir.rename(cluster.folder / "damaged")
+    target = cluster[1].data_dir
+    killed = "from raftd.offline import salvage as s; import os, sys\n"
+    killed += "s._Salvage = lambda *_: os._exit(3)\n"
+    killed += "s.run({'data_dir': sys.argv[1], 'to': sys.argv[2]})"
+    command = [sys.executable, "-c", killed, source, target]
+    assert subprocess.run(command, env=environment(), check=False).returncode == 3
+    assert list(target.glob("salvage*"))
+    raftctl("offline", "salvage", "--data-dir", source, "--to", target)
+    assert not list(target.glob("salvage*"))
