@@ -1,6 +1,6 @@
 """A bank as a replicated state machine: accounts that are never overdrawn.
 
-Commands and questions are JSON, as is every answer.
+Commands, queries and results are JSON.
 """
 
 import json
@@ -8,28 +8,27 @@ from typing import Any
 
 from raftd.state_machine import ApplyContext, CommandRefused, Reader, StateMachine
 
-MOST = 10**15
-"""The largest amount."""
+AMOUNT_MAX = 10**15
 
-LONGEST = 200
-"""Bytes of a command: how deep JSON may be nested differs from node to node."""
+COMMAND_BYTES_MAX = 200
+"""Bounds the nesting of JSON, because Python's recursion limit may differ between members."""
 
 
 class BankMachine(StateMachine):
-    """Keeps a balance a name; all of it in the node's store, nothing in memory."""
+    """Keeps one balance for each name, in the node's store and not in memory."""
 
     name = "bank"
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
-        """Deposit or transfer; refuse, before the first write, what cannot be."""
-        asked = _parsed(command)
-        amount = asked.get("amount")
-        if type(amount) is not int or not 0 < amount <= MOST:
+        """Deposit or transfer. An invalid command is refused before the first write."""
+        fields = _parsed(command)
+        amount = fields.get("amount")
+        if type(amount) is not int or not 0 < amount <= AMOUNT_MAX:
             raise CommandRefused("an amount is a positive whole number")
-        target = _name(asked, "to")
+        target = _name(fields, "to")
         changed = {target: _balance(context, target) + amount}
-        if "from" in asked:
-            source = _name(asked, "from")
+        if "from" in fields:
+            source = _name(fields, "from")
             left = _balance(context, source) - amount
             if left < 0:
                 raise CommandRefused(f"{source} has only {left + amount}")
@@ -38,12 +37,12 @@ class BankMachine(StateMachine):
             changed[source] = left
         for name, balance in changed.items():
             context.put(name.encode(), b"%d" % balance)
-        # Not the clock of this node: every member has to write the same.
+        # The cluster's clock, not this node's: every member must write the same value.
         context.put(b"\xff last", b"%d" % context.log_time_ms)
         return json.dumps(changed, sort_keys=True).encode()
 
     def query(self, reader: Reader, request: bytes) -> bytes:
-        """Return the balance of an account, or all of them for an empty question."""
+        """Return the balance of an account, or all of them for an empty request."""
         if request:
             name = _name(_parsed(request), "of")
             return json.dumps({name: _balance(reader, name)}).encode()
@@ -52,8 +51,8 @@ class BankMachine(StateMachine):
 
 
 def _parsed(data: bytes) -> dict[str, Any]:
-    if len(data) > LONGEST:
-        raise CommandRefused(f"a command has at most {LONGEST} bytes")
+    if len(data) > COMMAND_BYTES_MAX:
+        raise CommandRefused(f"a command has at most {COMMAND_BYTES_MAX} bytes")
     try:
         found = json.loads(data)
     except ValueError:
@@ -63,8 +62,8 @@ def _parsed(data: bytes) -> dict[str, Any]:
     return found
 
 
-def _name(asked: dict[str, Any], field: str) -> str:
-    name = asked.get(field)
+def _name(fields: dict[str, Any], field: str) -> str:
+    name = fields.get(field)
     if not isinstance(name, str) or not name or not name.isprintable():
         raise CommandRefused(f"{field!r} is to name an account")
     return name
