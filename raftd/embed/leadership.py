@@ -173,9 +173,8 @@ async def _hand_over(member: Member, term: int) -> None:
     for target in sorted(member.peer_ids(), key=lambda peer: (peer < consensus.id, peer)):
         if consensus.leading_term == term and consensus.cluster.best_successor({target}):
             with suppress(Error):
-                consensus.call(lambda: consensus.raw.transfer_leader(target))  # noqa: B023
+                consensus.transfer_leader(target)
                 deadline = member.loop.time() + 2 * member.config.election_timeout
                 await consensus.until(lambda: consensus.leading_term != term, deadline)
     if consensus.leading_term == term:
-        consensus.call(lambda: consensus.raft.become_follower(term, 0))
-        consensus.wake()
+        consensus.step_down()

@@ -7,8 +7,10 @@ from types import MemberDescriptorType
 from typing import Any, ClassVar, Final, NamedTuple
 
 from raftd.objects.calls import MethodSpec, join
+from raftd.objects.codec import ItemView
+from raftd.objects.listing import Listing
 from raftd.objects.state import State
-from raftd.objects.tables import DICT, LIST, OBJECT, STAMP, Draft
+from raftd.objects.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
 from raftd.objects.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
 
 VIEWS: Final[dict[bytes, type[RowView]]] = {DICT: DictView, LIST: ListView}
@@ -81,16 +83,25 @@ class ItemTable:
             if state.row(path) != self.marker:
                 raise AttributeError(self._name)
             table = state.tables[path]
-            view = VIEWS[self.marker](Draft(table), path, lambda: bytes(STAMP.size), False)
             if state.reader == get_ident():
-                return view
+                return VIEWS[self.marker](ReadOnlyDraft(table), path, _no_stamp, False)
+            if isinstance(table.snapshot, ItemView):
+                return table.snapshot
+            listing = Listing(table, self.marker)
             if state.initial is None:
                 # Without a node the program may change it, as in the set-up of a test.
-                items = Items(view.copy()) if self.marker == DICT else view.copy()
+                items = Items(listing.value()) if self.marker == DICT else listing.value()
                 return vars(instance).setdefault(self._name, items)
-            if table.snapshot is None:
-                table.snapshot = (FrozenItems if self.marker == DICT else FrozenList)(view.copy())
-            return table.snapshot
+            table.snapshot = listing  # The next change of the table removes this.
+        snapshot = (FrozenItems if self.marker == DICT else FrozenList)(listing.value())
+        with state.lock:
+            if table.snapshot is listing:
+                table.snapshot = snapshot
+        return snapshot
+
+
+def _no_stamp() -> bytes:
+    return bytes(STAMP.size)
 
 
 class Layout(NamedTuple):

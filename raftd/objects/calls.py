@@ -7,12 +7,13 @@ key stays valid when the cluster is upgraded.
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.codec import decode, encode, is_scalar, is_tagged, parse
 from raftd.objects.failures import describe, rebuild
+from raftd.objects.listing import Part
 
 INITIALIZE: Final = "@initialize"
 """Name of the command that stores the attributes which ``__init__`` has made."""
@@ -36,6 +37,8 @@ class MethodSpec:
     readonly: bool = False
     tuples: bool = False  # It restores tuples in its arguments itself.
     frees_space: bool = False  # It only removes data, so it is accepted while the disk is full.
+    iterable: bool = False  # Its argument may be any iterable, and is sent as a list.
+    listing: Part | None = None  # It returns this part of all ``items``; see `Listing`.
 
 
 class Command(NamedTuple):
@@ -74,6 +77,8 @@ class Call:
         self.spec = spec
         self.name = join(path, spec.name)
         where, quiet = f"an argument of {spec.function.__qualname__}", spec.readonly or spec.tuples
+        if spec.iterable:
+            args, kwargs = [*map(list, args)], {name: list(value) for name, value in kwargs.items()}
         self.args = b"[%b]" % b",".join([encode(value, where, quiet=quiet) for value in args])
         self.kwargs = encode(kwargs, where, quiet=quiet) if kwargs else NO_KEYWORDS
         self.idempotency_key = idempotency_key
@@ -143,6 +148,14 @@ def success(value: bytes) -> bytes:
     """Return the result of a call that has returned the encoded ``value``."""
     details = b', {"tagged": true}' if is_tagged(value) else b""
     return b'[%b, "", 0%b]' % (encode(value.decode(), ""), details)
+
+
+def success_in_fragments(value: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the result of a call that has returned these fragments of JSON."""
+    yield b'["'
+    for fragment in value:
+        yield encode(fragment.decode(), "")[1:-1]
+    yield b'", "", 0, {"tagged": true}]'
 
 
 def with_checksum(result: bytes, checksum: int) -> bytes:

@@ -10,8 +10,9 @@ from raftd.objects.batch import EMPTY_BATCH
 from raftd.objects.calls import Call, join, outcome
 from raftd.objects.link import CALL_TIMEOUT, Link, Pause
 from raftd.objects.local import capture
-from raftd.objects.machine import CHUNK, READ, machine_of
+from raftd.objects.machine import machine_of
 from raftd.objects.methods import check_timeout
+from raftd.objects.queries import CHUNK, READ
 from raftd.objects.retries import Retries, batch_forgotten, ignoring_refusal, result_of
 from raftd.objects.runner import ATTRIBUTE
 from raftd.objects.tables import DICT

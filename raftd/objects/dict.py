@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from raftd.objects.base import ItemTable, built_in
 from raftd.objects.codec import string_key
-from raftd.objects.methods import Marker, readonly, replicated
+from raftd.objects.methods import Marker, listing, readonly, replicated
 from raftd.objects.object import Replicated
 from raftd.objects.tables import DICT
 from raftd.objects.views import Items
@@ -85,17 +85,17 @@ class ReplicatedDict(Replicated, Generic[V]):
         """Return the value of ``key``, or ``default``."""
         return self.items.get(_key(key), default)
 
-    @readonly
+    @listing("keys")
     def keys(self) -> list[str]:
         """Return all keys."""
         return list(self.items)
 
-    @readonly
+    @listing("values")
     def values(self) -> list[V]:
         """Return all values."""
         return list(self.items.values())
 
-    @readonly
+    @listing("items")
     def copy(self) -> builtins.dict[str, V]:
         """Return all items, as they are at one moment."""
         return self.items.copy()
@@ -123,7 +123,7 @@ class ReplicatedDict(Replicated, Generic[V]):
         self.delete.blocking(key)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, (str, int, float)) and self._has(_key(key))
+        return isinstance(key, str | int | float | None) and self._has(_key(key))
 
     def __iter__(self) -> Iterator[str]:
         return iter(ReplicatedDict.keys(self))

@@ -174,7 +174,7 @@ class Executor:
             return
         state = self._state
         for name in state.tables[""].rows.keys() - state.unstored:
-            persist.store_attribute(context, state, name)
+            persist.store_attribute(context, state, "", name)
         context.delete(version1.RECORD_KEY)
         self.record, self._revision = None, context.index
 

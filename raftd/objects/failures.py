@@ -51,12 +51,11 @@ def rebuild(name: str, text: str, details: dict[str, Any]) -> Exception:
 
 def _create(kind: type[Exception], args: list[Any], text: str) -> Exception:
     if kind is Unstorable or kind.__module__ == "builtins":
-        while True:
-            try:
-                return kind(*args)
-            except TypeError:
-                # UnicodeError and ExceptionGroup need arguments that are not JSON.
-                kind = next(base for base in kind.__bases__ if issubclass(base, Exception))
+        # UnicodeDecodeError and ExceptionGroup need arguments that are not JSON.
+        with suppress(TypeError):
+            return kind(*args)
+        if issubclass(kind, ExceptionGroup):
+            return Exception(text)
     both = _also_method_failed(cast(Any, kind))
     base = next(base for base in kind.__mro__ if base.__module__ == "builtins")
     error: Exception = base.__new__(both, *args)

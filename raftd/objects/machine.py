@@ -2,7 +2,7 @@
 
 import json
 import logging
-import secrets
+import threading
 import time
 from collections import OrderedDict
 from functools import lru_cache
@@ -15,34 +15,25 @@ from raftd.objects.calls import (
     INITIALIZE,
     Command,
     MethodSpec,
-    failure,
     join,
     parse_command,
-    success,
 )
-from raftd.objects.codec import decode, encode
+from raftd.objects.codec import decode
 from raftd.objects.executor import AppliedCommand, Executor
 from raftd.objects.loader import Loader
 from raftd.objects.local import capture, place_of
 from raftd.objects.publish import replace
-from raftd.objects.runner import describe_need, fits, run_read
+from raftd.objects.queries import CHUNK, READ, Queries
+from raftd.objects.runner import describe_need, fits
 from raftd.objects.state import State
 from raftd.objects.tables import DELETED, OBJECT, Draft
 from raftd.state_machine.interface import (
     ApplyContext,
     CannotApply,
-    CommandRefused,
     Reader,
     StateMachine,
 )
 
-READ: Final = b"?"
-"""Begins a query that calls a read-only method; a command follows."""
-CHUNK: Final = b"+"
-"""Begins a chunk of a long answer, and the query for the next one; ``token offset`` follows."""
-
-_CHUNK_BYTES: Final = 1024 * 1024
-_LONG_ANSWERS_MAX: Final = 16
 _SLOW_SECONDS: Final = 0.1
 _COMPARED_CALLS: Final = 1000
 """How many of the last calls can be compared with another member's."""
@@ -88,7 +79,7 @@ class ObjectMachine(StateMachine):
         self._opened_with: Reader | None = None
         self._calls: OrderedDict[int, tuple[int, str]] = OrderedDict()  # Checksum and method.
         self._parsed: tuple[bytes, tuple[bool, list[Command]]] | None = None
-        self._long_answers: OrderedDict[bytes, bytes] = OrderedDict()
+        self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
 
@@ -203,6 +194,17 @@ class ObjectMachine(StateMachine):
                 f"a method of {self._kind.__name__} needs a module that this member lacks"
                 f" ({error}); install it"
             ) from error
+        except BaseException as error:
+            # These two may come from a signal, and are then meant for the program.
+            in_main_thread = threading.current_thread() is threading.main_thread()
+            if isinstance(error, Exception) or (
+                in_main_thread and isinstance(error, (KeyboardInterrupt, SystemExit))
+            ):
+                raise
+            raise CannotApply(
+                f"a method of {self._kind.__name__} has raised {type(error).__name__}, which cannot"
+                " be the result of a call; make it raise a subclass of Exception"
+            ) from error
         if applied.groups:
             self._note(applied, context.index, time.perf_counter() - started)
         return applied.result
@@ -265,34 +267,9 @@ class ObjectMachine(StateMachine):
 
     def query(self, reader: Reader, request: bytes) -> bytes:
         """Run a read-only method; for any other request, return the whole state as JSON."""
-        if request.startswith(CHUNK):
-            token, _, offset = request[1:].partition(b" ")
-            if token not in self._long_answers or not offset.isdigit():
-                raise CommandRefused("this answer is no longer kept; ask again", reason="expired")
-            return self._chunk(token, int(offset))
-        if not request.startswith(READ):
-            return self._executor.record or self._whole_state(reader)
-        try:
-            call = parse_command(request[1:])
-            value = run_read(self.state, call.name, call.args, call.kwargs)
-            answer = success(encode(value, f"the result of {call.name}", quiet=True))
-        except Exception as error:
-            answer = failure(error)
-        if len(answer) <= _CHUNK_BYTES:
-            return answer
-        token = secrets.token_hex(8).encode()
-        self._long_answers[token] = answer
-        if len(self._long_answers) > _LONG_ANSWERS_MAX:
-            self._long_answers.popitem(last=False)
-        return self._chunk(token, 0)
-
-    def _chunk(self, token: bytes, start: int) -> bytes:
-        """Return the query for the next chunk, which is empty after the last, and this chunk."""
-        answer, end = self._long_answers[token], start + _CHUNK_BYTES
-        if end >= len(answer):
-            del self._long_answers[token]
-            return CHUNK + b"\n" + answer[start:]
-        return b"%b%b %d\n%b" % (CHUNK, token, end, answer[start:end])
+        if request.startswith((READ, CHUNK)):
+            return self._queries.answer(request)
+        return self._executor.record or self._whole_state(reader)
 
     def _whole_state(self, reader: Reader) -> bytes:
         """Return the state as at cluster version 1, where added attributes appear once changed."""

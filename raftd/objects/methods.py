@@ -10,11 +10,13 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftd.objects.base import Scope, Stateful
-from raftd.objects.calls import Call, MethodSpec
+from raftd.objects.calls import Call, MethodSpec, join
 from raftd.objects.link import Link, Procedure, applying
+from raftd.objects.listing import Part
 from raftd.objects.local import place_of
-from raftd.objects.runner import read_here
+from raftd.objects.runner import listing_at, read_here
 from raftd.objects.signatures import mismatch, signature_text
+from raftd.objects.transaction import copy_containers
 from raftwire.limits import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -227,6 +229,11 @@ class Method(Generic[P, R]):
 class ReadOnlyMethod(Method[P, R]):
     """A method that only reads."""
 
+    def __init__(self, function: Callable[..., Any], spec: MethodSpec) -> None:
+        super().__init__(function, spec)
+        # The built-in collections return copies anyway.
+        self._copies = not function.__module__.startswith("raftd.objects.")
+
     if TYPE_CHECKING:  # A plain call is never awaited.
 
         @overload  # type: ignore[override]
@@ -238,9 +245,22 @@ class ReadOnlyMethod(Method[P, R]):
 
     def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         instance = bound.__self__
-        if type(instance._raftd) is not Scope and not (state := place_of(instance)[0]).link.remote:
-            return read_here(state, self.function, instance, *args, **kwargs)
-        return self.blocking(bound, args, kwargs)
+        if type(instance._raftd) is Scope:
+            return self._nested(instance, args, kwargs)
+        spec, (state, path) = self._raftd_spec, place_of(instance)
+        if state.link.remote:
+            return self.blocking(bound, args, kwargs)
+        if spec.listing and not args and not kwargs:
+            found = listing_at(state, join(path, "items"), spec.listing)
+            if found is not None:
+                return found.value()
+        return read_here(
+            state, self._detached if self._copies else self.function, instance, *args, **kwargs
+        )
+
+    def _detached(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Run the method, and copy its result, which may be a part of an attribute."""
+        return copy_containers(self.function(*args, **kwargs))
 
     def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         if type(bound.__self__._raftd) is Scope:
@@ -332,6 +352,11 @@ def readonly(method: Callable[Concatenate[S, P], R]) -> ReadOnlyMethod[P, R]:
     `ObjectClient`, and with `BoundMethod.aio` or `BoundMethod.blocking`, it is linearizable.
     """
     return ReadOnlyMethod(method, _spec(method, readonly=True))
+
+
+def listing(part: Part) -> Callable[[Callable[Concatenate[S, P], R]], ReadOnlyMethod[P, R]]:
+    """Mark a read-only method that returns this part of all ``items`` of a collection."""
+    return lambda method: ReadOnlyMethod(method, _spec(method, readonly=True, listing=part))
 
 
 def waiting(

@@ -1,5 +1,6 @@
 """The base class of objects whose methods run on every member, in one order."""
 
+from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from raftd.objects._compat import StateMachineMethods
@@ -83,11 +84,15 @@ def _check_writable(instance: Stateful, name: str) -> None:
     place = instance._raftd
     if name[0] == "_" or not isinstance(place, Place):
         return
-    if place.state.initial is None and not place.state.link.remote:
+    state = place.state
+    if state.reader == get_ident():
+        problem = "cannot be changed by a read-only method"
+    elif state.initial is not None or state.link.remote:
+        problem = "belongs to a node, so only a replicated method can change it"
+    else:
         return
     if not isinstance(getattr(type(instance), name, None), property):
         raise AttributeError(
-            f"{type(place.state.objects['']).__name__}.{join(place.path, name)} belongs to a node,"
-            " so only a replicated method can change it; an attribute that this process keeps for"
-            " itself begins with _"
+            f"{type(state.objects['']).__name__}.{join(place.path, name)} {problem}; an attribute"
+            " that this process keeps for itself begins with _"
         )

@@ -74,17 +74,16 @@ def store_rows(
     return checksum
 
 
-def store_attribute(context: ApplyContext, state: State, path: str) -> None:
+def store_attribute(context: ApplyContext, state: State, parent: str, name: str) -> None:
     """Store an attribute as it is in memory, with everything in it."""
-    parent, _, name = path.rpartition(".")
-    row = state.tables[parent].rows[name]
+    path, row = join(parent, name), state.tables[parent].rows[name]
     store_rows(context, parent, [(name, row)])
     state.unstored.discard(path)
     if row in VIEWS:
         store_rows(context, path, state.tables[path].rows.items())
     elif row.startswith(OBJECT):
         for inner in state.tables[path].rows:
-            store_attribute(context, state, join(path, inner))
+            store_attribute(context, state, path, inner)
 
 
 def store_changes(context: ApplyContext, state: State, drafts: Drafts, checksum: int) -> int:
@@ -92,7 +91,8 @@ def store_changes(context: ApplyContext, state: State, drafts: Drafts, checksum:
     # A collection that changes for the first time also needs its initial items stored.
     for path in sorted(state.unstored):
         if path in state.unstored and any(is_below(changed, path) for changed, _ in drafts):
-            store_attribute(context, state, path)
+            parent, _, name = path.rpartition(".")
+            store_attribute(context, state, parent, name)
     return store_drafts(context, state, drafts, checksum)
 
 
@@ -147,7 +147,7 @@ def initialize(transaction: Transaction, values: list[Any]) -> None:
         if is_stored or not parent_is_stored:
             continue
         if row in VIEWS or row != transaction.row(path):
-            transaction.write(path, row, contents)
+            transaction.write(parent, name, row, contents)
         transaction.draft(parent).writes[name] = row  # Also if it is this member's own value.
         if row in BUILT_IN:
             done.add(path)

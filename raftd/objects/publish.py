@@ -59,9 +59,9 @@ def _update_objects(transaction: Transaction, cleared: list[str]) -> None:
     state = transaction.state
     steps: list[_Step] = []
     state.prototypes |= transaction.adopted
-    for path in dict.fromkeys([*transaction.written, *cleared]):
-        parent, _, name = path.rpartition(".")
-        if state.row(path) is not None:
+    emptied = [path.rpartition(".")[::2] for path in cleared]
+    for parent, name in dict.fromkeys([*transaction.written, *emptied]):
+        if parent in state.tables and name in state.tables[parent].rows:
             _show(state, parent, name, steps)
     for path in cleared:
         if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):

@@ -16,7 +16,7 @@ from raftd.objects.base import ItemTable, Place, Scope, built_in
 from raftd.objects.calls import Call, join
 from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftd.objects.local import place_of
-from raftd.objects.methods import Marker, check_timeout, readonly, replicated, waiting
+from raftd.objects.methods import Marker, check_timeout, listing, readonly, replicated, waiting
 from raftd.objects.object import Replicated
 from raftd.objects.tables import DICT, LIST
 from raftwire.errors import AdminError, Outcome
@@ -90,8 +90,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """Append ``item``."""
         self.items.append(item)
 
-    @Marker(cluster_version=2)
-    def put_many(self, items: list[T]) -> None:
+    @Marker(cluster_version=2, iterable=True)
+    def put_many(self, items: Iterable[T]) -> None:
         """Append several items in one call."""
         self.items.extend(items)
 
@@ -258,7 +258,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """Return the number of items that were delivered and not acknowledged."""
         return len(self._taken)
 
-    @readonly
+    @listing("items")
     def copy(self) -> list[T]:
         """Return the items that wait for their first delivery."""
         return self.items.copy()

@@ -4,10 +4,11 @@ from collections.abc import Callable
 from threading import get_ident
 from typing import Any, Final
 
-from raftd.objects.base import BUILT_IN, Place, Stateful, layout
+from raftd.objects.base import BUILT_IN, VIEWS, Place, Stateful, layout
 from raftd.objects.calls import Command, MethodSpec, join
 from raftd.objects.codec import decode, encode
 from raftd.objects.link import applying
+from raftd.objects.listing import Listing, Part
 from raftd.objects.signatures import mismatch
 from raftd.objects.state import State
 from raftd.objects.tables import OBJECT, is_below
@@ -105,19 +106,34 @@ def read_here(
             state.reader = outer
 
 
-def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    """Run the read-only method with this path."""
+def listing_at(state: State, path: str, part: Part) -> Listing | None:
+    """Return the collection at ``path`` of a node's object; None if there is none."""
+    with state.lock:
+        marker = state.row(path)
+        if state.initial is None or marker is None or marker not in VIEWS:
+            return None
+        return Listing(state.tables[path], marker, part)
+
+
+def find_read(state: State, name: str) -> tuple[Stateful, MethodSpec, Callable[..., Any]]:
+    """Return the object and the read-only method with this path; else AttributeError."""
     path, _, method_name = name.rpartition(".")
     instance = state.objects.get(path)
     if instance is None:
         raise AttributeError(f"{type(state.objects['']).__name__} has no object {path!r}")
-    method = _BUILT_IN_READS.get(method_name)
-    if method is None:
-        spec, method = layout(type(instance)).methods.get(method_name, (None, None))
-        if spec is None or method is None or not spec.readonly:
-            raise AttributeError(
-                f"the node's {type(instance).__name__} has no read-only method {method_name!r}"
-            )
+    found = _BUILT_IN_READS.get(method_name) or layout(type(instance)).methods.get(method_name)
+    if found is None or not found[0].readonly:
+        raise AttributeError(
+            f"the node's {type(instance).__name__} has no read-only method {method_name!r}"
+        )
+    return instance, *found
+
+
+def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    """Run the read-only method with this path."""
+    instance, spec, method = find_read(state, name)
+    if spec.listing and not args and not kwargs:
+        return method(instance)  # It takes the lock only briefly.
     return read_here(state, method, instance, *args, **kwargs)
 
 
@@ -134,7 +150,8 @@ def _attribute(instance: Stateful, name: str) -> list[Any]:
         return [row.decode(), None]
     if row is None or name[:1] == "_":
         raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}")
-    return ["", getattr(instance, name)]
+    # From the row, because the host program may have changed its copy in place.
+    return ["", getattr(instance, name) if row.startswith(b"@") else decode(row)]
 
 
 def _changes(instance: Stateful, since: int | None) -> list[Any]:
@@ -156,4 +173,4 @@ def _changes(instance: Stateful, since: int | None) -> list[Any]:
 ATTRIBUTE: Final = MethodSpec(_attribute, "@attribute", "name", readonly=True)
 CHANGES: Final = MethodSpec(_changes, "@changes", "since", readonly=True)
 
-_BUILT_IN_READS: Final = {spec.name: spec.function for spec in (ATTRIBUTE, CHANGES)}
+_BUILT_IN_READS: Final = {spec.name: (spec, spec.function) for spec in (ATTRIBUTE, CHANGES)}

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Generic
 
 from raftd.objects.base import ItemTable, built_in
 from raftd.objects.codec import encode, hashable
-from raftd.objects.methods import Marker, readonly
+from raftd.objects.methods import Marker, listing, readonly
 from raftd.objects.object import Replicated
 from raftd.objects.tables import DICT
 
@@ -37,9 +37,7 @@ class ReplicatedSet(Replicated, Generic[T]):
     items: dict[str, Any] = ItemTable(DICT)  # type: ignore[assignment]
 
     def __init__(self, items: Iterable[T] = ()) -> None:
-        pairs = [(_key(item), _stored(item)) for item in items]
-        # The order of a Python set differs from process to process.
-        self.items = dict(sorted(pairs) if isinstance(items, (set, frozenset)) else pairs)
+        self.items = dict(_pairs(items))
 
     @Marker(cluster_version=2, tuples=True)
     def add(self, item: T) -> bool:
@@ -50,11 +48,11 @@ class ReplicatedSet(Replicated, Generic[T]):
         self.items[key] = _stored(item)
         return True
 
-    @Marker(cluster_version=2, tuples=True)
-    def update(self, items: Sequence[T]) -> None:
+    @Marker(cluster_version=2, tuples=True, iterable=True)
+    def update(self, items: Iterable[T]) -> None:
         """Add several items in one call."""
-        for item in items:
-            self.items.setdefault(_key(item), _stored(item))
+        for key, item in _pairs(items):
+            self.items.setdefault(key, item)
 
     @Marker(cluster_version=2, tuples=True, frees_space=True)
     def discard(self, item: T) -> bool:
@@ -82,7 +80,7 @@ class ReplicatedSet(Replicated, Generic[T]):
         """Return the number of items."""
         return len(self.items)
 
-    @readonly
+    @listing("values")
     def _all(self) -> list[Any]:
         return list(self.items.values())
 
@@ -101,6 +99,12 @@ class ReplicatedSet(Replicated, Generic[T]):
         return NotImplemented
 
     __hash__ = object.__hash__
+
+
+def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:
+    pairs = [(_key(item), _stored(item)) for item in items]
+    # The order of a Python set differs from process to process.
+    return sorted(pairs) if isinstance(items, (set, frozenset)) else pairs
 
 
 def _stored(item: Any) -> Any:

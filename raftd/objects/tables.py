@@ -7,7 +7,7 @@ attribute's row is its value as JSON, or a marker, which begins with ``@``.
 
 from collections.abc import Iterator
 from struct import Struct
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 DICT: Final = b"@dict"
 LIST: Final = b"@list"
@@ -78,6 +78,12 @@ class Draft:
                 yield key
         yield from list(self.added)
 
+    def __reversed__(self) -> Iterator[str]:
+        yield from reversed(list(self.added))
+        for key in reversed(self.base.rows):
+            if key not in self.writes or not (self.writes[key] is None or key in self.added):
+                yield key
+
     def commit(self) -> Table:
         """Apply the changes to the base, and return it."""
         table = self.base
@@ -92,6 +98,17 @@ class Draft:
         table.first = self.first if rows else 0
         table.snapshot = None
         return table
+
+
+class ReadOnlyDraft(Draft):
+    """The draft of a read-only method."""
+
+    __slots__ = ()
+
+    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+        raise TypeError("a read-only method cannot change the object; mark it @raftd.replicated")
+
+    put = delete = clear = _refuse
 
 
 def is_below(path: str, parent: str) -> bool:

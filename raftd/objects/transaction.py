@@ -27,7 +27,8 @@ Drafts = list[tuple[str, Draft]]
 class _Attribute(NamedTuple):
     """An attribute to be written."""
 
-    path: str
+    parent: str  # The path of its object.
+    name: str
     row: bytes
     items: Any = None  # The new contents of a collection.
 
@@ -46,7 +47,7 @@ class Transaction:
         self.views: dict[str, RowView] = {}
         # Objects of the program that `absorb` has found at new places.
         self.adopted: dict[str, Stateful] = {}
-        self.written: list[str] = []  # Attributes that were set.
+        self.written: list[tuple[str, str]] = []  # Parent and name of the attributes that were set.
         self._copies: dict[str, Stateful] = {}
         self._count = 0
 
@@ -121,7 +122,7 @@ class Transaction:
         private = attributes_of(self.state.objects[scope.path])
         if name[:1] == "_" and name in private and self.row(join(scope.path, name)) is None:
             scope.borrowed[name] = private[name]
-            assign(instance, name, _copy_containers(private[name]))
+            assign(instance, name, copy_containers(private[name]))
 
     def release(self) -> None:
         """Let go of the working copy, which refers to this, so that both are freed at once."""
@@ -144,16 +145,15 @@ class Transaction:
         for attribute in attributes:
             self.write(*attribute)
 
-    def write(self, path: str, row: bytes, items: Any = None) -> None:
+    def write(self, parent: str, name: str, row: bytes, items: Any = None) -> None:
         """Set an attribute. If it was an object or a collection, its contents are removed."""
-        before = self.row(path)
+        path, before = join(parent, name), self.draft(parent).get(name)
         if before is not None and before.startswith(b"@"):
             for table in [*self.state.tables, *self.drafts]:
                 if is_below(table, path):
                     self.draft(table).clear()
-        parent, _, name = path.rpartition(".")
         self.draft(parent).put(name, row)
-        self.written.append(path)
+        self.written.append((parent, name))
         if row in VIEWS:
             view = self._view(path, row)
             if row == DICT:
@@ -181,17 +181,21 @@ class Transaction:
                 continue
             if name[0] == "_" and name not in stored and not _is_state(instance, name, value, seen):
                 continue
+            if "." in name and isinstance(values.get(name.partition(".")[0]), Stateful):
+                raise Unstorable(f"the name {at!r} is also the path of an attribute in an object")
             if isinstance(value, Stateful):
+                if "." in name or "\0" in name:
+                    raise Unstorable(f"{at!r} cannot be the name of a replicated object")
                 self._collect_object(value, at, found, seen, _state_of(instance), new=new)
             elif name in item_tables and item_tables[name].accepts(value):
-                found.append(_Attribute(at, item_tables[name].marker, value.copy()))
+                found.append(_Attribute(path, name, item_tables[name].marker, value.copy()))
             else:
                 row = encode(value, self._where(at), string_keys=self.state.string_keys)
                 if row != stored.get(name):
-                    found.append(_Attribute(at, row))
+                    found.append(_Attribute(path, name, row))
         for name, row in stored.items():
             if name not in values and row != DELETED:
-                found.append(_Attribute(join(path, name), DELETED))
+                found.append(_Attribute(path, name, DELETED))
 
     def _collect_object(
         self,
@@ -218,7 +222,8 @@ class Transaction:
                     f"{where} cannot be given a {type(child).__name__}: a member could not tell its"
                     " class after a restart; give it one of that class in __init__"
                 )
-            found.append(_Attribute(path, child._raftd_marker))
+            parent, _, name = path.rpartition(".")
+            found.append(_Attribute(parent, name, child._raftd_marker))
             new = True
         self._collect(child, path, found, seen, new=new)
 
@@ -256,14 +261,14 @@ def _is_state(instance: Stateful, name: str, value: Any, seen: set[int]) -> bool
     return binding is not None and binding.state.row(join(binding.path, name)) is not None
 
 
-def _copy_containers(value: Any) -> Any:
+def copy_containers(value: Any) -> Any:
     """Return a copy that shares no built-in container with ``value``; other objects are shared."""
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
     mine: Any = copy.copy(value)
     if isinstance(value, dict):
         for key, item in value.items():
-            mine[key] = _copy_containers(item)
+            mine[key] = copy_containers(item)
     elif isinstance(value, list):
-        mine[:] = map(_copy_containers, value)
+        mine[:] = map(copy_containers, value)
     return mine

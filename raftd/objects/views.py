@@ -45,8 +45,8 @@ class RowView(ItemView):
             self.draft.put(key, prefix + encode(value, self._where))
         else:
             self._lent[key] = value
-            if self.draft.get(key) is None:
-                self.draft.put(key, prefix + b"null")
+            # The value itself is written by `flush`.
+            self.draft.put(key, self.draft.get(key) or prefix + b"null")
 
     def _remove(self, key: str) -> None:
         self._lent.pop(key, None)
@@ -103,7 +103,7 @@ class DictView(RowView, MutableMapping[str, Any]):
         return iter(self.draft)
 
     def __reversed__(self) -> Iterator[str]:
-        return reversed(list(self))
+        return reversed(self.draft)
 
     def __or__(self, other: dict[str, Any]) -> dict[str, Any]:
         return self.copy() | other

@@ -205,3 +205,17 @@ def test_a_watcher_at_a_revision_that_a_restore_has_lost_is_told():
     restored.add(5000, (("set", "value", None, b"1"),))
     assert restored.after(12) is None
     assert [revision for revision, _ in restored.after(10)] == [5000]
+
+
+def test_a_python_set_is_added_in_the_same_order_in_every_process():
+    class Tags(raftd.Replicated):
+        def __init__(self):
+            self.tags = raftd.ReplicatedSet()
+
+        @raftd.replicated
+        def add(self, text):
+            self.tags.update(set(text))
+
+    tags = Tags()
+    tags.add("hgfedcba")
+    assert "".join(tags.tags) == "abcdefgh"

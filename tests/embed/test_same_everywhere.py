@@ -112,7 +112,7 @@ def fail(error):
 
 @pytest.fixture(scope="module")
 def cluster():
-    names = [f"{way}{number}" for way in ("node", "client") for number in range(30)]
+    names = [f"{way}{number}" for way in ("node", "client") for number in range(36)]
     objects = dict.fromkeys(names, Subject)
     quick = {"heartbeat": 0.01, "election_timeout": 0.05, "fsync": "unsafe-never"}
     with (
@@ -312,6 +312,30 @@ def test_a_call_with_a_key_is_applied_once(subject):
 def test_a_read_only_method_cannot_write(subject):
     with pytest.raises(RuntimeError, match="read-only method cannot call"):
         subject.look("self.visits.add()")
+    with pytest.raises(AttributeError, match="cannot be changed by a read-only method"):
+        subject.look("setattr(self.visits, 'value', 1)")
+    subject.stock.set("a", 1)
+    for change in ("update(a=[])", "update(b=1)", "pop('a')", "clear()"):
+        with pytest.raises(TypeError, match="read-only method cannot change"):
+            subject.look(f"self.stock.items.{change}")
+
+
+def test_the_result_of_a_read_only_method_is_a_copy(subject):
+    subject.run("setattr(self, 'nested', {'a': [1]})")
+    subject.look("self.nested['a']").append(2)
+    assert subject.nested == subject.run("self.nested") == {"a": [1]}
+
+
+def test_an_attribute_may_have_any_name_that_is_not_a_path(subject):
+    subject.run("setattr(self, 'db.host', 'x')")
+    assert subject.run("getattr(self, 'db.host')") == "x"
+    with pytest.raises(TypeError, match=r"stock\.items"):
+        subject.run("setattr(self, 'stock.items', 1)")
+
+
+def test_an_exception_with_bytes_keeps_its_class(subject):
+    with pytest.raises(UnicodeDecodeError, match="0xff"):
+        subject.run("bytes([255]).decode()")
 
 
 def test_a_watch_sees_each_change_once_and_in_order(subject):

@@ -188,3 +188,20 @@ def test_a_state_machine_has_the_same_means(start):
     assert cluster.node(2).query(b"", state_machine="register") == b"aa"
     error = refused(cluster.node(2).propose, b"double b", state_machine="register")
     assert "node 2 lacks the command double" in str(error)
+
+
+def test_a_method_that_exits_stops_the_node_and_loses_nothing(start):
+    class Exits(Shop):
+        name = "Shop"
+
+        @raftd.replicated
+        def pay(self, amount):
+            raise SystemExit(amount)
+
+    cluster = start(Exits)
+    with pytest.raises(raftd.AdminError) as caught:
+        cluster[1].pay(3)
+    assert caught.value.outcome == "unknown"
+    assert "has raised SystemExit" in str(cluster.node(1).failure)
+    cluster.restart(1, Shop)
+    assert cluster[1].pay.options(idempotency_key=caught.value.details["idempotency_key"])(3) == 3
