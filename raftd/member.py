@@ -6,13 +6,13 @@ process: no signals, exception handler, logging, environment, umask or working d
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from time import perf_counter
 from typing import Final, Protocol
 
-from raft import Config, RawNode, ReadOnlyOption, Ready
+from raft import Config, RawNode, ReadOnlyOption
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.compaction import Compaction
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
@@ -28,11 +28,11 @@ from raftd.snapshot.install import clear_stage
 from raftd.snapshot.snapshots import Snapshots
 from raftd.snapshot.timeline import FirstStart
 from raftd.state_machine import StateMachine
-from raftd.state_machine.applier import Applied, Applier
+from raftd.state_machine.applier import Applier
 from raftd.storage.damage import record_failure
 from raftd.storage.log_store import LogStore
 from raftd.telemetry.logger import Log
-from raftd.telemetry.timing import Durations, now_ms
+from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftd.wiring import Environment, Wiring
 
@@ -81,8 +81,6 @@ class Member(Wiring):
         self.started = loop.time()
         self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
-        self.apply_times = Durations()
-        """How long writing and applying one batch takes, without the flush."""
         clear_stage(store.kv, store.load_epoch())
         raw = RawNode(core_config(config, store), store, log.bind(part="raft"), _RANDOM)
         self.applier = Applier(
@@ -97,13 +95,14 @@ class Member(Wiring):
         )
         replica, driver = (CrashingReplica, CrashingDriver) if armed() else (Replica, Driver)
         self._writer = replica(
-            store, self.applier, Replay(store, self.applier, raw.apply_conf_entry)
+            store, self.applier, Replay(store, self.applier, raw.apply_conf_entry), perf_counter
         )
+        self.apply_times = self._writer.times
         self._threads = Threads()
         self.wire(
             config,
             self._writer,
-            driver(raw, self._persist),
+            driver(raw, self._writer.persist),
             incarnation=incarnation,
             security=security,
             log=log,
@@ -117,12 +116,6 @@ class Member(Wiring):
         self.snapshots = Snapshots(node, self._writer, self.peers.dial_for_snapshot, threads)
         compaction = Compaction(node, self._writer, self.snapshots.needed_from, threads)
         return compaction, (compaction.consider, self.snapshots.consider)
-
-    def _persist(self, ready: Ready) -> Sequence[Applied]:
-        started = perf_counter()
-        applied = self._writer.persist(ready)
-        self.apply_times.note(perf_counter() - started)
-        return applied
 
     # --- life ---------------------------------------------------------------------------------
 
@@ -184,11 +177,6 @@ class Member(Wiring):
         """The member must stop."""
         record_failure(self._data_dir, error)
         self._on_failure(error)
-
-    def ticked(self) -> None:
-        """A tick has passed."""
-        super().ticked()
-        self.apply_times.fold()
 
     def answered(self) -> None:
         """Send the answers that are queued."""

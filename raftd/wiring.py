@@ -129,6 +129,7 @@ class Wiring(ABC):
 
     def ticked(self) -> None:
         """A tick has passed: do the maintenance for the entries that were applied in it."""
+        self._replica.times.fold()
         if self.applier.index != self._maintained_index:
             self._maintain()
 

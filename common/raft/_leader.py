@@ -91,15 +91,16 @@ class LeaderPart(State[StorageT]):
                 return
         elif not self._start_replicating(m, progress, advanced) and not was_paused:
             return
-        if advanced and m.index > self.raft_log.committed and self.maybe_commit():
-            if self.should_bcast_commit():
-                self.bcast_append()
-        elif was_paused:
-            _replication.send_append(self, m.from_, progress)
-        if was_paused or not self.config.batch_append:
-            _replication.send_while_possible(self, m.from_, progress)
-        else:
+        committed = advanced and m.index > self.raft_log.committed and self.maybe_commit()
+        if self.config.batch_append and not was_paused:
             self.appends_due = True
+        else:
+            if committed:
+                if self.should_bcast_commit():
+                    self.bcast_append()
+            elif was_paused:
+                _replication.send_append(self, m.from_, progress)
+            _replication.send_while_possible(self, m.from_, progress)
         if m.from_ == self.transfer.target and progress.matched == self.raft_log.last_index():
             self._send_timeout_now(m.from_)
 

@@ -308,8 +308,9 @@ class RaftLog(Generic[StorageT]):
         replaced meanwhile, the new ones are not on the disk yet (etcd#1690, rs#403).
         """
         unstable = self.unstable
-        replaced_from = unstable.offset if unstable.snapshot is None else self.first_index() - 1
-        if index <= self.persisted or index >= replaced_from or not self.match_term(index, term):
+        if index <= self.persisted or index >= unstable.offset or unstable.snapshot is not None:
+            return False
+        if not self.match_term(index, term):
             return False
         self.persisted = index
         return True

@@ -418,14 +418,13 @@ class RawNode(Generic[StorageT]):
         if rd is not self._taken:
             raise ViolatesContract(f"Ready {rd.number} was advanced before, or is of another node")
         self._taken = None
-        if rd.entries or rd.snapshot is not None:
-            unstable = self.raft.raft_log.unstable
-            if rd.snapshot is not None:
-                unstable.stable_snap_to(rd.snapshot.metadata.index)
-            unstable.hand_over(rd.entries)
-            self._written.append(rd)
-        elif rd.must_sync or rd.unsent:
-            self._written.append(rd)
+        if rd.snapshot is not None:
+            self.raft.raft_log.stable_snap_to(rd.snapshot.metadata.index)
+        if rd.entries:
+            self.raft.raft_log.unstable.hand_over(rd.entries)
+        elif not rd.must_sync and not rd.unsent:
+            return
+        self._written.append(rd)
 
     def on_persist_ready(self, number: int) -> None:
         """Report that the Ready `number` and all before it are on disk.

@@ -12,7 +12,7 @@ part that has nothing to do.
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import Any, TypeVar
 
 from raft import (
@@ -25,7 +25,7 @@ from raft import (
     StateRole,
     StepLocalMsg,
 )
-from raft.eraftpb import ConfState, Entry, Message
+from raft.eraftpb import ConfState, Entry, Message, MsgPropose
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
@@ -120,42 +120,42 @@ class RaftLoop(NodeContext):
 
     # --- input --------------------------------------------------------------------------------
 
-    def receive(self, peer_id: int, messages: Sequence[Message]) -> None:
-        """Step the Raft messages of a peer; the next turn carries out their results."""
-        raft = self.raft
+    def receive(
+        self, peer_id: int, messages: Sequence[Message], misplaced: Set[int] = NOT_ON_LINKS
+    ) -> None:
+        """Step the Raft messages of a peer; the next turn carries out their results.
+
+        ``misplaced`` has the types that may not come on this kind of connection.
+        """
         if self.failed or self.cluster.unmet:
             return
-        if peer_id == raft.leader_id:
-            self.leader_heard = self.loop.time()
-        if peer_id not in raft.prs.progress and raft.ignores(peer_id):
+        if peer_id not in self.raft.prs.progress and self.raft.ignores(peer_id):
             return
+        if peer_id == self.raft.leader_id:
+            self.leader_heard = self.loop.time()
         if self._leases:
             self._expire_lease_if_late()
         for message in messages[:]:  # Slicing a protobuf field is faster than iterating over it.
-            if message.msg_type in NOT_ON_LINKS:
+            if message.msg_type in misplaced:
                 self.refused(peer_id, Reason.WRONG_CONNECTION)
+            elif message.to != self.id:
+                self.refused(peer_id, Reason.WRONG_RECIPIENT)
+            elif message.from_ != peer_id and message.msg_type not in RELAYED:
+                self.refused(peer_id, Reason.WRONG_SENDER)
             else:
-                self._step(peer_id, message)
+                try:
+                    self.raw.step(message)
+                except BaseException as error:
+                    self._not_stepped(peer_id, error)
+                    if self.failed:
+                        return
         self.schedule()
 
     def receive_snapshot(self, peer_id: int, message: Message) -> None:
         """Step the message of a snapshot that is received and staged."""
-        if not self.failed:
-            self._step(peer_id, message)
-            self.schedule()
+        self.receive(peer_id, [message], misplaced={MsgPropose})
 
-    def _step(self, peer_id: int, message: Message) -> None:
-        if message.to != self.id:
-            self.refused(peer_id, Reason.WRONG_RECIPIENT)
-        elif message.from_ != peer_id and message.msg_type not in RELAYED:
-            self.refused(peer_id, Reason.WRONG_SENDER)
-        else:
-            try:
-                self.raw.step(message)
-            except Exception as error:
-                self._not_stepped(peer_id, error)
-
-    def _not_stepped(self, peer_id: int, error: Exception) -> None:
+    def _not_stepped(self, peer_id: int, error: BaseException) -> None:
         if isinstance(error, MessageRefused) and error.data_lost:
             words = (
                 "entries that this node has acknowledged are gone: its data is an old "
@@ -168,7 +168,7 @@ class RaftLoop(NodeContext):
             # For example a late answer: the core refuses it and does not change.
             self.log.debug("message not taken", peer=peer_id, reason=str(error))
         else:
-            self.fail(error)
+            self._abort(error)
 
     def take_turn(self) -> None:
         """Take the next turn now if there is work. Only for callbacks of the event loop."""
@@ -332,8 +332,18 @@ class RaftLoop(NodeContext):
             return
         try:
             action()
-        except Exception as error:
+        except BaseException as error:
+            self._abort(error)
+
+    def _abort(self, error: BaseException) -> None:
+        """Stop the node, because ``error`` has left a change of its state half done."""
+        if isinstance(error, Exception):
             self.fail(error)
+            return
+        # A signal handler of the host program has raised it, so it must go on to that program.
+        words = f"{type(error).__name__} interrupted node {self.id} in the middle of a change"
+        self.fail(RuntimeError(f"{words}; no acknowledged write is lost: start the node again"))
+        raise error
 
     def _turn(self) -> None:
         if self.failed:
@@ -353,8 +363,8 @@ class RaftLoop(NodeContext):
             # Last: no client waits for it. With few requests, once in a tick is enough.
             if proposals.crowded:
                 proposals.update_window()
-        except Exception as error:
-            self.fail(error)
+        except BaseException as error:
+            self._abort(error)
 
     def _turn_with_reads(self) -> None:
         if self._leases:

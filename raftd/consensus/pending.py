@@ -115,7 +115,6 @@ class Proposal:
     client: Client
     request_id: int
     deadline: float
-    hold_until: float
     started: float
     # Only this node may append it, as the leader of this term; 0: any leader may.
     only_in_term: int = 0
@@ -137,7 +136,8 @@ class Read:
 class PendingProposals:
     """All proposals of this node's clients that wait for an answer."""
 
-    def __init__(self) -> None:
+    def __init__(self, hold_seconds: float) -> None:
+        self._hold_seconds = hold_seconds
         self.held: deque[Proposal] = deque()
         self.held_bytes = 0
         self.pending: dict[int, Proposal] = {}
@@ -161,6 +161,10 @@ class PendingProposals:
         self.held_bytes += len(proposal.data)
         slot = int(proposal.deadline / _SLOT_SECONDS) + 1
         self._slots[slot].append(proposal.sequence)
+
+    def may_hold(self, proposal: Proposal, now: float) -> bool:
+        """Return whether a proposal may still wait for a leader."""
+        return now < proposal.deadline and now < proposal.started + self._hold_seconds
 
     def take_held(self) -> list[Proposal]:
         """Remove and return all held proposals, oldest first."""
@@ -192,9 +196,9 @@ class PendingProposals:
 
     def expired(self, now: float) -> list[Proposal]:
         """Remove and return the proposals whose time is over; those with ``term`` 0 were held."""
-        late = [proposal for proposal in self.held if now >= proposal.hold_until]
+        late = [proposal for proposal in self.held if not self.may_hold(proposal, now)]
         if late:
-            self.held = deque(proposal for proposal in self.held if now < proposal.hold_until)
+            self.held = deque(proposal for proposal in self.held if self.may_hold(proposal, now))
             self.held_bytes -= sum(len(proposal.data) for proposal in late)
         slot = int(now / _SLOT_SECONDS)
         # A deadline is in the future when it is noted, so slots before the last look are empty.

@@ -17,6 +17,7 @@ from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied, Applier
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
+from raftd.telemetry.timing import Durations
 
 
 class StagedSnapshot(Protocol):
@@ -31,9 +32,18 @@ ReplayOld = Callable[[Batch, Sequence[Entry]], tuple[list[Applied], Sequence[Ent
 
 
 class Replica:
-    """Writes Readys."""
+    """Writes Readys; ``clock`` returns seconds, and is used for `times` alone."""
 
-    def __init__(self, store: LogStore, applier: Applier, replay: ReplayOld | None = None) -> None:
+    def __init__(
+        self,
+        store: LogStore,
+        applier: Applier,
+        replay: ReplayOld | None = None,
+        clock: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        self._clock = clock
+        self.times = Durations()
+        """How long writing and applying one Ready takes, without the flush."""
         self._replay = replay
         self.store = store
         self.applier = applier
@@ -50,22 +60,21 @@ class Replica:
 
     def persist(self, ready: Ready) -> Sequence[Applied]:
         """Write all that a Ready brings, not flushed; if this fails, the node must stop."""
+        started = self._clock()
         if ready.hard_state is not None:
             self._hard_state = ready.hard_state
         if ready.snapshot is not None:
             self._install(ready.snapshot.metadata, ready.entries)
         elif ready.entries:
             self.store.append(self._batch, ready.entries)
-        applied: Sequence[Applied] = ()
-        if ready.committed_entries:
-            applied = self._apply(ready.committed_entries)
-            if self.applier.due:
-                self.applier.save(self._batch)
-                self.saves += 1
-                self._write()
-                return applied
-        if ready.must_sync and ready.snapshot is None:
+        applied = self._apply(ready.committed_entries) if ready.committed_entries else ()
+        if self.applier.due:
+            self.applier.save(self._batch)
+            self.saves += 1
             self._write()
+        elif ready.must_sync and ready.snapshot is None:
+            self._write()
+        self.times.note(self._clock() - started)
         return applied
 
     def _install(self, metadata: SnapshotMetadata, entries: Sequence[Entry]) -> None:

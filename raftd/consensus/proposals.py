@@ -5,6 +5,7 @@ leader's term; `pending.py` says why that makes outcomes definite. Refusals come
 The node that took a proposal answers its client when it applies the entry itself.
 """
 
+from collections import deque
 from collections.abc import Callable, Container, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -78,8 +79,8 @@ class Proposals(AdmittedRequests):
         # From taking a client's proposal to answering it, for those that were applied.
         self.times = Durations()
         self._sequence = 0
-        self.waiting = PendingProposals()
-        self.forwards: list[tuple[int, list[Entry]]] = []
+        self.waiting = PendingProposals(HOLD_ELECTIONS * context.config.election_timeout)
+        self.forwards: deque[tuple[int, list[Entry]]] = deque()
         self._forward_after = 0.0
         # Until then a held proposal may have a condition, so each must be looked at.
         self._conditions_until = 0.0
@@ -198,15 +199,12 @@ class Proposals(AdmittedRequests):
             words = f"{held} bytes of proposals wait for a leader"
             return over_limit("max_pending_bytes", held, most, words)
         now = self._loop.time()
-        hold_until = now + min(seconds, HOLD_ELECTIONS * config.election_timeout)
         self._sequence = sequence = self._sequence + 1
         if machine:
             origin = pack_named(self._id, self._incarnation, sequence, key, machine)
         else:
             origin = pack_origin(kind, self._id, self._incarnation, sequence, key)
-        proposals.hold(
-            Proposal(sequence, origin, data, client, request_id, now + seconds, hold_until, now)
-        )
+        proposals.hold(Proposal(sequence, origin, data, client, request_id, now + seconds, now))
         self._schedule()
         return None
 
@@ -260,10 +258,8 @@ class Proposals(AdmittedRequests):
 
     def turn(self) -> None:
         """Append or forward the proposals that have arrived since the last turn."""
-        if self.forwards:
-            forwards, self.forwards = self.forwards, []
-            for peer_id, entries in forwards:
-                self._take_forward(peer_id, entries)
+        while self.forwards:
+            self._take_forward(*self.forwards.popleft())
         if self.waiting.held:
             self._send_proposals()
 
@@ -481,8 +477,9 @@ class Proposals(AdmittedRequests):
             outcome=Outcome.NOT_APPLIED,
             retryable=True,
         )
-        self._fail([proposal for proposal in lost if now >= proposal.hold_until], error)
-        self.waiting.give_back([proposal for proposal in lost if now < proposal.hold_until])
+        may_hold = self.waiting.may_hold
+        self._fail([proposal for proposal in lost if not may_hold(proposal, now)], error)
+        self.waiting.give_back([proposal for proposal in lost if may_hold(proposal, now)])
         self._schedule()
 
     def fail_covered_by_snapshot(self, term: int) -> None:

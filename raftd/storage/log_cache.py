@@ -1,7 +1,7 @@
 """What of the log is kept in memory: its newest entries, and where each term begins."""
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import accumulate
 from operator import itemgetter
 from typing import Final
@@ -17,8 +17,8 @@ an object; of large ones, those under way should be here until they are applied.
 class Tail:
     """The entries from ``first`` to the end of the log, as objects; bounded.
 
-    ``entries`` and ``sizes`` (encoded, in bytes) run in parallel. To append, put the sizes into
-    ``sizes``, then call ``add`` with the entries.
+    ``entries`` and ``sizes`` (encoded, in bytes) run in parallel. Code that appends to them adds to
+    ``bytes``, and calls ``trim`` if a bound is exceeded.
     """
 
     def __init__(self) -> None:
@@ -55,14 +55,7 @@ class Tail:
         self._drop(min(first - self.first, len(self.entries)))
         self.first = first
 
-    def add(self, entries: Sequence[Entry]) -> None:
-        """Append entries whose sizes are in ``sizes`` already."""
-        self.bytes += sum(self.sizes[len(self.entries) :])
-        self.entries += entries
-        if len(self.entries) > TAIL_ENTRIES or self.bytes > TAIL_BYTES:
-            self._trim()
-
-    def _trim(self) -> None:
+    def trim(self) -> None:
         """Drop a quarter of the bounds or more at once, so that this is rare."""
         count = len(self.entries)
         excess = self.bytes - TAIL_BYTES * 3 // 4

@@ -40,7 +40,7 @@ from raftd.storage.kvstore import (
     KeyValueStore,
     Position,
 )
-from raftd.storage.log_cache import Tail, TermRuns
+from raftd.storage.log_cache import TAIL_BYTES, TAIL_ENTRIES, Tail, TermRuns
 from raftd.storage.records import (
     AppliedState,
     decode_addresses,
@@ -111,9 +111,7 @@ class LogStore:
         self._bounds = Bounds()
         # As of the last write; `sync` reads it in another thread.
         self._written = self.hard_state, self.applied
-        # Entries appended since the start, and how many when the bounds were last written.
-        self._appended = 0
-        self._appended_at_bounds = 0
+        self._last_index_at_bounds = 0
         #: Makes the snapshot for a peer: (request_index, to) -> Snapshot. Raises
         #: SnapshotTemporarilyUnavailable, and begins to make one, when there is none yet.
         self.snapshot_provider: Callable[[int, int], Snapshot] | None = None
@@ -387,7 +385,7 @@ class LogStore:
         index = entries[0].index
         if index != self._last_index + 1:
             self._truncate(batch, index)
-        sizes = self._tail.sizes
+        tail = self._tail
         for entry in entries:
             if entry.index != index:
                 raise InvariantViolation(
@@ -399,11 +397,13 @@ class LogStore:
             data = entry.SerializeToString()
             # The index seeds the checksum: an entry that turns up in another's place is noticed.
             batch.put(_LOG, _pack_u64(index), _pack_u32(_crc32(data, index & 0xFFFFFFFF)) + data)
-            sizes.append(len(data))
+            tail.sizes.append(len(data))
+            tail.bytes += len(data)
             index += 1
         self._last_index = index - 1
-        self._appended += len(entries)
-        self._tail.add(entries)
+        tail.entries += entries
+        if tail.bytes > TAIL_BYTES or index - tail.first > TAIL_ENTRIES:
+            tail.trim()
 
     def _truncate(self, batch: Batch, first: int) -> None:
         """Drop the entries from ``first`` on: a leader has others in their place (Raft 5.3)."""
@@ -538,7 +538,7 @@ class LogStore:
         if (
             written.term != bounds.term
             or written.vote != bounds.vote
-            or self._appended - self._appended_at_bounds >= BOUNDS_EVERY
+            or self._last_index - self._last_index_at_bounds >= BOUNDS_EVERY
         ):
             self._sync_and_raise_bounds(self.kv.position())
         else:
@@ -546,12 +546,12 @@ class LogStore:
 
     def _sync_and_raise_bounds(self, position: Position | Bounds) -> None:
         """Make durable what is written; then note that, and how far the WAL had come."""
-        written, appended = self._reached(*self._written), self._appended
+        written, last_index = self._reached(*self._written), self._last_index
         self.kv.sync()
         bounds = replace(written, sequence=position.sequence, wal=position.wal)
         save_bounds(self.kv, bounds)
         self._bounds = bounds
-        self._appended_at_bounds = appended
+        self._last_index_at_bounds = last_index
 
     def reclaim(self, thorough: bool = False) -> None:
         """Give back the space of dropped entries; ``thorough``: that of all deleted data.

@@ -30,7 +30,10 @@ _SILENT_LOOKS: Final = 3
 """A peer that was not heard from since so many looks, one a second, counts as unreachable."""
 _UNVETTED: Final = "connected, but its release is not known yet"
 _FIRST_RELEASE: Final = "it seems to run release 8f384db, whose protocol is incompatible"
-_FIRST_RELEASE_ADVICE: Final = "stop all nodes of that release, upgrade them, and start them again"
+_FIRST_RELEASE_ADVICE: Final = (
+    "stop all nodes of the cluster, upgrade them together, and start them again; that release "
+    "allows no rolling upgrade"
+)
 _SILENT_ADVICE: Final = (
     "on its host: raftctl doctor; its process is stopped or stands still, or it cannot connect to "
     "this node"

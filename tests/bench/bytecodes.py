@@ -7,7 +7,6 @@ loop or of this benchmark. The counts depend on the version of Python.
 
 import argparse
 import asyncio
-import statistics
 import sys
 from collections import Counter
 from pathlib import Path
@@ -20,7 +19,7 @@ from tests.bench.engines import Bench
 from tests.bench.machine import scratch
 
 _PRODUCT = tuple(f"{Path(module.__file__).parent}/" for module in (raft, raftd, raftwire))
-_SAMPLES = 7
+_SAMPLES = 11
 _ROUNDS_OF_A_SAMPLE = 4
 
 
@@ -83,9 +82,9 @@ async def _measure(folder, op, clients):
         samples = [await _sample(bench, clients) for _ in range(_SAMPLES)]
     finally:
         bench.close()
-    # The median leaves out what happens now and then, such as saving the state.
-    median = statistics.median_low(sample.bytecodes for sample in samples)
-    return next(sample for sample in samples if sample.bytecodes == median)
+    # The least leaves out what happens now and then: saving the state, and timers of one second,
+    # of which more fall into a sample on a busy machine.
+    return min(samples, key=lambda sample: sample.bytecodes)
 
 
 def measure(op="put", clients=1):
