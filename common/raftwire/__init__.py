@@ -1,15 +1,15 @@
-"""raftwire: the bytes between Raft nodes and their clients.
+"""The wire protocols of raftd, and its Python clients.
 
-``raftwire.frame``, ``peer`` and ``admin`` are sans-I/O: they turn messages into bytes and back, and
-check them. ``raftwire.Client`` (blocking) and ``raftwire.AsyncClient`` (asyncio) speak the admin
-protocol with a running ``raftd``:
+``raftwire.frame``, ``peer`` and ``admin`` are sans-I/O: they encode, decode and validate messages.
+``raftwire.Client`` (blocking) and ``raftwire.AsyncClient`` (asyncio) speak the admin protocol with
+a running ``raftd``:
 
     >>> import raftwire
     >>> with raftwire.Client("/run/raftd/1.sock") as client:          # doctest: +SKIP
     ...     client.propose(b"hello", key="order-17").index
     1042
 
-Importing the package itself costs next to nothing; each name is loaded when it is first used.
+Importing the package is cheap, because each name is loaded on first use.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ __all__ = [
     "WireError",
 ]
 
-_HOMES = {
+_MODULES = {
     "AsyncClient": "raftwire.aio",
     "AsyncKv": "raftwire.kv_methods",
     "AsyncLock": "raftwire.async_lock",
@@ -72,7 +72,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'raftwire' has no attribute {name!r}")
     from importlib import import_module
 
-    value = getattr(import_module(_HOMES.get(name, "raftwire.errors")), name)
+    value = getattr(import_module(_MODULES.get(name, "raftwire.errors")), name)
     globals()[name] = value
     return value
 

@@ -1,8 +1,8 @@
-"""Whether, when and with what outcome a failed request is sent again. Sans-I/O.
+"""Whether, when and with what outcome a failed request is retried. Sans-I/O.
 
-What may be repeated: requests that change nothing, proposals with a key, and any request that a
-node has refused because it had no leader or too much to do. A write without a key whose answer was
-lost is never sent twice; its outcome is reported as unknown.
+These are retried: requests that change nothing, proposals with an idempotency key, and any request
+that a node has refused because it had no leader or was overloaded. A write without an idempotency
+key whose response was lost is never sent twice; its outcome is reported as unknown.
 """
 
 from __future__ import annotations
@@ -22,61 +22,63 @@ _BACKOFF_MAX_S: Final = 0.5
 _RECONNECT_S: Final = 0.05
 
 GRACE_S: Final = 0.25
-"""How much longer than the deadline told to the node a client waits for the node's own verdict."""
+"""How long a client waits beyond the deadline that it sent, for the node's own timeout error."""
 
 POLL_STEP_S: Final = 1.0
-"""How often a ``Poll`` is asked for the time that it has left."""
+"""How often ``Poll.left`` is called."""
 
-ELSEWHERE: Final = frozenset(
+TRY_ANOTHER_MEMBER: Final = frozenset(
     {Code.NOT_LEADER, Code.NO_LEADER, Code.NO_QUORUM, Code.NOT_MEMBER, Code.SHUTTING_DOWN}
 )
-"""Answers after which another member is the better one to ask."""
+"""Errors after which another member should be tried."""
 
-_HOPELESS: Final = 1000
-"""Counted as so many failures: an endpoint whose refusal will not pass is tried last."""
+_PERMANENT_WEIGHT: Final = 1000
+"""A permanent error counts as this many failures, so that its endpoint is tried last."""
 
 _ELECTION_S: Final = 2.5
-"""With the default settings, an election is over by then; a node without a leader is cut off."""
+"""With the default settings an election takes less, so a node still without a leader is cut off."""
 
-_VERDICT_S: Final = 3.5
-"""With the default settings, a node without a leader has refused a write by then. Leaving it
-earlier would turn an outcome that is about to be definite into an unknown one."""
+_REFUSAL_S: Final = 3.5
+"""With the default settings, a node without a leader has refused a write by then.
+
+Leaving it earlier would turn an outcome that is about to be definite into an unknown one.
+"""
 
 
-class Patience(NamedTuple):
-    """When a request leaves a silent node for another one. All in seconds."""
+class Failover(NamedTuple):
+    """The timeouts after which a request leaves a silent node for another one, in seconds."""
 
     #: The time between two checks.
     step: float
     #: Silence after which the node is pinged.
     ping_after: float
-    #: How long the answer to the ping may take.
-    answer_within: float
+    #: The timeout of the ping.
+    ping_timeout: float
     #: A node that answers the ping but has no leader is left after this wait.
     leaderless_after: float
     #: The ping is a linearizable read.
     reads: bool = False
 
 
-STREAM_PATIENCE: Final = Patience(1.0, 2.0, 2.0, 0.0, reads=True)
+STREAM_FAILOVER: Final = Failover(1.0, 2.0, 2.0, 0.0, reads=True)
 
 
 @lru_cache(maxsize=64)
-def patience_of(timeout: float, rounds: int, writes: bool, scope: Scope) -> Patience:
-    """Return the patience of a call. It doubles with each round: all members may just be slow."""
+def failover_of(timeout: float, rounds: int, writes: bool, scope: Scope) -> Failover:
+    """Return the timeouts of a call. They double with each round: all members may just be slow."""
     ping_after = min(max(timeout / 8, 0.15), 0.5) * 2 ** min(rounds, 10)
     if rounds or scope is not Scope.LEADER:
-        # Once every member was asked, only a node's own verdict says more.
+        # Once every member was tried, wait for the node's own error.
         leaderless_after = inf
     elif writes:
-        leaderless_after = min(max(_VERDICT_S, timeout / 2), 3 * _VERDICT_S)
+        leaderless_after = min(max(_REFUSAL_S, timeout / 2), 3 * _REFUSAL_S)
     else:
         leaderless_after = min(_ELECTION_S, timeout / 2)
-    return Patience(ping_after / 2, ping_after, 2 * ping_after, leaderless_after)
+    return Failover(ping_after / 2, ping_after, 2 * ping_after, leaderless_after)
 
 
 def connect_seconds(left: float, attempts: Attempts | None) -> float:
-    """Return how long one endpoint may take to connect and greet, of the seconds that are left."""
+    """Return how long one endpoint may take to connect and answer the hello."""
     rounds = min(attempts.rounds, 10) if attempts else 0
     return min(max(left / 3, 0.5), 1.5) * 2.0**rounds
 
@@ -85,7 +87,7 @@ class Attempts:
     """The attempts to get one call answered, up to a deadline on the caller's monotonic clock.
 
     Args:
-        call, deadline: What is attempted, and until when.
+        call, deadline: The call, and the time after which it is not retried.
         sockets: The number of endpoints that can answer.
         spare: Further connections that may reach another member through a load balancer.
         retries: As ``raftwire.Client``.
@@ -103,7 +105,7 @@ class Attempts:
         self.deadline = deadline
         #: How often each endpoint has failed this call.
         self.failures: dict[str, int] = {}
-        #: An earlier attempt may have been applied, whatever the later ones say.
+        #: An earlier attempt may have been applied, whatever the later ones report.
         self.unknown = False
         self._call = call
         self._retries = retries
@@ -111,9 +113,9 @@ class Attempts:
         self._spare = spare
         self._backoff = _BACKOFF_FIRST_S
         self._blamed = 0
-        # Connections that failed since the last answer of a node.
+        # Connections that failed since the last response.
         self._connects = 0
-        # What is known of each endpoint that could not be asked.
+        # The last error of each endpoint that could not be reached.
         self._unreached: dict[str, AdminError] = {}
 
     @property
@@ -124,7 +126,7 @@ class Attempts:
     def blame(self, endpoint: str, error: AdminError) -> None:
         """Note that the next attempt should use another connection."""
         self._blamed += 1
-        weight = 1 if error.retryable or error.code in ELSEWHERE else _HOPELESS
+        weight = 1 if error.retryable or error.code in TRY_ANOTHER_MEMBER else _PERMANENT_WEIGHT
         self.failures[endpoint] = self.failures.get(endpoint, 0) + weight
 
     def after(self, error: AdminError, now: float) -> float:
@@ -134,7 +136,7 @@ class Attempts:
         if "socket" in error.details:
             self._unreached[error.details["socket"]] = error
             if not unknown and now < self.deadline and self._may_connect(error):
-                # Nothing was asked yet, so asking another member is not a retry.
+                # Nothing was sent yet, so trying another member is not a retry.
                 self._connects += 1
                 return 0.0
         else:
@@ -162,7 +164,7 @@ class Attempts:
         if not error.retryable:
             return False
         if error.code == Code.CONNECT:
-            # Only for a write with a key it is worth waiting until a daemon starts again.
+            # Only a write with an idempotency key waits for a daemon to restart.
             return error.details.get("errno") == "ETIMEDOUT" or (call.writes and call.repeatable)
         if call.repeatable:
             return True
@@ -175,7 +177,7 @@ class Attempts:
     def final(self, error: AdminError) -> AdminError:
         """Return the error of all attempts together."""
         if "socket" in error.details and len(self._unreached) > 1:
-            # A refused certificate says more than a member that is down.
+            # A refused certificate is more informative than a member that is down.
             lasting = (one for one in self._unreached.values() if not one.retryable)
             cause = error if error.outcome is Outcome.UNKNOWN else next(lasting, error)
             error = AdminError(
@@ -196,19 +198,19 @@ class Attempts:
         )
 
 
-class Reading:
-    """The connections of one stream: when the next one is opened, and whether there is one.
+class StreamAttempts:
+    """The attempts of one stream: whether and when it opens another connection.
 
-    At its start a stream is asked for again like any request. Later, when its connection ends,
-    another one continues after the last answer, if that is found within ``patience`` seconds.
+    At its start a stream is retried like any request. Later, when its connection ends, it resumes
+    after the last response if another connection works within ``resume_timeout``.
 
     Args:
-        begin: Makes the attempts to open the stream.
-        resumable: Another connection can continue it.
+        begin: Returns new attempts to open the stream.
+        resumable: Another connection can continue the stream.
         has_choice: Another connection may reach another member.
-        patience: See above.
-        persistent: Once it has begun, only its own timeout limits the wait for a member.
-        timeout: The longest wait for the next item, over all connections; None: without limit.
+        resume_timeout: Seconds; see above.
+        persistent: Once the stream has begun, only ``timeout`` limits the wait for a member.
+        timeout: The longest wait for the next item, over all connections; None: no limit.
     """
 
     def __init__(
@@ -217,7 +219,7 @@ class Reading:
         *,
         resumable: bool,
         has_choice: bool,
-        patience: float,
+        resume_timeout: float,
         persistent: bool,
         timeout: float | None,
     ) -> None:
@@ -229,24 +231,24 @@ class Reading:
         self.tried_at = 0.0
         self._begin = begin
         self._resumable = resumable
-        self._ends = {Code.CONNECT, Code.SHUTTING_DOWN, *(ELSEWHERE if has_choice else ())}
-        self._patience = patience
+        self._ends = {Code.CONNECT, Code.SHUTTING_DOWN, *(TRY_ANOTHER_MEMBER if has_choice else ())}
+        self._resume_timeout = resume_timeout
         self._persistent = persistent
         self._pause = _RECONNECT_S
         self._answered = self._lost = False
         self._node = 0
-        # That node's word that it was removed, and until when another member is looked for.
+        # The error of a node that was removed, and the deadline for finding another member.
         self._removed: tuple[AdminError, float] | None = None
         self.delivered()
 
     def answered(self, node: int = 0) -> None:
-        """Note that the present connection works, and which node it leads to."""
+        """Note that the current connection works, and which node it leads to."""
         if node != self._node:
             self._node, self._removed = node, None
         self._answered, self._lost, self._pause = True, False, _RECONNECT_S
 
     def delivered(self) -> None:
-        """Note that the reader has got an item, and waits for the next."""
+        """Restart the timeout, because the reader has received an item."""
         if self.timeout is not None:
             self.deadline = monotonic() + self.timeout + GRACE_S
 
@@ -255,7 +257,7 @@ class Reading:
         if now >= self.deadline:
             raise error
         if error.code == Code.NOT_MEMBER and self._removed is None:
-            self._removed = error, now + self._patience
+            self._removed = error, now + self._resume_timeout
         if self._removed is not None and now >= self._removed[1]:
             raise self._removed[0]  # It will not come back.
         if self._answered:
@@ -263,7 +265,7 @@ class Reading:
             if not self._resumable or not (ended or self._lost):
                 raise error
             began_again = self._persistent and error.retryable and now >= self.attempts.deadline
-            if not self._lost or began_again or now - self.tried_at > self._patience:
+            if not self._lost or began_again or now - self.tried_at > self._resume_timeout:
                 self._lost, self.attempts = True, self._begin()
             if self._persistent and error.retryable:
                 pause, self._pause = self._pause, min(2 * self._pause, _BACKOFF_MAX_S)
@@ -290,7 +292,7 @@ def not_taken(path: str) -> AdminError:
 
 
 def not_greeted(endpoint: str) -> AdminError:
-    """Return the error of a connection on which the client's greeting was not answered."""
+    """Return the error of a connection on which the client's hello was not answered."""
     other = "the port needs https://" if endpoint.startswith("http:") else "this is another service"
     return AdminError(
         Code.CONNECT,
@@ -301,7 +303,7 @@ def not_greeted(endpoint: str) -> AdminError:
 
 
 def abandoned(call: Call[Any], why: AdminError) -> AdminError:
-    """Return the error of a request that was sent, and leaves its node without an answer."""
+    """Return the error of a request that was sent, and whose node is given up."""
     if not call.writes:
         return why
     message = f"{why.message}: the request may or may not have been applied"
@@ -309,7 +311,7 @@ def abandoned(call: Call[Any], why: AdminError) -> AdminError:
 
 
 def wrong_answer(call: Call[Any], error: RemoteError) -> AdminError:
-    """Return the error of a request whose answer breaks the protocol."""
+    """Return the error of a request whose response breaks the protocol."""
     return AdminError(
         Code.INTERNAL,
         str(error),
@@ -321,10 +323,10 @@ def wrong_answer(call: Call[Any], error: RemoteError) -> AdminError:
 def connection_lost(
     call: Call[Any], path: str, *, sent: bool = True, refusal: AdminError | None = None
 ) -> AdminError:
-    """Return the error of a request whose connection ended before its answer.
+    """Return the error of a request whose connection ended before its response.
 
-    ``sent`` says whether the node may have got the whole request. With a ``refusal`` the node has
-    closed the connection.
+    ``sent`` says whether the node may have received the whole request. ``refusal`` is the error
+    with which the node closed the connection.
     """
     if refusal is not None and refusal.outcome is Outcome.NOT_APPLIED:
         refusal.details["socket"] = path
@@ -337,7 +339,7 @@ def connection_lost(
             "it may or may not have been applied",
             details={"socket": path},
         )
-    # Seen or not, a request that changes nothing may be sent again.
+    # A request that changes nothing may be sent again, even if the node received it.
     return AdminError(
         Code.CONNECT,
         f"{path} closed the connection before it answered{because}",

@@ -1,4 +1,4 @@
-"""What the blocking and the asyncio client share: their settings, and the state of their route."""
+"""The settings and the retry policy that the blocking and the asyncio client share."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 
 from raftwire._attempts import (
-    ELSEWHERE,
-    STREAM_PATIENCE,
+    STREAM_FAILOVER,
+    TRY_ANOTHER_MEMBER,
     Attempts,
-    Patience,
-    Reading,
+    Failover,
+    StreamAttempts,
     connect_seconds,
-    patience_of,
+    failover_of,
     wrong_answer,
 )
 from raftwire._channel import Channel
@@ -40,9 +40,9 @@ class BaseClient:
         timeout: float = REQUEST_TIMEOUT_MS / 1000,
         no_forward: bool = False,
         retries: bool = True,
-        cacert: SocketPath | None = None,
-        cert: SocketPath | None = None,
-        key: SocketPath | None = None,
+        cacert: str | os.PathLike[str] | None = None,
+        cert: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
         ssl_context: SSLContext | None = None,
         cluster_id: str = "",
         discover: bool = True,
@@ -59,7 +59,7 @@ class BaseClient:
         self._start()
 
     def _start(self) -> None:
-        """Begin without a connection."""
+        """Initialize the subclass's connection state."""
 
     @classmethod
     def like(cls, other: BaseClient, *, timeout: float | None = None) -> Self:
@@ -94,31 +94,31 @@ class BaseClient:
             retries=self.retries,
         )
 
-    def _reading(self, stream: Stream[Any]) -> Reading:
+    def _stream_attempts(self, stream: Stream[Any]) -> StreamAttempts:
         timeout = stream.call.timeout
-        return Reading(
+        return StreamAttempts(
             lambda: self._attempts(stream.call),
             resumable=stream.resumable,
             has_choice=self._route.has_choice,
-            patience=self.timeout,
+            resume_timeout=self.timeout,
             persistent=stream.endless and self.retries,
             timeout=self.timeout if timeout is None and not stream.endless else timeout,
         )
 
-    def _patience(
+    def _failover(
         self, call: Call[Any], scope: Scope, timeout: float, attempts: Attempts | None
-    ) -> Patience | None:
+    ) -> Failover | None:
         """Return when a call leaves a silent node for another one; None: it does not."""
         if not (call.repeatable and self.retries and self._route.has_choice):
             return None
         rounds = attempts.rounds if attempts else 0
-        return patience_of(timeout, rounds, call.writes, scope)
+        return failover_of(timeout, rounds, call.writes, scope)
 
-    def _stream_patience(self, *, resumable: bool = True) -> Patience | None:
-        return STREAM_PATIENCE if resumable and self._route.has_choice else None
+    def _stream_failover(self, *, resumable: bool = True) -> Failover | None:
+        return STREAM_FAILOVER if resumable and self._route.has_choice else None
 
     def _connect_by(self, deadline: float, attempts: Attempts | None) -> float:
-        """Return when an endpoint that has not greeted the client is given up."""
+        """Return when an endpoint that has not answered the hello is given up."""
         if not self._route.has_choice:
             return deadline
         now = monotonic()
@@ -128,7 +128,7 @@ class BaseClient:
         return Channel(endpoint, self._route, self._certificates)
 
     def _result(self, call: Call[Any], response: Response, channel: Channel) -> Any:
-        """Return the result in an answer, or raise its error."""
+        """Return the result in a response, or raise its error."""
         self.last = response
         route = self._route
         if route.discovers and response.leader != route.leader:
@@ -140,20 +140,20 @@ class BaseClient:
         except AdminError as error:
             raise channel.unless_renewed(error) from None
 
-    def _blames(self, error: AdminError, scope: Scope) -> bool:
+    def _should_fail_over(self, error: AdminError, scope: Scope) -> bool:
         """Return whether another connection is more likely to succeed than the one that failed."""
         if "socket" in error.details:
             return True
         if not self._route.has_choice:
             return False
         timed_out = error.code == Code.TIMEOUT or error.outcome is Outcome.UNKNOWN
-        return error.code in ELSEWHERE or (timed_out and scope is Scope.LEADER)
+        return error.code in TRY_ANOTHER_MEMBER or (timed_out and scope is Scope.LEADER)
 
 
 def _certificates(
     endpoints: list[str], files: list[str | None], context: SSLContext | None
 ) -> Certificates | None:
-    """Return what the ``https`` endpoints need; None if there are none."""
+    """Return the certificates for ``https`` endpoints; None if there are no such endpoints."""
     secure = {url: parse_url(url).secure for url in endpoints if is_url(url)}
     plain = [url for url in secure if not secure[url]]
     if plain and (any(files) or context is not None):

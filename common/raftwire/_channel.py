@@ -1,4 +1,4 @@
-"""One connection, without its socket: requests to bytes, bytes to answers, greetings and pings."""
+"""The protocol state of one connection: framing, TLS, the hello and pings. Sans-I/O."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from raftwire import admin
-from raftwire._attempts import ELSEWHERE, Patience, connection_lost, wrong_answer
+from raftwire._attempts import TRY_ANOTHER_MEMBER, Failover, connection_lost, wrong_answer
 from raftwire._route import Route
 from raftwire.admin import Call, Request, Response
 from raftwire.endpoints import is_url, parse_url
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from raftwire._tls import Certificates, Session
 
 REFRESH_S: Final = 5.0
-"""How often a connection that is in use asks for the members and looks at the certificate files."""
+"""How often a connection in use refreshes the member list and checks the certificate files."""
 
 _CANCELS_MAX: Final = ADMIN_PIPELINE_MAX // 4
 """A daemon of protocol 1 counts a cancelled stream as unanswered for as long as the connection
 lasts, and stops reading at its limit."""
 
 _PROBE_AFTER: Final = 200
-"""After so many requests, asking for the daemon's version is cheaper than parsing each command."""
+"""After this many requests, a version probe is cheaper than parsing each command."""
 
 _DEADLINE_MAX_S: Final = 10**9
 
@@ -34,13 +34,13 @@ _TLS_RECORD_TYPES: Final = (b"\x15\x03", b"\x16\x03")
 
 
 class Channel:
-    """The protocol state of one connection. Its owner moves the bytes."""
+    """The protocol state of one connection. Its owner reads and writes the socket."""
 
     def __init__(self, endpoint: str, route: Route, certificates: Certificates | None) -> None:
         self.endpoint = endpoint
         self.url = parse_url(endpoint) if is_url(endpoint) else None
         self.closed = False
-        self.heard_at = 0.0
+        self.received_at = 0.0
         """When bytes last arrived."""
         self.queued: list[bytes] = []
         """The frames that `outgoing` has not returned yet."""
@@ -55,26 +55,26 @@ class Channel:
         self._last_id = 0
         self._cancels = 0
         self._first_bytes = b""
-        # The channel's own requests by id, with what takes their answers.
-        self._own: dict[int, Callable[[Response], None]] = {}
+        # The callbacks of the channel's own requests, by id.
+        self._callbacks: dict[int, Callable[[Response], None]] = {}
         self._greeted = False
         self._greeting = False
         self._refresh_at = self._files_due_at = 0.0
-        # None: not known. The default state machine is only known of the first release.
+        # None: not known yet. The default state machine is looked up only for the first release.
         self._is_first_release: bool | None = None
         self._default_machine = "kv"
         self._probing = False
         self._probe_error: AdminError | None = None
         self._pinged_at = 0.0
         self._leaderless_at = 0.0
-        # Why it was closed: the node's refusal, a failure before the greeting, or bad bytes.
+        # Why it was closed: the node's refusal or a failed handshake, or a protocol error.
         self._refusal: AdminError | None = None
         self._failure: RemoteError | None = None
 
     # ---- sending ---------------------------------------------------------------------------------
 
     def send(self, request: Request, seconds: float | None, *, no_forward: bool = False) -> int:
-        """Queue a request and return its id; ``seconds``: how long its answer is waited for."""
+        """Queue a request and return its id; ``seconds`` is its timeout."""
         request.id = self._last_id = self._last_id + 1
         if seconds is None:
             request.deadline_ms = 0
@@ -99,7 +99,7 @@ class Channel:
         self.send(admin.cancel(request_id), None)
 
     def _ask(self, call: Call[Any], then: Callable[[Response], None], seconds: float = 5) -> None:
-        self._own[self.send(call.request, seconds)] = then
+        self._callbacks[self.send(call.request, seconds)] = then
 
     def outgoing(self) -> bytes:
         """Return the bytes to write. There may be some after `incoming` and `check`, too."""
@@ -109,7 +109,7 @@ class Channel:
 
     @property
     def is_preparing(self) -> bool:
-        """Whether an answer is outstanding for which `prepare` holds calls back."""
+        """Whether `prepare` holds calls back until a hello or a version probe is answered."""
         probing = self._probing and self._is_first_release is None and self._probe_error is None
         return self._greeting or probing
 
@@ -124,7 +124,7 @@ class Channel:
         return True
 
     def prepare(self, call: Call[Any], now: float) -> bool:
-        """Return whether a call may be sent. If not, ask again when more has arrived.
+        """Return whether a call may be sent. If not, call again when more bytes have arrived.
 
         Raises:
             AdminError: This node would misread the call.
@@ -158,8 +158,8 @@ class Channel:
     def _greet(self, now: float) -> None:
         self._refresh_at = now + REFRESH_S
         # A TCP connection can die unnoticed while it is idle, and a write that is sent into it has
-        # an unknown outcome. So after a silence, requests wait for the answer as on a new one.
-        self._greeting = not self._greeted or now - self.heard_at > REFRESH_S
+        # an unknown outcome. So after a silence, requests wait for a hello, as on a new one.
+        self._greeting = not self._greeted or now - self.received_at > REFRESH_S
         self._ask(admin.hello(), self._take_hello)
         if self._route.discovers and self.url is not None:
             self._ask(admin.member_list(), self._take_members)
@@ -167,8 +167,8 @@ class Channel:
     # ---- receiving -------------------------------------------------------------------------------
 
     def incoming(self, data: bytes) -> list[Response]:
-        """Return the answers that these bytes complete. Afterwards the channel may be `closed`."""
-        self.heard_at, self._pinged_at = monotonic(), 0.0
+        """Return the responses that these bytes complete. The channel may be `closed` then."""
+        self.received_at, self._pinged_at = monotonic(), 0.0
         tls = self._tls
         if tls is not None:
             data = tls.decrypt(data)
@@ -178,8 +178,8 @@ class Channel:
         try:
             for frame in self._decoder.feed(data):
                 response = admin.parse_response(frame)
-                if self._own and response.id in self._own:
-                    self._own.pop(response.id)(response)
+                if self._callbacks and response.id in self._callbacks:
+                    self._callbacks.pop(response.id)(response)
                 elif response.id:
                     answers.append(response)
                 else:
@@ -194,7 +194,7 @@ class Channel:
 
     def _take_hello(self, response: Response) -> None:
         if self._greeted and response.HasField("error"):
-            self._greeting = False  # Any answer shows that the connection works.
+            self._greeting = False  # Any response shows that the connection works.
             return
         hello = admin.hello().read(response)
         self._route.admit(self.endpoint, response)
@@ -224,32 +224,32 @@ class Channel:
         else:
             self._probe_error = admin.error_from_response(response, writes=False)
 
-    # ---- silence ---------------------------------------------------------------------------------
+    # ---- detecting a silent node -----------------------------------------------------------------
 
-    def check(self, patience: Patience, since: float, now: float) -> AdminError | None:
-        """Ping a silent node; return why a request that has waited ``since`` should leave it."""
+    def check(self, failover: Failover, since: float, now: float) -> AdminError | None:
+        """Ping a silent node; return an error if a request sent at ``since`` should fail over."""
         if self._pinged_at:
-            if now - max(self._pinged_at, since) >= patience.answer_within:
+            if now - max(self._pinged_at, since) >= failover.ping_timeout:
                 return AdminError(
                     Code.CONNECT,
                     f"{self.endpoint} has not answered for {now - self._pinged_at:.1f} s",
                     hint="the node is suspended, overloaded or cut off; see `raftctl doctor`",
                     details={"socket": self.endpoint, "errno": "ETIMEDOUT"},
                 )
-        elif self._leaderless_at > since + patience.leaderless_after:
+        elif self._leaderless_at > since + failover.leaderless_after:
             message = f"{self.endpoint} has no contact with a leader"
             return AdminError(Code.NO_LEADER, message, retry_after_ms=0)
-        elif now - max(self.heard_at, since) >= patience.ping_after:
+        elif now - max(self.received_at, since) >= failover.ping_after:
             self._pinged_at = now
-            # Only a read proves that a stream is fed: a node may be cut off and not know it.
-            ping = admin.read_index() if patience.reads else admin.hello()
-            self._ask(ping, self._take_ping, 0.8 * patience.answer_within)
+            # Only a read proves that a stream still gets changes: a node may be cut off unawares.
+            ping = admin.read_index() if failover.reads else admin.hello()
+            self._ask(ping, self._take_ping, 0.8 * failover.ping_timeout)
         return None
 
     def _take_ping(self, response: Response) -> None:
         code = response.error.code
-        serves = response.leader and code not in ELSEWHERE and code != Code.TIMEOUT
-        self._leaderless_at = 0.0 if serves else self.heard_at
+        serves = response.leader and code not in TRY_ANOTHER_MEMBER and code != Code.TIMEOUT
+        self._leaderless_at = 0.0 if serves else self.received_at
 
     # ---- errors ----------------------------------------------------------------------------------
 
@@ -270,7 +270,7 @@ class Channel:
         return AdminError(Code.CONNECT, message, details={"socket": self.endpoint})
 
     def _not_greeted(self, call: Call[Any]) -> AdminError:
-        """Say why a port did not answer the first request."""
+        """Return an error that explains why a port did not answer the hello."""
         endpoint, tls, code = self.endpoint, self._tls, Code.CONNECT
         hint = "use the address of the node's --client-listen"
         if self._first_bytes == b"HTTP/":

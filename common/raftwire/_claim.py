@@ -6,7 +6,7 @@ The holder watches its own claim. A waiter watches its *predecessor*, the claim 
 own, so a release wakes only one client. Both renew their leases between watches.
 
 Taking and releasing a lock costs two replication rounds: one for the grant together with the claim,
-and one for the revocation. Reading the queue needs no round; see `Claim._read_queue`.
+and one for the revocation. StreamAttempts the queue needs no round; see `Claim._read_queue`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from raftwire import _clock, admin, kv
-from raftwire._attempts import ELSEWHERE, GRACE_S
+from raftwire._attempts import GRACE_S, TRY_ANOTHER_MEMBER
 from raftwire._kv_calls import read, write
 from raftwire.admin import Call, Pause, Poll, Steps
 from raftwire.errors import AdminError, Code, Outcome
@@ -44,6 +44,7 @@ _RESTARTS_MAX: Final = 2
 """How often a claim that vanishes is put again although the timeout has passed."""
 
 _NOT_SENT: Final = (Code.CANCELLED, Code.UNSUPPORTED_VERSION)
+"""With the outcome NOT_APPLIED, these errors mean that the request did not reach the log."""
 
 DELETED: Final = "its key was deleted, or its lease has ended"
 NOT_RENEWED: Final = "its lease could not be renewed in time"
@@ -313,7 +314,7 @@ class Claim:
                 return False
             revision = found.revision
         changes = yield _changes(self.key, revision, lambda: lease.due_in)
-        # A deleted key has no lease either.
+        # This also detects a delete, whose event has no lease.
         return changes is None or all(event.kv.lease == lease.id for event in changes.events)
 
     def release(self) -> Steps[bool]:
@@ -323,7 +324,7 @@ class Claim:
         return (yield from self._revoke(timeout, otherwise=held))
 
     def withdraw(self) -> Steps[None]:
-        """Leave the queue."""
+        """Leave the queue, if this claim may be in it."""
         if self._grant is not None:
             yield from self._revoke(_REQUEST_MIN_S, otherwise=False)
 
@@ -331,7 +332,7 @@ class Claim:
         try:
             result: KvResult = yield write(kv.lease_revoke(self.lease.id), admin.new_key(), timeout)
         except AdminError as error:
-            # If the cluster does not answer, the lease ends by itself.
+            # If the cluster does not answer, the lease expires.
             return otherwise and error.code != Code.REFUSED
         return result.deleted > 0
 
@@ -359,10 +360,10 @@ def _is_unreachable(error: AdminError) -> bool:
 
 
 def _is_transient(error: AdminError) -> bool:
-    """Return whether an error may pass: a restart, an election, an overload, a lagging watch."""
+    """Return whether an error is temporary: a restart, an election, overload, a lagging watch."""
     if error.code == Code.QUOTA:
-        return False  # It needs an operator, who should hear of it.
-    return error.retryable or error.code in ELSEWHERE or error.code == Code.COMPACTED
+        return False  # It needs an operator, so it must be reported.
+    return error.retryable or error.code in TRY_ANOTHER_MEMBER or error.code == Code.COMPACTED
 
 
 # ---- reading the queue ---------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from os import getpid
 from time import monotonic
 from typing import Any, Final
 
-from raftwire._attempts import Patience, abandoned, not_greeted, not_taken
+from raftwire._attempts import Failover, abandoned, not_greeted, not_taken
 from raftwire._channel import Channel
 from raftwire._socket import (
     RECEIVE_BYTES,
@@ -21,13 +21,13 @@ from raftwire._socket import (
     resolve,
     tcp_socket,
 )
-from raftwire._waits import Bell, Waits
+from raftwire._waits import Waits, Wakeup
 from raftwire.admin import Call, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError
 
 _WRITE_SLICE_S: Final = 0.02
-"""How long a write waits before answers are read: the node may be waiting for that."""
+"""How long a write blocks before responses are read, since the node may be waiting for that."""
 
 _WAIT_MAX_S: Final = 3600.0
 """Sockets take no infinite timeout."""
@@ -79,7 +79,7 @@ class Connection:
                 self._sock.shutdown(socket.SHUT_RDWR)
 
     def prepare(self, call: Call[Any], deadline: float) -> None:
-        """Exchange what must precede a call, or raise an AdminError."""
+        """Complete the hello and the version probe that a call needs, or raise an AdminError."""
         channel = self.channel
         while not channel.prepare(call, now := monotonic()):
             if channel.closed:
@@ -92,10 +92,10 @@ class Connection:
             raise channel.lost(call, sent=False)
 
     def flush(self, deadline: float) -> bool:
-        """Write what is queued; False if the node has closed the connection.
+        """Write the queued frames; False if the node has closed the connection.
 
         Raises:
-            AdminError: The node did not take it all in time. A frame that is cut has no effect.
+            AdminError: The node did not read them in time. A truncated frame has no effect.
         """
         sock = self._sock
         assert sock is not None
@@ -109,7 +109,7 @@ class Connection:
                 view = view[sock.send(view) :]
             except OSError as error:
                 if not _is_wait_over(error):
-                    # What the node said before it closed the connection is still to be read.
+                    # Responses that the node sent before it closed are still to be read.
                     return False
                 if self._timeout and monotonic() >= deadline:
                     raise not_taken(self.channel.endpoint) from None
@@ -117,7 +117,7 @@ class Connection:
         return True
 
     def read(self, seconds: float) -> None:
-        """Wait for bytes, and add the answers in them to the inbox; or note that it is closed."""
+        """Wait for bytes and add their responses to the inbox, or mark the channel as closed."""
         sock, channel = self._sock, self.channel
         assert sock is not None
         seconds = min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0
@@ -135,15 +135,15 @@ class Connection:
         else:
             channel.closed = True
 
-    def wait(self, deadline: float, patience: Patience | None, since: float) -> None:
-        """Read once, within the deadline; raise an AdminError if it is time to leave the node."""
+    def wait(self, deadline: float, failover: Failover | None, since: float) -> None:
+        """Read once, within the deadline; raise an AdminError if it is time to fail over."""
         left = deadline - monotonic()
-        if patience is None:
+        if failover is None:
             self.read(left)
             return
-        self.read(min(left, patience.step))
+        self.read(min(left, failover.step))
         if not (self.inbox or self.channel.closed):
-            if (error := self.channel.check(patience, since, monotonic())) is not None:
+            if (error := self.channel.check(failover, since, monotonic())) is not None:
                 raise error
             if self.channel.queued:
                 self.flush(deadline)
@@ -153,12 +153,12 @@ class Connection:
         call: Call[Any],
         request_id: int,
         deadline: float,
-        patience: Patience | None,
+        failover: Failover | None,
         since: float,
         *,
         sent: bool = True,
     ) -> Response | None:
-        """Return the next answer to a request; None at the deadline."""
+        """Return the next response to a request; None at the deadline."""
         inbox, late = self.inbox, False
         while True:
             while inbox:
@@ -170,14 +170,14 @@ class Connection:
             if late:
                 return None
             try:
-                self.wait(deadline, patience, since)
+                self.wait(deadline, failover, since)
             except AdminError as error:
                 raise abandoned(call, error) from None
             late = not inbox and monotonic() >= deadline
 
 
 def _is_wait_over(error: OSError) -> bool:
-    """Return whether only our own wait has ended; with an errno, TCP has given up."""
+    """Return whether the socket's own timeout has passed; with an errno, TCP has given up."""
     return isinstance(error, BlockingIOError) or (
         isinstance(error, TimeoutError) and not error.errno
     )
@@ -187,7 +187,7 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
     """Resolve a name in a thread, because the resolver takes no timeout."""
     from threading import Thread
 
-    done = Bell()
+    done = Wakeup()
     result: list[list[Address] | OSError] = []
 
     def run() -> None:
@@ -196,7 +196,7 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
         except OSError as error:
             result.append(error)
         finally:
-            done.ring()
+            done.set()
 
     Thread(target=run, name=f"resolve {url.host}", daemon=True).start()
     waits.sleep(min(deadline - monotonic(), _WAIT_MAX_S), done)

@@ -14,7 +14,7 @@ from raftwire.proto.admin_pb2 import ProposeReply, QueryReply
 
 
 class HasFence(Protocol):
-    """A lock."""
+    """A lock, as an argument for ``fence``."""
 
     @property
     def fence(self) -> Fence:
@@ -32,12 +32,12 @@ def write(
     fence: Fenced | None = None,
     both_forms: bool = False,
 ) -> Call[KvResult]:
-    """Have ``kv`` carry out a command.
+    """Return the call that proposes a command of ``kv``.
 
     Args:
         command: Made by ``raftwire.kv``.
         key: The idempotency key.
-        fence: Carry it out only if this lock is held.
+        fence: Apply the command only if this lock is held.
         both_forms: The result has ``prev.value`` and ``current``; see ``raftwire.compat``.
     """
     convert: Callable[[ProposeReply], KvResult] = _plain_result
@@ -69,7 +69,7 @@ def read(
     timeout: float | None = None,
     max_stale_ms: int = 0,
 ) -> Call[KvQueryResult]:
-    """Ask ``kv``."""
+    """Return the call that sends a query of ``kv``."""
     request = admin.query_request(query, consistency, max_stale_ms, "kv")
     return Call(request, "query", False, True, timeout, _query_result)
 
@@ -92,7 +92,7 @@ def _only_pair(reply: QueryReply) -> KeyValue | None:
 
 
 def check_revision(result: KvQueryResult) -> None:
-    """Refuse the answer of a daemon that has ignored the revision asked for."""
+    """Reject the result of an old daemon that has ignored the requested revision."""
     if not result.read_revision:
         raise AdminError(
             Code.UNSUPPORTED,

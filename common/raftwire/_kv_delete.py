@@ -61,7 +61,7 @@ def _batches(
     fence: Fenced | None,
     timeout: float | None,
 ) -> Steps[None]:
-    """Delete as many keys at a time as the node counts for one answer, and add them to total."""
+    """Delete as many keys at a time as the node counts in one query, and add them to total."""
     while True:
         counted: KvQueryResult = yield read(
             kv.range_(start, stop, count_only=True), timeout=timeout

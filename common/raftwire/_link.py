@@ -11,7 +11,7 @@ from os import getpid, read
 from time import monotonic
 from typing import Any, Final, cast
 
-from raftwire._attempts import Patience, not_greeted, not_taken
+from raftwire._attempts import Failover, not_greeted, not_taken
 from raftwire._channel import Channel
 from raftwire._socket import (
     RECEIVE_BYTES,
@@ -28,7 +28,7 @@ from raftwire.endpoints import Url
 from raftwire.errors import AdminError
 
 _WRITE_FRAMES: Final = 64
-"""Requests in one write at most: the node works on these while the program makes the next ones."""
+"""The most requests in one write: the node works on these while the program makes the next ones."""
 
 _TIMER_STEP_S: Final = 0.02
 """Least time between two passes over all waiting requests."""
@@ -37,10 +37,10 @@ _DIAL_MAX_S: Final = 30.0
 
 _INBOX_MAX: Final = 256
 _SMALL_ANSWER_BYTES: Final = 16 * 1024
-"""A stream on a shared link is interrupted with so many unread answers, or with a larger one."""
+"""A stream on a shared link is interrupted at this many unread responses, or at a larger one."""
 
 Answer = asyncio.Future[Response | AdminError | None]
-"""An answer, why to leave the node, or None: the deadline has passed or the link is closed."""
+"""A response, the reason to fail over, or None: the deadline has passed or the link is closed."""
 
 
 def settle(future: asyncio.Future[Any], result: object = None) -> None:
@@ -67,22 +67,22 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
 
 
 class Link(asyncio.Protocol):
-    """One connection: frames out, answers to the requests that wait for them."""
+    """One connection: writes frames, and passes responses to the requests that wait for them."""
 
     def __init__(
         self, channel: Channel, owner: Waits, *, unproven: bool, exclusive: bool = False
     ) -> None:
         self.channel = channel
-        self._owner = owner  # It is closed when these end.
+        self._owner = owner  # The link is closed when these waits end.
         owner.wakers.add(self.close)
         self.loop = asyncio.get_running_loop()
-        #: Connected, and the node takes what is written.
+        #: Connected, and the write buffer is not full.
         self.writable = False
         #: Requests that use it; a retired link is closed after the last.
         self.users = 0
-        #: The answers of streams that have arrived and are not taken yet, by request id.
+        #: The unread responses of streams, by request id.
         self.inboxes: dict[int, deque[Response]] = {}
-        #: Streams on a shared link whose readers lag. Their later answers are dropped.
+        #: Streams on a shared link whose readers lag. Their later responses are dropped.
         self.overflowed: set[int] = set()
         # It carries one stream, whose reader decides how fast the node may send.
         self._exclusive = exclusive
@@ -91,14 +91,14 @@ class Link(asyncio.Protocol):
         self.retired = False
         self._transport: asyncio.Transport | None = None
         self._unreachable: AdminError | None = None
-        self._waiters: dict[int, tuple[Answer, float, Patience | None, float]] = {}
-        # With their time limits. Ordered, so that requests are sent in the order of their calls.
+        self._waiters: dict[int, tuple[Answer, float, Failover | None, float]] = {}
+        # Requests that wait in `prepare`, with their deadlines, in the order of their calls.
         self._preparing: dict[asyncio.Future[None], float] = {}
         # One timer for all waiters.
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = inf
         self._flush_due = False
-        # When connecting or greeting last advanced; 0: it has not begun.
+        # When the connection setup last made progress; 0: it has not begun.
         self._progress_at = 0.0
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
 
@@ -163,7 +163,7 @@ class Link(asyncio.Protocol):
             waits.check()
             now = monotonic()
             prepared = self._transport is not None and channel.prepare(call, now)
-            # Those that were held back all go on together, or each would be woken many times.
+            # Held-back requests all continue together, or each would be woken many times.
             if prepared and (self.writable or (held_back and now < deadline)):
                 return
             held_back = prepared
@@ -215,7 +215,7 @@ class Link(asyncio.Protocol):
     def subscribe(
         self, request: Request, seconds: float | None, *, no_forward: bool = False
     ) -> int:
-        """Send a request with many answers, and return its id."""
+        """Send a request with many responses, and return its id."""
         request_id = self.channel.send(request, seconds, no_forward=no_forward)
         self.inboxes[request_id] = deque()
         self.flush_soon()
@@ -232,12 +232,12 @@ class Link(asyncio.Protocol):
     # ---- receiving -------------------------------------------------------------------------------
 
     def expect(
-        self, request_id: int, deadline: float, patience: Patience | None, since: float
+        self, request_id: int, deadline: float, failover: Failover | None, since: float
     ) -> Answer:
         """Return a future of the next response to a request; `forget` it afterwards."""
         answer: Answer = self.loop.create_future()
-        self._waiters[request_id] = answer, deadline, patience, since
-        wake_at = deadline if patience is None else min(deadline, since + patience.step)
+        self._waiters[request_id] = answer, deadline, failover, since
+        wake_at = deadline if failover is None else min(deadline, since + failover.step)
         if wake_at < self._wakes_at:
             self._wake_at(wake_at)
         if self._paused and self._transport is not None:
@@ -266,7 +266,7 @@ class Link(asyncio.Protocol):
                 self._changed()
 
     def _keep(self, inbox: deque[Response], response: Response) -> None:
-        """Keep an answer of a stream until its reader takes it, within bounds."""
+        """Buffer a response of a stream for its reader, within the limits."""
         if self._exclusive:
             inbox.append(response)
             if not self._paused and self._transport is not None and not self._draining:
@@ -288,17 +288,17 @@ class Link(asyncio.Protocol):
         self._timer = self.loop.call_later(delay, self._check)
 
     def _check(self) -> None:
-        """End the wait for answers that are late, and ping a silent node."""
+        """Time out requests whose responses are late, and ping a silent node."""
         now, wake_at = monotonic(), inf
-        for answer, deadline, patience, since in self._waiters.values():
+        for answer, deadline, failover, since in self._waiters.values():
             if deadline <= now:
                 settle(answer)
-            elif patience is None:
+            elif failover is None:
                 wake_at = min(wake_at, deadline)
-            elif (error := self.channel.check(patience, since, now)) is not None:
+            elif (error := self.channel.check(failover, since, now)) is not None:
                 settle(answer, error)
             else:
-                wake_at = min(wake_at, deadline, now + patience.step)
+                wake_at = min(wake_at, deadline, now + failover.step)
         for changed, limit in self._preparing.items():
             if limit <= now:
                 settle(changed)
@@ -313,7 +313,7 @@ class Link(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if exc is not None and self._transport is not None:
-            # After a write has failed the transport reads no more, but answers may have arrived.
+            # After a write has failed the transport reads no more, but responses may have arrived.
             self._draining = True
             with suppress(OSError):
                 descriptor = self._transport.get_extra_info("socket").fileno()
@@ -322,7 +322,7 @@ class Link(asyncio.Protocol):
         self.close()
 
     def release(self) -> None:
-        """Note that a request uses the link no longer."""
+        """Note that a request no longer uses the link."""
         self.users -= 1
         if self.retired and not self.users:
             self.close()
@@ -345,7 +345,7 @@ class Link(asyncio.Protocol):
         if self._transport is None:
             self._dialing.cancel()
         else:
-            # Unlike close(), this does not wait for a node that takes nothing more.
+            # Unlike close(), this does not wait for a node that has stopped reading.
             self._transport.abort()
         for answer, *_ in self._waiters.values():
             settle(answer)

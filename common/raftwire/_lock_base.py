@@ -18,7 +18,7 @@ class BaseLock:
         self.ttl = whole_seconds(ttl)
         if not self.ttl:
             raise LocalError("a ttl is more than 0 seconds, not 0")
-        #: How often the lease is renewed within its time.
+        #: The number of renewals per TTL.
         self.renewals = RENEWALS
         self._value = value
         self._timeout = timeout
@@ -28,7 +28,7 @@ class BaseLock:
 
     @property
     def token(self) -> int:
-        """The fencing token: greater than that of every holder before. 0: not acquired."""
+        """The fencing token: greater than that of every earlier holder. 0: not acquired."""
         return self._held.token if self._held else 0
 
     @property
@@ -50,7 +50,7 @@ class BaseLock:
         return 0.0 if claim is None or self._reason else max(0.0, claim.lease.left)
 
     def locked(self) -> bool:
-        """Return whether this object holds the lock. ``client.holder()`` says who else does."""
+        """Return whether this object holds the lock. ``client.holder()`` returns any holder."""
         return self.remaining > 0
 
     owned = locked

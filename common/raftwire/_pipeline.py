@@ -47,7 +47,7 @@ class Pipeline:
         self._unsent: list[_Proposal] = []
         self._sent: dict[int, _Proposal] = {}
         self._connection: Connection | None = None
-        # Nothing more is sent on the connection; it is closed once all answers have arrived.
+        # Nothing more is sent on the connection; it is closed once all responses have arrived.
         self._leaving = False
 
     def run(
@@ -84,7 +84,7 @@ class Pipeline:
             self._unsent.append(proposal)
 
     def _step(self) -> None:
-        """Send what is due, and wait for the next event."""
+        """Send the proposals that are due, and wait for the next event."""
         if self._waits.ended:
             self._cancel()
             return
@@ -174,19 +174,19 @@ class Pipeline:
             return
         oldest = next(iter(self._sent.values()))
         assert oldest.call is not None
-        patience = self._client._patience(oldest.call, Scope.LEADER, self._timeout, oldest.attempts)
-        # The caller may have kept the iterator waiting, with the answers here already.
-        heard_at = connection.channel.heard_at
+        failover = self._client._failover(oldest.call, Scope.LEADER, self._timeout, oldest.attempts)
+        # The caller may have kept the iterator waiting, while the responses arrived.
+        received_at = connection.channel.received_at
         try:
             if not connection.inbox:
-                connection.wait(wake_at, patience, oldest.sent_at)
+                connection.wait(wake_at, failover, oldest.sent_at)
         except AdminError:
             self._fail_sent()
             return
         self._take_answers(connection)
         if connection.channel.closed:
             self._fail_sent()
-        elif monotonic() >= deadline and connection.channel.heard_at == heard_at:
+        elif monotonic() >= deadline and connection.channel.received_at == received_at:
             self._expire(head, connection)
 
     def _take_answers(self, connection: Connection) -> None:
@@ -236,7 +236,7 @@ class Pipeline:
         if proposal.attempts is None:
             proposal.attempts = client._attempts(proposal.call, proposal.began_at + self._timeout)
         proposal.request_id = 0
-        if client._blames(error, Scope.LEADER):
+        if client._should_fail_over(error, Scope.LEADER):
             client._route.failed(endpoint)
             proposal.attempts.blame(endpoint, error)
             self._leaving = self._connection is not None

@@ -1,4 +1,4 @@
-"""Which endpoint gets a request: the given ones, those that members advertise, the leader's."""
+"""Chooses the endpoint for a request: a given one, an advertised one, or the leader's."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LOAD_BALANCER_TRIES: Final = 2
 
 
 class Scope(IntEnum):
-    """Who can answer a request."""
+    """The nodes that can answer a request."""
 
     #: It is about the node that answers, so only the given endpoints are asked.
     NODE = auto()
@@ -51,7 +51,7 @@ _SCOPES: Final = {
 
 
 def scope_of(call: Call[Any]) -> Scope:
-    """Return who can answer a call."""
+    """Return the scope of a call."""
     body = call.body
     if body == "propose":
         return _LEADER
@@ -65,7 +65,7 @@ def scope_of(call: Call[Any]) -> Scope:
 
 
 class Route:
-    """The endpoints of a cluster and how they have behaved. The threads of a client share it."""
+    """The endpoints of a cluster and their recent failures. The threads of a client share it."""
 
     def __init__(self, given: list[str], cluster_id: str, *, discover: bool) -> None:
         self.given = given
@@ -128,7 +128,7 @@ class Route:
         return min(self.endpoints(scope), key=rank)
 
     def _leader_endpoints(self) -> list[str]:
-        """Return where the leader is or may be, the likeliest first."""
+        """Return the possible endpoints of the leader, the likeliest first."""
         if not self.leader:
             return []
         known = (self._found.get(self.leader), self._advertised.get(self.leader))
@@ -173,7 +173,7 @@ class Route:
         self._picked = {}
 
     def note_leader(self, response: Response) -> None:
-        """Follow the leader that an answer names, unless a later one is known."""
+        """Follow the leader that a response names, unless a later one is known."""
         if response.leader and response.term >= self._term:
             self.leader, self._term = response.leader, response.term
             self._picked = {}
@@ -188,7 +188,7 @@ class Route:
                 if parse_url(member.client_url).secure == secure:
                     advertised[member.id] = member.client_url
             except LocalError:
-                # The member has no client port, or has not been heard since this node started.
+                # The member has no client port, or has not connected since this node started.
                 if member.id in self._advertised:
                     advertised[member.id] = self._advertised[member.id]
         self._advertised = advertised

@@ -1,4 +1,4 @@
-"""Makes the sockets of both clients, and says why one could not be connected."""
+"""Creates the sockets of both clients, and explains failures to connect."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def check_server(path: str, sock: socket.socket) -> None:
 
 
 def cannot_connect(path: str, error: OSError) -> AdminError:
-    """Return the error of a socket that could not be connected to, with what that means."""
+    """Return the error of a socket that could not be connected to, with its likely cause."""
     code, hint = Code.CONNECT, None
     if is_url(path):
         return _cannot_reach(path, error)

@@ -25,7 +25,7 @@ _WRONG_HOST: Final = frozenset({62, 64})
 _NOT_TLS: Final = frozenset(
     {"WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}
 )
-_RENEW: Final = "issue one with `raftctl tls issue-client`; renewed files are read by themselves"
+_RENEW: Final = "issue one with `raftctl tls issue-client`; renewed files are read automatically"
 
 
 class Certificates:
@@ -42,13 +42,13 @@ class Certificates:
         self._cacert, self._cert, self._key = (
             os.path.abspath(path) if path else None for path in (cacert, cert, key)
         )
-        self._stamp = self._stamp_now()
+        self._stamp = self._file_stamps()
         self._context = self._load() if context is None else context
         self._context.set_alpn_protocols([ALPN_PROTOCOL])
 
     def context(self) -> ssl.SSLContext:
         """Return the context for a new connection."""
-        stamp = self._stamp_now()
+        stamp = self._file_stamps()
         if stamp != self._stamp:
             # Halfway through a renewal the key does not match yet; the old pair stays until then.
             with suppress(LocalError):
@@ -57,7 +57,7 @@ class Certificates:
                 self._context, self._stamp = context, stamp
         return self._context
 
-    def _stamp_now(self) -> list[tuple[int, int, int]]:
+    def _file_stamps(self) -> list[tuple[int, int, int]]:
         stamp = []
         for path in filter(None, (self._cacert, self._cert, self._key)):
             with suppress(OSError):
@@ -129,7 +129,7 @@ class Certificates:
         return AdminError(code, f"{endpoint}: {why}", hint=hint, details={"socket": endpoint})
 
     def _untrusted(self, host: str, error: ssl.SSLCertVerificationError) -> tuple[str, str]:
-        """Return what is wrong with the node's certificate, and what to do."""
+        """Return the message and the hint for a node's certificate that failed verification."""
         number = error.verify_code
         if number in _WRONG_HOST:
             return (

@@ -10,7 +10,7 @@ from raftwire.errors import AdminError, Code, Outcome
 
 
 class Waits:
-    """A group of waits that end together, and for good.
+    """A group of waits that are cancelled together. Once ended, it stays so.
 
     It takes no lock, so that a signal handler may call `end`.
     """
@@ -18,7 +18,7 @@ class Waits:
     def __init__(self) -> None:
         self.ended = False
         self.wakers: set[Callable[[], None]] = set()
-        """Each interrupts a wait. Add it before looking at `ended`, and remove it afterwards."""
+        """Each interrupts a wait. Add it before checking `ended`, and remove it afterwards."""
         self._parent: Waits | None = None
 
     def attach(self, parent: Waits) -> None:
@@ -44,32 +44,32 @@ class Waits:
         if self.ended:
             raise cancelled()
 
-    def sleep(self, seconds: float, bell: Bell | None = None) -> None:
-        """Block this thread for a time, or until the bell rings; raise CANCELLED if ended."""
-        bell = bell or Bell()
-        self.wakers.add(bell.ring)
+    def sleep(self, seconds: float, wakeup: Wakeup | None = None) -> None:
+        """Block this thread for a time, or until `wakeup` is set; raise CANCELLED if ended."""
+        wakeup = wakeup or Wakeup()
+        self.wakers.add(wakeup.set)
         try:
             self.check()
-            bell.wait(seconds)
+            wakeup.wait(seconds)
             self.check()
         finally:
-            self.wakers.discard(bell.ring)
+            self.wakers.discard(wakeup.set)
 
 
-class Bell:
-    """Wakes one thread once. Unlike an ``Event``, it can be rung from a signal handler."""
+class Wakeup:
+    """Wakes one thread once. Unlike an ``Event``, it can be set from a signal handler."""
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._lock.acquire()
 
-    def ring(self) -> None:
+    def set(self) -> None:
         """Wake the thread."""
         with suppress(RuntimeError):
             self._lock.release()
 
     def wait(self, seconds: float) -> None:
-        """Wait until it has rung, or the time is up."""
+        """Wait until it is set, or the time is up."""
         self._lock.acquire(timeout=min(max(0.0, seconds), TIMEOUT_MAX))
 
 

@@ -1,18 +1,30 @@
-"""The admin protocol: requests built and answers read, for both clients and the daemon. Sans-I/O.
+"""The admin protocol: builds requests and reads responses, for clients and the daemon. Sans-I/O.
 
-Each of the functions that are named as a request returns a ``Call``: the request, and how to read
-its answer. They are also the methods of ``Client`` and ``AsyncClient``, which send the call and
-return its result. The daemon uses ``parse_request``, ``error_response`` and the messages.
+Each function that is named after a request returns a ``Call``: the request, and how to read its
+response. These functions are also the methods of ``Client`` and ``AsyncClient``, which send the
+call and return its result. The daemon uses ``parse_request``, ``error_response`` and the messages.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
-from typing import Any, Final, Generic, Literal, NamedTuple, Self, TypedDict, TypeVar, Unpack
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Literal,
+    NamedTuple,
+    Self,
+    TypedDict,
+    TypeVar,
+    Unpack,
+)
 
 from google.protobuf.message import DecodeError
 
+from raftwire._old_names import module_getattr
 from raftwire.envelope import check_key
 from raftwire.errors import AdminError, Code, LocalError, MessageError, Outcome
 from raftwire.limits import NUMBER_MAX
@@ -47,7 +59,7 @@ MemberKind = Literal[
 ]
 
 _ID_TAG: Final = 0x08
-"""How protobuf begins a ``Request``: its field 1, a number."""
+"""The first byte of an encoded ``Request``: the tag of field 1, its id."""
 
 # Bound once: looking up an attribute of a message class takes longer than parsing a short message.
 _parse_request: Final = Request.FromString
@@ -58,18 +70,18 @@ T = TypeVar("T")
 
 
 class Call(NamedTuple, Generic[T]):
-    """A request and how to read its answer."""
+    """A request, and how to read its response."""
 
     request: Request
-    #: The field of ``Response`` that holds the answer.
+    #: The field of ``Response`` that holds the reply.
     body: str
-    #: A lost answer leaves the outcome unknown: the request may have changed something.
+    #: The request may change something, so a lost response leaves its outcome unknown.
     writes: bool = False
     #: Sending it again, to any member, has no further effect.
     repeatable: bool = False
-    #: How long it may take, all attempts together, seconds; None: as long as the client says.
+    #: Seconds for all attempts together; None: the client's timeout.
     timeout: float | None = None
-    #: Makes the result of the answer's body; None: the body is the result.
+    #: Converts the reply to the result; None: the reply is the result.
     convert: Callable[[Any], T] | None = None
     #: Sent directly before the request in every attempt, so that both are replicated in one round.
     #: It must be safe to repeat. Its response is dropped, and it may fail or take effect later.
@@ -78,11 +90,11 @@ class Call(NamedTuple, Generic[T]):
     prefers_leader: bool = False
 
     def read(self, response: Response) -> T:
-        """Return the result that an answer holds.
+        """Return the result in a response.
 
         Raises:
             AdminError: The node answered with an error.
-            MessageError: It answered something else than was asked.
+            MessageError: The response is that of another kind of request.
         """
         if not response.HasField(self.body):
             if response.HasField("error"):
@@ -98,7 +110,7 @@ class Call(NamedTuple, Generic[T]):
         return self
 
     def returning(self, convert: Callable[[Any], R]) -> Call[R]:
-        """Return the same call with another way to make its result."""
+        """Return the same call with another function that converts its reply."""
         request, body, writes, repeatable, timeout, _, preceded_by, prefers_leader = self
         return Call(
             request, body, writes, repeatable, timeout, convert, preceded_by, prefers_leader
@@ -106,24 +118,24 @@ class Call(NamedTuple, Generic[T]):
 
 
 class Stream(ABC, Generic[T]):
-    """A request with many answers: what to ask next, and what an answer holds. Sans-I/O.
+    """A request with many responses: extracts their items and tracks the position. Sans-I/O.
 
     Args:
-        call: The first request. Its ``timeout`` is for each answer.
+        call: The first request. Its ``timeout`` applies to each response.
 
     Attributes:
-        call: The request that continues after the answers that were taken.
-        revision: Of the key-value store, up to which it has been read.
+        call: The request that continues after the responses taken so far.
+        revision: The revision of the key-value store up to which it has been read.
     """
 
-    #: Each request has one answer, and the next request asks for what follows. Otherwise one
-    #: request has many answers.
+    #: Each request has one response, and another request fetches the next page. Otherwise one
+    #: request has many responses.
     paged = False
-    #: When a connection ends, another one continues after the last answer.
+    #: When a connection ends, another one continues after the last response.
     resumable = True
-    #: There may be no next answer for any time.
+    #: The next response may take arbitrarily long.
     endless = False
-    #: Nothing more is wanted.
+    #: The stream is complete.
     done = False
     revision = 0
 
@@ -132,15 +144,15 @@ class Stream(ABC, Generic[T]):
 
     @abstractmethod
     def take(self, reply: Any) -> Iterable[T]:
-        """Return what an answer holds."""
+        """Return the items in a reply, and advance the position."""
 
 
-class Whole(Stream[Any], Generic[T]):
-    """Many answers that make one result."""
+class Aggregate(Stream[Any], Generic[T]):
+    """A stream whose responses are combined into one result."""
 
     @abstractmethod
     def result(self) -> T:
-        """Return the result, once all answers have been taken."""
+        """Return the result, once all responses have been taken."""
 
 
 class Pause(NamedTuple):
@@ -150,50 +162,54 @@ class Pause(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """A step that follows a quiet stream for a while, on a connection that it may share.
+    """A step that follows a stream for a limited time, on a connection that may be shared.
 
-    Its result is the first answer that is wanted, or None when the time is up. It is tried once.
+    Its result is the first reply for which ``wanted`` is true, or None when the time is up. It is
+    not retried.
     """
 
     call: Call[Any]
     wanted: Callable[[Any], object]
-    #: Returns the seconds left. It is asked at least once a second, so it may use another clock.
+    #: Returns the seconds left. It is called at least once a second, so it may use another clock.
     left: Callable[[], float]
 
 
-Steps = Generator[Call[Any] | Whole[Any] | Pause | Poll, Any, T]
-"""An operation of several requests. The client carries out each step that is yielded, and sends
-its result into the generator, or throws its AdminError."""
+Steps = Generator[Call[Any] | Aggregate[Any] | Pause | Poll, Any, T]
+"""An operation of several requests, as a generator.
+
+The client runs each step that is yielded, and sends its result into the generator or throws its
+AdminError.
+"""
 
 
 class Proposed(NamedTuple):
-    """What became of one proposal of ``propose_many``; either a reply or an error."""
+    """The result of one proposal of ``propose_many``: either a reply or an error."""
 
     #: Its position among the inputs, from 0.
     position: int
     key: str
     reply: pb.ProposeReply | None
     error: AdminError | None
-    #: From its first sending to its answer, seconds.
+    #: Seconds from the first attempt to the response.
     took_s: float
 
 
 class MemberOptions(TypedDict, total=False):
-    """What every change of membership takes beside its target."""
+    """The options that every membership change takes."""
 
-    #: The next leader if the leader leaves; 0: the new voter that has most of the log.
+    #: The next leader if the leader leaves; 0: the new voter with the longest log.
     successor: int
-    #: Refuse unless the configuration in force was made by the entry at this index.
+    #: Refuse unless the current configuration was made by the entry at this index.
     expect_config: int
-    #: Only check and describe.
+    #: Check and describe the change without making it.
     dry_run: bool
     #: Skip the checks that keep the cluster able to commit.
     unsafe: bool
-    #: Wait for a learner that lags: `add` until it is a voter, `promote` instead of being refused.
+    #: Wait for a lagging learner: `add` until it is a voter, `promote` instead of being refused.
     wait: bool
-    #: Answer as soon as the change is recorded. The cluster carries it out by itself in any case.
+    #: Return as soon as the change is recorded. The cluster completes it in any case.
     no_wait: bool
-    #: For all attempts together, seconds.
+    #: Seconds for all attempts together.
     timeout: float | None
 
 
@@ -208,23 +224,23 @@ def new_key() -> str:
 
 
 def _read(_reply: type[T], timeout: float | None, **body: Any) -> Call[T]:
-    """Make a request that changes nothing; ``body`` is its one field."""
+    """Return a call that changes nothing; ``body`` is the request's only field."""
     return Call(Request(**body), next(iter(body)), repeatable=True, timeout=timeout)
 
 
 def _write(_reply: type[T], timeout: float | None, **body: Any) -> Call[T]:
-    """Make a request that changes something and is not to be repeated."""
+    """Return a call that changes something and must not be repeated."""
     return Call(Request(**body), next(iter(body)), writes=True, timeout=timeout)
 
 
 def hello(client: str = "", *, timeout: float | None = None) -> Call[pb.HelloReply]:
-    """Return the node's version and protocol range, and what this user may do."""
+    """Return the node's version and protocol range, and this client's rights."""
     body = pb.HelloRequest(protocol_min=PROTOCOL_MIN, protocol_max=PROTOCOL_MAX, client=client)
     return _read(pb.HelloReply, timeout, hello=body)
 
 
 def cancel(request_id: int) -> Request:
-    """End another request of the same connection; its answer is of no interest."""
+    """Return the request that cancels another request on the same connection."""
     return Request(cancel=pb.CancelRequest(id=request_id))
 
 
@@ -241,17 +257,17 @@ def propose(
     """Propose a command; return its index and term and the state machine's result.
 
     Args:
-        data: The command, as the state machine reads it.
-        key: Idempotency key. With one, the proposal is sent again, through any socket, until it is
-            answered or the time is up, and is still applied only once.
-        wait: Return when it is "applied" or "committed", or with "none" when a node has taken it.
+        data: The command, in the state machine's encoding.
+        key: An idempotency key. With one, the proposal is retried, through any endpoint, until it
+            is answered or the timeout passes, and is still applied only once.
+        wait: Return when it is "applied" or "committed"; with "none", when a node has accepted it.
         expect_index: Refuse unless the entry would get this index; 0: no check.
-        noop: Replicate the data and drop it, to measure.
-        state_machine: The one that gets the command; empty: the cluster's default.
+        noop: Replicate the data without applying it, for measurements.
+        state_machine: The state machine that gets the command; empty: the cluster's default.
 
     Raises:
-        AdminError: ``outcome`` tells whether it is certain that it was not applied.
-        LocalError: The key is too long or not valid text.
+        AdminError: The proposal failed. ``outcome`` says whether it may have been applied.
+        LocalError: The idempotency key is too long or not valid text.
     """
     request = propose_request(data, key, state_machine)
     if expect_index or noop or wait != "applied":
@@ -281,14 +297,15 @@ def query(
     state_machine: str = "",
     timeout: float | None = None,
 ) -> Call[pb.QueryReply]:
-    """Ask the state machine.
+    """Query a state machine.
 
     Args:
-        data: The query, as the state machine reads it.
-        consistency: "linearizable" or "stale". "lease" is the same as "linearizable": whether the
-            leader uses a read lease is the setting ``--read-mode``.
-        max_stale_ms: With "stale": refuse a state older than this; 0: any.
-        state_machine: The one to ask; empty: the cluster's default.
+        data: The query, in the state machine's encoding.
+        consistency: "linearizable" or "stale". "lease" is the same as "linearizable": the setting
+            ``--read-mode`` decides whether the leader uses a read lease.
+        max_stale_ms: With "stale": if the node's state may be older than this, the node confirms it
+            with the leader first, and fails with STALE if there is none. 0: any age.
+        state_machine: The state machine to query; empty: the cluster's default.
     """
     request = query_request(data, consistency, max_stale_ms, state_machine)
     return Call(request, "query", False, True, timeout)
@@ -309,15 +326,15 @@ def query_request(
 
 
 def read_index(*, timeout: float | None = None) -> Call[pb.ReadIndexReply]:
-    """Return an index such that a state applied up to it is linearizable now."""
+    """Return a log index that covers every write acknowledged so far."""
     return _read(pb.ReadIndexReply, timeout, read_index=pb.ReadIndexRequest())
 
 
 def outcome(key: str, *, timeout: float | None = None) -> Call[pb.OutcomeReply]:
-    """Return what became of the proposal with this key: applied, not_seen or expired.
+    """Return the state of the proposal with this idempotency key: applied, not_seen or expired.
 
     Raises:
-        LocalError: The key is too long or not valid text.
+        LocalError: The idempotency key is too long or not valid text.
     """
     check_key(key)
     return _read(pb.OutcomeReply, timeout, outcome=pb.OutcomeRequest(key=key))
@@ -337,23 +354,24 @@ def log_read(
 ) -> Call[pb.LogReadReply]:
     """Yield the log entries of ``[from_index, to_index)``.
 
-    When its connection ends, another one continues after the last entry, through any socket; only
-    with ``uncommitted`` it does not, as those entries may be replaced.
+    If the connection ends, reading resumes after the last entry, through any endpoint. With
+    ``uncommitted`` it does not, because those entries may be replaced.
 
     Args:
-        from_index: The first one; 0: the first that is kept.
-        to_index: One above the last; 0: all.
-        limit: At most so many; 0: no limit.
-        last: Only the last so many; 0: all.
+        from_index: The first index; 0: the oldest entry that is kept.
+        to_index: The index after the last; 0: no limit.
+        limit: The maximum number of entries; 0: no limit.
+        last: Yield only this number of entries from the end; 0: all.
         follow: Continue with new entries as they are committed.
         types: Any of "normal", "noop", "control", "conf"; empty: all.
-        uncommitted, applied: Also what is not committed yet; only what is applied.
-        timeout: How long to wait for each page, seconds; None: as the client's, and without limit
-            with ``follow``.
+        uncommitted: Include entries that are not committed yet.
+        applied: Yield only entries that are applied.
+        timeout: Seconds to wait for each page; None: the client's timeout, or no limit with
+            ``follow``.
 
     Raises:
-        AdminError: COMPACTED: entries that were asked for are no longer kept; ``details`` has the
-            ``first_index`` that is.
+        AdminError: COMPACTED: the entries are no longer kept. ``details["first_index"]`` is the
+            oldest one that is.
     """
     body = pb.LogReadRequest(
         from_index=from_index,
@@ -379,8 +397,8 @@ def watch(
     """Yield a state machine's changes.
 
     Args:
-        data: What to watch, as the state machine reads it.
-        state_machine: The one to watch; empty: the cluster's default.
+        data: The watch request, in the state machine's encoding.
+        state_machine: The state machine to watch; empty: the cluster's default.
     """
     call = _read(pb.WatchReply, timeout, watch=pb.WatchRequest(data=data))
     return call.for_machine(state_machine)
@@ -389,25 +407,25 @@ def watch(
 def leases(
     ids: Iterable[int], *, renew: bool = False, timeout: float | None = None
 ) -> Call[pb.LeasesReply]:
-    """Ask the leader how much time leases have left; with ``renew``, give them their full time."""
+    """Return the time that leases have left; with ``renew``, reset them to their full TTL."""
     return _read(pb.LeasesReply, timeout, leases=pb.LeasesRequest(ids=ids, renew=renew))
 
 
 def status(*, cluster: bool = False, timeout: float | None = None) -> Call[pb.StatusReply]:
-    """Return the node's own view; with ``cluster`` every member's too, under ``members``."""
+    """Return the node's status; with ``cluster`` also that of every member, under ``members``."""
     return _read(pb.StatusReply, timeout, status=pb.StatusRequest(cluster=cluster))
 
 
 def progress(*, timeout: float | None = None) -> Call[pb.ProgressReply]:
-    """Return the leader's view of every member."""
+    """Return the replication progress of every member, as the leader sees it."""
     return _read(pb.ProgressReply, timeout, progress=pb.ProgressRequest())
 
 
 def health(max_lag: int = 0, *, timeout: float | None = None) -> Call[pb.HealthReply]:
-    """Return how healthy the cluster is, as this node sees it.
+    """Return the health of the cluster, as this node sees it.
 
     Args:
-        max_lag: Entries that a healthy member may be behind; 0: any number.
+        max_lag: The number of entries by which a healthy member may lag; 0: no limit.
     """
     return _read(pb.HealthReply, timeout, health=pb.HealthRequest(max_lag=max_lag))
 
@@ -418,12 +436,13 @@ def wait_for(
     """Return as soon as a condition holds.
 
     Args:
-        what: "leader", "healthy", "ready", "stable-config", "applied" (of ``index``), or "member"
-            (``member`` has the ``role`` "voter", "learner" or "absent").
-        index, member, role: See ``what``.
+        what: The condition: "leader", "healthy", "ready", "stable-config", "applied" or "member".
+        index: With "applied": the index that the node must have applied.
+        member, role: With "member": a node id, and the role that it must have: "voter", "learner"
+            or "absent".
 
     Raises:
-        AdminError: TIMEOUT: it did not hold in time.
+        AdminError: TIMEOUT: the condition did not hold in time.
     """
     condition = "INDEX_APPLIED" if what == "applied" else what.upper().replace("-", "_")
     body = pb.WaitRequest(what=condition, index=index, id=member, role=role)
@@ -453,7 +472,7 @@ def member_list(*, timeout: float | None = None) -> Call[pb.MemberListReply]:
 
 
 def member_status(*, timeout: float | None = None) -> Call[pb.MemberStatusReply]:
-    """Return how far a change of membership is, and which members it waits for."""
+    """Return the progress of a membership change, and the members that it waits for."""
     return _read(pb.MemberStatusReply, timeout, member_status=pb.MemberStatusRequest())
 
 
@@ -470,13 +489,13 @@ def member_change(
     campaign: bool = False,
     **options: Unpack[MemberOptions],
 ) -> Call[pb.MemberChangeReply]:
-    """Change the membership; ``kind`` says how.
+    """Change the membership in the way that ``kind`` names.
 
-    The cluster checks the change, records it and carries it out: new voters catch up as learners
-    first. It continues if its leader dies or this client gives up.
+    The cluster checks the change, records it and completes it, even if the leader fails or this
+    client gives up. New voters catch up as learners first.
 
     Raises:
-        LocalError: An id is out of range.
+        LocalError: A node id is out of range.
     """
     one = (member, new_member, options.get("successor", 0))
     for node_id in (*voters, *(learners or ()), *(addrs or ()), *filter(None, one)):
@@ -512,7 +531,7 @@ def transfer_leader(
     """Transfer leadership to a member, and wait until it leads.
 
     Args:
-        member: The next leader; 0: the active voter that has most of the log.
+        member: The next leader; 0: the active voter with the longest log.
     """
     body = pb.TransferLeaderRequest(id=member)
     return _write(pb.TransferLeaderReply, timeout, transfer_leader=body)
@@ -531,7 +550,7 @@ def snapshot_list(*, timeout: float | None = None) -> Call[pb.SnapshotListReply]
 def snapshot_save(
     *, allow_stale: bool = False, timeout: float | None = None
 ) -> Call[pb.SnapshotSaveReply]:
-    """Read a new snapshot, as a stream; with ``allow_stale`` also one that may not be current."""
+    """Stream a new snapshot; with ``allow_stale``, even one that may lack recent writes."""
     body = pb.SnapshotSaveRequest(allow_stale=allow_stale)
     return _read(pb.SnapshotSaveReply, timeout, snapshot_save=body)
 
@@ -539,12 +558,12 @@ def snapshot_save(
 def compact(
     to_index: int = 0, *, keep: int = 0, force: bool = False, timeout: float | None = None
 ) -> Call[pb.CompactReply]:
-    """Drop the beginning of the node's log.
+    """Delete the oldest entries of the node's log.
 
     Args:
-        to_index: The last entry to drop.
-        keep: Instead: drop all but so many applied entries.
-        force: Also drop what a member still needs; it then gets a snapshot.
+        to_index: The last entry to delete.
+        keep: Instead of ``to_index``: the number of applied entries to keep.
+        force: Also delete entries that a member still needs; that member then gets a snapshot.
     """
     body = pb.CompactRequest(to_index=to_index, keep=keep, force=force)
     return _write(pb.CompactReply, timeout, compact=body)
@@ -564,7 +583,7 @@ def loglevel(
 
 
 def config(*, timeout: float | None = None) -> Call[pb.ConfigReply]:
-    """Return the settings in force, and where each value comes from."""
+    """Return the current settings, and the source of each value."""
     return _read(pb.ConfigReply, timeout, config=pb.ConfigRequest())
 
 
@@ -573,15 +592,15 @@ def reload(*, timeout: float | None = None) -> Call[pb.ReloadReply]:
     return _write(pb.ReloadReply, timeout, reload=pb.ReloadRequest())
 
 
-# ---- bytes, answers and errors -------------------------------------------------------------------
+# ---- frames and errors ---------------------------------------------------------------------------
 
 
 def member_role(config: pb.Configuration, node_id: int) -> str:
-    """Return what a node is in a configuration.
+    """Return the role of a node in a configuration, or ``-`` if it is not a member.
 
-    ``voter``, ``learner``, and while joint ``incoming`` (voter to be), ``outgoing`` (voter that
-    leaves), ``demoting`` (voter that becomes a learner), ``leaving`` (learner that leaves); ``-``
-    when it is not in it.
+    The roles are ``voter`` and ``learner``. A joint configuration also has ``incoming`` (a future
+    voter), ``outgoing`` (a voter that leaves), ``demoting`` (a voter that becomes a learner) and
+    ``leaving`` (a learner that leaves).
     """
     voter, old = node_id in config.voters, node_id in config.voters_outgoing
     if not config.joint or (voter and old):
@@ -596,7 +615,7 @@ def member_role(config: pb.Configuration, node_id: int) -> str:
 
 
 def parse_request(frame: bytes) -> Request:
-    """Read a client's frame; a MessageError says that it does not parse or has no id."""
+    """Parse a client's frame; raise MessageError if it is malformed or has no id."""
     try:
         request = _parse_request(frame)
     except DecodeError:
@@ -610,7 +629,7 @@ def read_id(head: bytes) -> int:
     """Return the id of a request from its first bytes.
 
     Raises:
-        MessageError: It does not stand there.
+        MessageError: The bytes do not begin with an id.
     """
     number = 0
     for place, byte in enumerate(head[1:11]):
@@ -623,7 +642,7 @@ def read_id(head: bytes) -> int:
 
 
 def parse_response(frame: bytes) -> Response:
-    """Read a node's frame, or raise MessageError."""
+    """Parse a node's frame, or raise MessageError."""
     try:
         return _parse_response(frame)
     except DecodeError:
@@ -632,7 +651,7 @@ def parse_response(frame: bytes) -> Response:
 
 
 def error_to_message(error: AdminError) -> pb.Error:
-    """Return an error as it travels."""
+    """Convert an AdminError to its protobuf message."""
     return pb.Error(
         code=error.code,
         message=error.message,
@@ -645,12 +664,12 @@ def error_to_message(error: AdminError) -> pb.Error:
 
 
 def error_response(request_id: int, error: AdminError) -> Response:
-    """Return the answer to a failed request; id 0 is the refusal of the connection as a whole."""
+    """Return the response to a failed request; id 0 refuses the whole connection."""
     return Response(id=request_id, error=error_to_message(error))
 
 
 def error_from_message(error: pb.Error, *, writes: bool = True) -> AdminError:
-    """Return an error as received; if the request ``writes`` nothing, it was not applied."""
+    """Convert a received error to an AdminError; without ``writes`` its outcome is NOT_APPLIED."""
     return AdminError(
         error.code,
         error.message,
@@ -667,3 +686,7 @@ def error_from_response(response: Response, *, writes: bool = True) -> AdminErro
     if not response.HasField("error"):
         return AdminError(Code.INTERNAL, "the node reports a failure without saying which")
     return error_from_message(response.error, writes=writes)
+
+
+if not TYPE_CHECKING:  # A type checker would accept any name.
+    __getattr__ = module_getattr(__name__)

@@ -17,19 +17,20 @@ from raftwire._attempts import (
     GRACE_S,
     POLL_STEP_S,
     Attempts,
-    Patience,
-    Reading,
+    Failover,
+    StreamAttempts,
     abandoned,
     timed_out,
 )
 from raftwire._base import BaseClient
 from raftwire._link import Link, settle, wait_on
+from raftwire._old_names import module_getattr
 from raftwire._route import Scope, scope_of
 from raftwire._waits import Waits, cancelled
-from raftwire.admin import Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait, Whole
+from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait
 from raftwire.errors import AdminError, Code, LocalError, Outcome
 from raftwire.limits import ADMIN_TASKS_MAX
-from raftwire.methods import Asyncio, Requests
+from raftwire.methods import AdminMethods, AsyncCaller
 from raftwire.streams import Answers, AsyncItems
 
 if TYPE_CHECKING:
@@ -40,41 +41,46 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _POLLS_PER_LINK_MAX: Final = ADMIN_TASKS_MAX // 4
-"""Locks that watch their keys over one connection; the node must still take their renewals."""
+"""Watches of locks on one connection. It leaves the node capacity for their renewals."""
 
 _OWN_LINKS_MAX: Final = 8
-"""Streams with a connection each. Further watches share connections: thousands of them would
-exhaust the descriptors of the process and the connections of the node."""
+"""Streams that get a connection each.
+
+Further watches share connections, because thousands would exhaust the descriptors of the process
+and the connections of the node.
+"""
 
 _WATCHES_PER_LINK_MAX: Final = 256
 
 
 class _Lagging(Exception):
-    """The reader of a watch on a shared connection was too slow; the watch is asked for again."""
+    """The reader of a watch on a shared connection was too slow, so the watch is reopened."""
 
 
-class AsyncClient(BaseClient, Requests, Asyncio):
+class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     """An asyncio client of one or several nodes of a cluster.
+
+    Example::
 
         async with AsyncClient("/run/raftd/1.sock") as client:
             await asyncio.gather(*(client.propose(b"%d" % n) for n in range(1000)))
 
-    It has the methods of ``raftwire.Client``, as coroutines and asynchronous iterators, with the
-    same meaning, and runs in any event loop. Requests that are made at the same time share a
-    connection; a stream (``log_read``, ``watch``, ``events``) uses another, and a slow
-    reader holds up nothing else. In another event loop, or after ``fork()``, it connects again.
+    It has the methods of ``raftwire.Client``, as coroutines and asynchronous iterators, and runs in
+    any event loop. Concurrent requests share a connection. A stream (``log_read``, ``watch``,
+    ``events``) uses another, so a slow reader delays nothing else. In another event loop, or after
+    ``fork()``, the client connects again.
 
     Args:
-        sockets, timeout, no_forward, retries: As ``raftwire.Client``.
-        cacert, cert, key, ssl_context, cluster_id, discover: As ``raftwire.Client``.
+        sockets, timeout, no_forward, retries: As for ``raftwire.Client``.
+        cacert, cert, key, ssl_context, cluster_id, discover: As for ``raftwire.Client``.
 
     Attributes:
-        last: The last answer's envelope: node, leader, term, cluster_id, as_of_ms.
+        last: The last response, with the fields node, leader, term, cluster_id and as_of_ms.
         kv: The commands of the key-value state machine.
     """
 
     def _start(self) -> None:
-        # By endpoint and number: 0 for requests, above for very many locks, below for watches.
+        # By endpoint and number. 0: requests; positive: further locks; negative: shared watches.
         self._links: dict[tuple[str, int], Link] = {}
         self._own_links = 0
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
@@ -122,14 +128,14 @@ class AsyncClient(BaseClient, Requests, Asyncio):
 
         Locks that are held stay held. The client may be used again; it then connects again.
         """
-        self._own()
+        self._bind_to_loop()
         self._end_waits()
         self._links = {}
         # Transports close in the next turn of the loop.
         await asyncio.sleep(0)
 
-    def _own(self) -> None:
-        """Leave alone the connections of another process, or of an event loop that has ended."""
+    def _bind_to_loop(self) -> None:
+        """Bind the client to this process and event loop, abandoning connections of another."""
         owner, before = (getpid(), asyncio.get_running_loop()), self._owner
         if owner != before:
             if before is not None and before[0] == owner[0] and before[1].is_running():
@@ -140,28 +146,30 @@ class AsyncClient(BaseClient, Requests, Asyncio):
 
     # ---- one request -----------------------------------------------------------------------------
 
-    async def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
-        """Send a request, made by a function of ``raftwire.admin``, and return its result."""
-        self._own()
+    async def call(
+        self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None
+    ) -> T:
+        """Send a request that a function of ``raftwire.admin`` made, and return its result."""
+        self._bind_to_loop()
         return await self._perform(call, self._waits, timeout)
 
     def _perform(
-        self, work: Call[T] | Whole[T] | Steps[T], waits: Waits, timeout: float | None = None
+        self, work: Call[T] | Aggregate[T] | Steps[T], waits: Waits, timeout: float | None = None
     ) -> Coroutine[Any, Any, T]:
         if isinstance(work, Call):
             return self._call(work, waits, timeout)
-        if isinstance(work, Whole):
-            return self._whole(work, waits)
+        if isinstance(work, Aggregate):
+            return self._aggregate(work, waits)
         return self._run(work, waits, timeout)
 
-    async def _whole(self, whole: Whole[T], waits: Waits) -> T:
-        async with aclosing(self._items(whole, waits)) as items:
+    async def _aggregate(self, aggregate: Aggregate[T], waits: Waits) -> T:
+        async with aclosing(self._items(aggregate, waits)) as items:
             async for _ in items:
                 pass
-        return whole.result()
+        return aggregate.result()
 
     async def _run(self, steps: Steps[T], waits: Waits, timeout: float | None) -> T:
-        self._own()
+        self._bind_to_loop()
         result: Any = None
         failure: AdminError | None = None
         with closing(steps):
@@ -202,17 +210,17 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                     now = monotonic()
                 request_id = channel.send_call(call, deadline - now, self.no_forward)
                 link.flush_soon()
-                patience = self._patience(call, scope, timeout, attempts)
+                failover = self._failover(call, scope, timeout, attempts)
                 if waits is self._waits:
-                    # The short way, for most calls: `aclose` ends their wait by closing the link.
+                    # Most calls need no waker, because `aclose` ends them by closing the link.
                     try:
-                        found = await link.expect(request_id, deadline + GRACE_S, patience, now)
+                        found = await link.expect(request_id, deadline + GRACE_S, failover, now)
                     finally:
                         link.forget(request_id)
-                    response = found if type(found) is Response else _absent(link, call, found)
+                    response = found if type(found) is Response else _no_response(link, call, found)
                 else:
                     response = await _receive(
-                        link, call, request_id, deadline + GRACE_S, patience, now, waits
+                        link, call, request_id, deadline + GRACE_S, failover, now, waits
                     )
                 if response is None:
                     raise timed_out(call, timeout)
@@ -222,8 +230,8 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                 if waits.ended:
                     unknown = attempts.unknown or error.outcome is Outcome.UNKNOWN
                     raise cancelled(unknown=unknown) from None
-                if self._blames(error, scope):
-                    self._leave(link)
+                if self._should_fail_over(error, scope):
+                    self._avoid(link)
                     attempts.blame(endpoint, error)
                 delay = attempts.after(error, monotonic())
             else:
@@ -241,7 +249,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         waits.check()
         links = (self._link_to(endpoint, since, number) for number in count())
         link = next(link for link in links if link.users < _POLLS_PER_LINK_MAX)
-        channel, patience, request_id = link.channel, self._stream_patience(), 0
+        channel, failover, request_id = link.channel, self._stream_failover(), 0
         link.users += 1
         try:
             deadline = since + max(poll.left(), GRACE_S)
@@ -249,13 +257,13 @@ class AsyncClient(BaseClient, Requests, Asyncio):
             request_id = link.subscribe(call.request, None)
             while (left := poll.left()) > 0:
                 until = monotonic() + min(left, POLL_STEP_S)
-                response = await _receive(link, call, request_id, until, patience, since, waits)
+                response = await _receive(link, call, request_id, until, failover, since, waits)
                 if response and poll.wanted(answer := self._result(call, response, channel)):
                     return answer
         except AdminError as error:
             waits.check()
-            if self._blames(error, Scope.LEADER):
-                self._leave(link)
+            if self._should_fail_over(error, Scope.LEADER):
+                self._avoid(link)
             raise
         finally:
             link.unsubscribe(request_id)
@@ -283,27 +291,27 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         unproven = self._route.is_unproven(endpoint)
         return Link(self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive)
 
-    def _leave(self, link: Link) -> None:
-        """Prefer other endpoints; through a load balancer, a new connection."""
+    def _avoid(self, link: Link) -> None:
+        """Prefer other endpoints, or a new connection if there is a load balancer."""
         if not link.retired:
             self._route.failed(link.channel.endpoint)
-            # Other requests may still wait for their answers there.
+            # Other requests may still wait for their responses there.
             link.retire()
 
     # ---- streams ---------------------------------------------------------------------------------
 
     def stream(self, call: Call[T], timeout: float | None = None) -> AsyncItems[T]:
-        """Send a request with many answers; see ``raftwire.Client.stream``."""
+        """Send a request with many responses; see ``raftwire.Client.stream``."""
         return self.read(Answers(call._replace(timeout=timeout)))
 
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
-        """Return an iterator of what a stream holds; what makes streams is in ``methods``."""
+        """Return an iterator over the items of a stream; see ``raftwire.streams``."""
         waits = Waits()
         return AsyncItems(stream, self._until_closed(stream, waits), waits)
 
     async def _until_closed(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
         """Yield the items; closing the iterator ends them, closing the client is an error."""
-        self._own()
+        self._bind_to_loop()
         client_waits = self._waits
         waits.attach(client_waits)
         try:
@@ -322,7 +330,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                 for item in stream.take(await self._call(stream.call, waits, None)):
                     yield item
             return
-        reading, scope = self._reading(stream), scope_of(stream.call)
+        reading, scope = self._stream_attempts(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
             shared = stream.resumable and stream.call.body == "watch"
@@ -340,8 +348,8 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                 delay = 0.0
             except AdminError as error:
                 waits.check()
-                if self._blames(error, scope):
-                    self._leave(link)
+                if self._should_fail_over(error, scope):
+                    self._avoid(link)
                     reading.attempts.blame(endpoint, error)
                 delay = reading.after(error, monotonic())
             else:
@@ -354,10 +362,10 @@ class AsyncClient(BaseClient, Requests, Asyncio):
             await _sleep(delay, waits)
 
     async def _items_of(
-        self, link: Link, stream: Stream[T], reading: Reading, waits: Waits
+        self, link: Link, stream: Stream[T], reading: StreamAttempts, waits: Waits
     ) -> AsyncGenerator[T]:
-        """Yield the items that one connection brings."""
-        call, patience = stream.call, self._stream_patience(resumable=stream.resumable)
+        """Yield the items that arrive over one connection."""
+        call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
         begin_by = min(reading.tried_at + self.timeout, reading.deadline)
         await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
@@ -369,7 +377,7 @@ class AsyncClient(BaseClient, Requests, Asyncio):
                     raise _Lagging
                 deadline = reading.deadline
                 response = await _receive(
-                    link, call, request_id, deadline, patience, monotonic(), waits
+                    link, call, request_id, deadline, failover, monotonic(), waits
                 )
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
@@ -395,11 +403,11 @@ class AsyncClient(BaseClient, Requests, Asyncio):
         state_machine: str = "",
         timeout: float | None = None,
     ) -> AsyncGenerator[Proposed]:
-        """Propose many commands, several at the same time; yield the result of each, in order.
+        """Propose many commands concurrently; yield the result of each, in the order given.
 
         See ``raftwire.Client.propose_many``.
         """
-        self._own()
+        self._bind_to_loop()
         waits = self._waits
 
         async def propose(position: int, data: bytes, key: str) -> Proposed:
@@ -437,17 +445,17 @@ async def _receive(
     call: Call[Any],
     request_id: int,
     deadline: float,
-    patience: Patience | None,
+    failover: Failover | None,
     since: float,
     waits: Waits,
 ) -> Response | None:
-    """Return the next answer to a request; None at the deadline."""
+    """Return the next response to a request; None at the deadline."""
     inbox = link.inboxes.get(request_id)
     if inbox:
         return inbox.popleft()
     found = None
     if not (link.channel.closed or waits.ended):
-        answer = link.expect(request_id, deadline, patience, since)
+        answer = link.expect(request_id, deadline, failover, since)
         wake = partial(settle, answer)
         waits.wakers.add(wake)
         try:
@@ -461,11 +469,11 @@ async def _receive(
             return inbox.popleft()
     if waits.ended:
         raise cancelled(unknown=call.writes)
-    return _absent(link, call, found)
+    return _no_response(link, call, found)
 
 
-def _absent(link: Link, call: Call[Any], found: object) -> Response | None:
-    """Raise why a request has no answer; return None if only its time is up."""
+def _no_response(link: Link, call: Call[Any], found: object) -> Response | None:
+    """Raise the reason why a request has no response; return None if it has only timed out."""
     if isinstance(found, AdminError):
         raise abandoned(call, found)
     if link.channel.closed:
@@ -477,10 +485,4 @@ async def _sleep(seconds: float, waits: Waits) -> None:
     await wait_on(asyncio.get_running_loop().create_future(), seconds, waits)
 
 
-def __getattr__(name: str) -> Any:
-    """Load ``AsyncKv``, which the first release had here, only when it is asked for."""
-    if name != "AsyncKv":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from raftwire.kv_methods import AsyncKv
-
-    return AsyncKv
+__getattr__ = module_getattr(__name__)

@@ -17,18 +17,18 @@ from raftwire.kv_methods import AsyncKv
 T = TypeVar("T")
 
 _RUNNING: set[asyncio.Future[Any]] = set()
-"""Tasks that nothing else refers to; an event loop keeps only weak references."""
+"""Keeps background tasks alive, because an event loop has only weak references to them."""
 
 
 class _Client(Protocol):
-    """What a lock needs of ``raftwire.AsyncClient``."""
+    """The part of ``raftwire.AsyncClient`` that a lock uses."""
 
     timeout: float
     last: Response | None
     _waits: Waits
 
     def _perform(self, work: Steps[T], waits: Waits) -> Coroutine[Any, Any, T]: ...
-    def _own(self) -> None: ...
+    def _bind_to_loop(self) -> None: ...
 
 
 def _in_background(awaitable: Any) -> asyncio.Future[Any]:
@@ -41,16 +41,18 @@ def _in_background(awaitable: Any) -> asyncio.Future[Any]:
 class AsyncLock(BaseLock):
     """A lock that one client at a time holds, for asyncio.
 
+    Example::
+
         async with client.lock("nightly-report", ttl=10) as lock:
             await write_report(fencing_token=lock.token)
 
-    While it is held, a task renews its lease and watches its key. When the lock is lost, an
-    ``async with`` block is cancelled and raises ``LockLost``. After ``acquire()`` nothing is
-    cancelled: use ``on_lost`` or ``locked()``.
+    While it is held, a task renews its lease and watches its key. When the lock is lost, an ``async
+    with`` block is cancelled and raises ``LockLost``. After ``acquire()`` nothing is cancelled: use
+    ``on_lost`` or ``locked()``.
 
     Args:
         store: The ``kv`` of a client. ``AsyncClient.lock`` passes its own.
-        name, value, ttl, timeout: As ``raftwire.Lock``.
+        name, value, ttl, timeout: As for ``raftwire.Lock``.
         on_lost: A function or coroutine function, called once if the lock is lost while it is held.
 
     Attributes:
@@ -84,7 +86,7 @@ class AsyncLock(BaseLock):
         """Wait for the lock.
 
         Raises:
-            TimeoutError: It was not free within ``timeout``.
+            TimeoutError: The lock was not free within ``timeout``.
             AdminError: As ``acquire``.
         """
         if not await self.acquire():
@@ -98,10 +100,10 @@ class AsyncLock(BaseLock):
         """Release the lock.
 
         Raises:
-            LockLost: It was lost, and the block did not fail by itself.
+            LockLost: The lock was lost, and the block raised no exception of its own.
         """
         task, self._block = self._block, None
-        # As asyncio.timeout does: tell this lock's cancellation from those of others.
+        # As asyncio.timeout does: distinguish this lock's cancellation from others.
         ours = self._cancelled and task is not None and task.uncancel() <= self._cancelling
         await self._release()
         if self.lost and (error is None or (ours and isinstance(error, asyncio.CancelledError))):
@@ -116,7 +118,7 @@ class AsyncLock(BaseLock):
         seconds, client = self._wait_seconds(blocking, timeout), self._client
         if self._used:
             raise self._in_use()
-        client._own()
+        client._bind_to_loop()
         self._used, self.lost, self._reason = True, False, ""
         waits = self._waiting = Waits()
         waits.attach(client._waits)
@@ -130,7 +132,7 @@ class AsyncLock(BaseLock):
                 self._keeper.add_done_callback(self._keeper_ended)
                 return True
         except GeneratorExit:
-            raise  # The event loop is gone; the lease ends by itself.
+            raise  # The event loop is gone; the lease will expire.
         except BaseException:
             waits.detach()
             await self._finish(claim.withdraw())
@@ -162,7 +164,7 @@ class AsyncLock(BaseLock):
             self.lost, self._reason = True, self._reason or DELETED
 
     async def _finish(self, steps: Steps[Any]) -> Any:
-        """Revoke the lease, even if this task is cancelled meanwhile, and free this object."""
+        """Revoke the lease, even if this task is cancelled meanwhile, and allow another acquire."""
         revoking = _in_background(self._client._perform(steps, Waits()))
         try:
             return await asyncio.shield(revoking)
@@ -174,7 +176,7 @@ class AsyncLock(BaseLock):
             self._used = False
 
     def _keeper_ended(self, keeper: asyncio.Task[str]) -> None:
-        """Tell the holder, however the task has ended."""
+        """Notify the holder that the lock is lost, however the task has ended."""
         error = None if keeper.cancelled() else keeper.exception()
         if keeper is not self._keeper:
             return  # Released.

@@ -9,14 +9,15 @@ from os import getpid
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from raftwire._attempts import GRACE_S, POLL_STEP_S, Attempts, Reading, timed_out
+from raftwire._attempts import GRACE_S, POLL_STEP_S, Attempts, StreamAttempts, timed_out
 from raftwire._base import BaseClient
 from raftwire._connection import Connection
+from raftwire._old_names import module_getattr
 from raftwire._route import Scope, scope_of
 from raftwire._waits import Waits, cancelled
-from raftwire.admin import Call, Pause, Poll, Proposed, Steps, Stream, Wait, Whole
+from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait
 from raftwire.errors import AdminError, Outcome
-from raftwire.methods import Blocking, Requests
+from raftwire.methods import AdminMethods, BlockingCaller
 from raftwire.streams import Answers, Items
 
 if TYPE_CHECKING:
@@ -27,35 +28,37 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Client(BaseClient, Requests, Blocking):
+class Client(BaseClient, AdminMethods, BlockingCaller):
     """A blocking client of one or several nodes of a cluster.
+
+    Example::
 
         with Client("/run/raftd/1.sock", "/run/raftd/2.sock") as client:
             reply = client.propose(b"hello", key="order-17")
             client.kv.put("colour", "green")
 
-    Every method takes ``timeout``, in seconds, for all attempts together. All failures are raised
-    as ``AdminError``; its ``outcome`` is UNKNOWN only if a write may have been applied although no
-    answer came back. Threads and greenlets may share a client, and it may be used after ``fork()``.
+    Every method takes ``timeout``, in seconds, for all attempts together. A failed request raises
+    ``AdminError``; its ``outcome`` is UNKNOWN only if a write may have been applied without a
+    response. Threads and greenlets may share a client, and it may be used after ``fork()``.
 
     Args:
         sockets: Endpoints of members: paths of admin sockets, or URLs of client ports such as
-            ``https://a:2379``. Any member will do. When one does not answer the next is tried.
-        timeout: How long a request may take if the call does not say, seconds.
-        no_forward: Have nodes refuse with NOT_LEADER instead of asking the leader.
-        retries: Send again, until the time is up, what a node refused because it had no leader or
-            too much to do; and after a lost answer, reads and proposals with a key.
+            ``https://a:2379``. Any member will do. When one does not answer, the next is tried.
+        timeout: The default timeout of a request, seconds.
+        no_forward: Have followers refuse with NOT_LEADER instead of forwarding to the leader.
+        retries: Retry until the timeout if a node has no leader or is overloaded. After a lost
+            response, retry reads, and proposals with an idempotency key.
         cacert: The file of the CA that signed the nodes' certificates; None: the system's CAs.
-        cert, key: The files of this client's certificate and its key. All three files are read
+        cert, key: The files of this client's certificate and private key. All three files are read
             again when they change.
-        ssl_context: Instead of the three files. Its ALPN protocols are replaced.
-        cluster_id: Refuse endpoints of any other cluster. With URLs the default is the cluster
-            that answers first.
+        ssl_context: A context to use instead of the three files. Its ALPN protocols are replaced.
+        cluster_id: Refuse endpoints of any other cluster. With URLs the default is the cluster that
+            answers first.
         discover: With URLs, also use the addresses that members advertise, and prefer the leader.
 
     Attributes:
         sockets: The given endpoints.
-        last: The last answer's envelope: node, leader, term, cluster_id, as_of_ms.
+        last: The last response, with the fields node, leader, term, cluster_id and as_of_ms.
         kv: The commands of the key-value state machine.
 
     Raises:
@@ -63,7 +66,7 @@ class Client(BaseClient, Requests, Blocking):
     """
 
     def _start(self) -> None:
-        # By endpoint, the connections that no request uses now: at most one for each thread.
+        # The idle connections by endpoint: at most one for each thread.
         self._idle: dict[str, list[Connection]] = {}
 
     @cached_property
@@ -94,9 +97,10 @@ class Client(BaseClient, Requests, Blocking):
     elect = lock
 
     def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
-        """Return the holder of a lock as a key, whose ``value`` it gave; None: free.
+        """Return the key-value pair of a lock's holder, or None if the lock is free.
 
-        ``create_revision`` is the fencing token.
+        Its ``value`` is the one that the holder passed, and ``create_revision`` is the fencing
+        token.
         """
         from raftwire._claim import holder
 
@@ -118,17 +122,17 @@ class Client(BaseClient, Requests, Blocking):
 
     # ---- one request -----------------------------------------------------------------------------
 
-    def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
-        """Send a request, made by a function of ``raftwire.admin``, and return its result."""
+    def call(self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None) -> T:
+        """Send a request that a function of ``raftwire.admin`` made, and return its result."""
         return self._perform(call, self._waits, timeout)
 
     def _perform(
-        self, work: Call[T] | Whole[T] | Steps[T], waits: Waits, timeout: float | None = None
+        self, work: Call[T] | Aggregate[T] | Steps[T], waits: Waits, timeout: float | None = None
     ) -> T:
         result: T
         if isinstance(work, Call):
             result = self._call(work, waits, timeout)
-        elif isinstance(work, Whole):
+        elif isinstance(work, Aggregate):
             for _ in self._items(work, waits):
                 pass
             result = work.result()
@@ -171,8 +175,8 @@ class Client(BaseClient, Requests, Blocking):
                 if waits.ended:
                     unknown = attempts.unknown or error.outcome is Outcome.UNKNOWN
                     raise cancelled(unknown=unknown) from None
-                if self._blames(error, scope):
-                    self._leave(endpoint)
+                if self._should_fail_over(error, scope):
+                    self._avoid(endpoint)
                     attempts.blame(endpoint, error)
                 delay = attempts.after(error, monotonic())
             try:
@@ -191,29 +195,29 @@ class Client(BaseClient, Requests, Blocking):
         attempts: Attempts | None,
     ) -> T:
         """Make one attempt."""
-        patience = self._patience(call, scope, timeout, attempts)
+        failover = self._failover(call, scope, timeout, attempts)
         connection = self._take(endpoint, call, waits, deadline + GRACE_S, attempts)
         channel, now = connection.channel, monotonic()
         try:
             request_id = channel.send_call(call, deadline - now, self.no_forward)
             sent = connection.flush(deadline + GRACE_S)
             response = connection.receive(
-                call, request_id, deadline + GRACE_S, patience, now, sent=sent
+                call, request_id, deadline + GRACE_S, failover, now, sent=sent
             )
             if response is None:
                 self._route.failed(endpoint)
                 raise timed_out(call, timeout)
         except BaseException:
-            # Half a frame is sent, or an answer may come that nothing waits for.
+            # A frame may be half sent, or a response may still arrive.
             self._discard(connection, waits)
             raise
-        self._give_back(connection, waits)
+        self._put_back(connection, waits)
         result: T = self._result(call, response, channel)
         return result
 
     def _poll(self, poll: Poll, waits: Waits) -> Any:
         call, endpoint = poll.call, self._route.pick(Scope.LEADER)
-        patience = self._stream_patience()
+        failover = self._stream_failover()
         try:
             deadline = monotonic() + max(poll.left(), GRACE_S)
             connection = self._take(endpoint, call, waits, deadline, None)
@@ -223,7 +227,7 @@ class Client(BaseClient, Requests, Blocking):
                 connection.flush(deadline)
                 while found is None and (left := poll.left()) > 0:
                     until = monotonic() + min(left, POLL_STEP_S)
-                    response = connection.receive(call, request_id, until, patience, since)
+                    response = connection.receive(call, request_id, until, failover, since)
                     if response is not None:
                         answer = self._result(call, response, channel)
                         found = answer if poll.wanted(answer) else None
@@ -234,10 +238,10 @@ class Client(BaseClient, Requests, Blocking):
                 raise
         except AdminError as error:
             waits.check()
-            if self._blames(error, Scope.LEADER):
-                self._leave(endpoint)
+            if self._should_fail_over(error, Scope.LEADER):
+                self._avoid(endpoint)
             raise
-        self._give_back(connection, waits)
+        self._put_back(connection, waits)
         return found
 
     # ---- connections -----------------------------------------------------------------------------
@@ -252,7 +256,7 @@ class Client(BaseClient, Requests, Blocking):
         *,
         new: bool = False,
     ) -> Connection:
-        """Return a connection that only this request uses, and that is ready for it."""
+        """Return a connection for the exclusive use of one request, ready to send it."""
         idle = None if new else self._reuse(endpoint, call)
         connection = idle or Connection(self._channel(endpoint))
         waits.wakers.add(connection.interrupt)
@@ -278,14 +282,14 @@ class Client(BaseClient, Requests, Blocking):
                 return None
             if connection.pid == getpid():
                 if connection.channel.url is not None and call.writes:
-                    # TCP takes a write also after the node has closed the connection, and the
+                    # Detect a closed connection first: TCP would accept the write, and its
                     # outcome would be unknown.
                     connection.read(0.0)
                 if connection.channel.is_reusable(monotonic()):
                     return connection
             connection.close()
 
-    def _give_back(self, connection: Connection, waits: Waits) -> None:
+    def _put_back(self, connection: Connection, waits: Waits) -> None:
         waits.wakers.discard(connection.interrupt)
         endpoint = connection.channel.endpoint
         if waits.ended:
@@ -298,8 +302,8 @@ class Client(BaseClient, Requests, Blocking):
         waits.wakers.discard(connection.interrupt)
         connection.close()
 
-    def _leave(self, endpoint: str) -> None:
-        """Prefer other endpoints; through a load balancer, a new connection."""
+    def _avoid(self, endpoint: str) -> None:
+        """Prefer other endpoints, or a new connection if there is a load balancer."""
         self._route.failed(endpoint)
         self._drop_idle(endpoint)
 
@@ -316,15 +320,15 @@ class Client(BaseClient, Requests, Blocking):
     # ---- streams ---------------------------------------------------------------------------------
 
     def stream(self, call: Call[T], timeout: float | None = None) -> Items[T]:
-        """Send a request with many answers, on a connection of its own; yield their results.
+        """Send a request with many responses on its own connection, and yield their results.
 
-        ``timeout`` limits the time for each answer, None: not at all. If the connection ends before
-        the stream does, that is an AdminError with the code CONNECT.
+        ``timeout`` limits the wait for each response; None: no limit. If the connection ends before
+        the stream does, an AdminError with the code CONNECT is raised.
         """
         return self.read(Answers(call._replace(timeout=timeout)))
 
     def read(self, stream: Stream[T]) -> Items[T]:
-        """Return an iterator of what a stream holds; what makes streams is in ``methods``."""
+        """Return an iterator over the items of a stream; see ``raftwire.streams``."""
         waits = Waits()
         return Items(stream, self._until_closed(stream, waits), waits)
 
@@ -345,15 +349,15 @@ class Client(BaseClient, Requests, Blocking):
             while not stream.done:
                 yield from stream.take(self._call(stream.call, waits, None))
             return
-        reading, scope = self._reading(stream), scope_of(stream.call)
+        reading, scope = self._stream_attempts(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
             try:
                 yield from self._items_of(endpoint, stream, reading, waits)
             except AdminError as error:
                 waits.check()
-                if self._blames(error, scope):
-                    self._leave(endpoint)
+                if self._should_fail_over(error, scope):
+                    self._avoid(endpoint)
                     reading.attempts.blame(endpoint, error)
                 delay = reading.after(error, monotonic())
             else:
@@ -361,10 +365,10 @@ class Client(BaseClient, Requests, Blocking):
             waits.sleep(delay)
 
     def _items_of(
-        self, endpoint: str, stream: Stream[T], reading: Reading, waits: Waits
+        self, endpoint: str, stream: Stream[T], reading: StreamAttempts, waits: Waits
     ) -> Generator[T]:
-        """Yield the items that one connection brings."""
-        call, patience = stream.call, self._stream_patience(resumable=stream.resumable)
+        """Yield the items that arrive over one connection."""
+        call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
         begin_by = min(reading.tried_at + self.timeout, reading.deadline)
         connection = self._take(endpoint, call, waits, begin_by, reading.attempts, new=True)
@@ -374,7 +378,7 @@ class Client(BaseClient, Requests, Blocking):
             connection.flush(begin_by)
             while more and not stream.done:
                 deadline = reading.deadline
-                response = connection.receive(call, request_id, deadline, patience, monotonic())
+                response = connection.receive(call, request_id, deadline, failover, monotonic())
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
                 more, answer = response.more, self._result(call, response, channel)
@@ -399,15 +403,15 @@ class Client(BaseClient, Requests, Blocking):
         state_machine: str = "",
         timeout: float | None = None,
     ) -> Iterator[Proposed]:
-        """Propose many commands, several at the same time; yield the result of each, in order.
+        """Propose many commands concurrently; yield the result of each, in the order given.
 
-        A failure is yielded, not raised, and the others continue. Proposals that are in flight at
-        the same time may be applied in another order than given.
+        A failure is yielded, not raised, and the other proposals continue. Proposals that are in
+        flight together may be applied in another order than given.
 
         Args:
-            items: Commands, or pairs of command and key.
-            inflight: How many may be unanswered, at least 1.
-            wait, state_machine, timeout: As ``propose``, for each.
+            items: Commands, or pairs of a command and its idempotency key.
+            inflight: The maximum number of proposals in flight, at least 1.
+            wait, state_machine, timeout: As for ``propose``; they apply to each proposal.
         """
         from raftwire._pipeline import Pipeline
 
@@ -415,10 +419,4 @@ class Client(BaseClient, Requests, Blocking):
         yield from pipeline.run(items, inflight, wait, state_machine)
 
 
-def __getattr__(name: str) -> Any:
-    """Load ``Kv``, which the first release had here, only when it is asked for."""
-    if name != "Kv":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from raftwire.kv_methods import Kv
-
-    return Kv
+__getattr__ = module_getattr(__name__)

@@ -1,4 +1,4 @@
-"""What programs and daemons of the first release need. The rest of the package is free of it."""
+"""Compatibility with programs and daemons of earlier releases."""
 
 from __future__ import annotations
 
@@ -67,16 +67,16 @@ class _Result:
 
     @property
     def current(self) -> KeyValue:
-        return next(self._looked_up(), KeyValue())
+        return next(self._pairs_read(), KeyValue())
 
-    def _looked_up(self) -> Iterator[KeyValue]:
+    def _pairs_read(self) -> Iterator[KeyValue]:
         return (pair for part in self._message.parts for pair in part.range.kvs)
 
     def HasField(self, name: str) -> bool:  # noqa: N802  (protobuf's name)
         if name == "prev":
             return bool(self._message.prev)
         if name == "current":
-            return next(self._looked_up(), None) is not None
+            return next(self._pairs_read(), None) is not None
         return bool(self._message.HasField(name))
 
     def __getattr__(self, name: str) -> Any:
@@ -118,7 +118,7 @@ def is_first_release(status: StatusReply) -> bool:
 
 
 def misread(request: Request, default_machine: str = "kv") -> str:
-    """Name what a daemon of the first release would take for something else; empty: nothing.
+    """Describe the request if a daemon of the first release would misread it; else return "".
 
     It numbered the commands of ``kv`` differently, and ignores fields that it does not know.
     """

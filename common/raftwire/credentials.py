@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 _UCRED: Final = Struct("iII")
 _SO_PEERGROUPS: Final = 59
 _GROUPS_BYTES_MAX: Final = 1024
-"""The most that Python reads of a socket option; room for 256 groups."""
+"""The most that Python reads of a socket option: enough for 256 groups."""
 
 # macOS and FreeBSD: struct xucred, by the option LOCAL_PEERCRED of level SOL_LOCAL.
 _SOL_LOCAL: Final = 0
@@ -32,7 +32,7 @@ class Credentials(NamedTuple):
 def credentials_of(sock: socket.socket) -> Credentials:
     """Return the process at the other end.
 
-    On systems that do not say, only the modes of the socket and its directory protect it.
+    On systems that do not report it, only the modes of the socket and its directory protect it.
     """
     option = getattr(socket, "SO_PEERCRED", None)
     try:

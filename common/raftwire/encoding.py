@@ -1,7 +1,4 @@
-"""Protobuf's encoding: parse a message, or write a number by itself.
-
-A number has seven bits in each byte, the lowest first; the eighth bit says that more follow.
-"""
+"""Helpers for protobuf's encoding: parsing a message, and writing a varint."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ M = TypeVar("M", bound=Message)
 
 
 def parse(kind: type[M], data: bytes, problem: str) -> M:
-    """Return the message in ``data``; if it does not parse, raise a MessageError, ``problem``."""
+    """Return the message in ``data``; raise ``MessageError(problem)`` if it does not parse."""
     try:
         return kind.FromString(data)
     except DecodeError:
@@ -25,7 +22,7 @@ def parse(kind: type[M], data: bytes, problem: str) -> M:
 
 @functools.lru_cache(maxsize=1024)
 def varint(number: int) -> bytes:
-    """Return ``number``, 0 or more, as protobuf writes it; fast for numbers used recently."""
+    """Return a non-negative number as a protobuf varint; recent results are cached."""
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)

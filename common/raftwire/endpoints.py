@@ -15,12 +15,12 @@ SocketPath = str | os.PathLike[str]
 
 
 class InProcess(str):
-    """An endpoint in this process, taken wherever a socket's path is.
+    """An endpoint in this process, accepted wherever the path of a socket is.
 
     Args:
-        name: Stands for it in error messages.
-        connect: Returns a socket whose other end a node serves, or raises OSError or AdminError.
-            It is called from any thread and must not wait.
+        name: The endpoint's name in error messages.
+        connect: Returns a socket whose other end a node serves, or raises OSError or AdminError. It
+            is called from any thread and must not block.
     """
 
     connect: Callable[[], socket.socket]

@@ -1,10 +1,10 @@
-"""The context of an entry: the node that proposed it, the request, and the client's key.
+"""The context of an entry: the node that proposed it, the request, and the idempotency key.
 
 The context of a normal entry is empty for a leader's own first entry. Otherwise it starts with an
 origin, ``>BQQQ``: kind, node id, incarnation and sequence number of the node whose client proposed
 it. A proposal's origin is followed by the client's idempotency key in UTF-8, which may be empty.
-For a named state machine, the length of the name in one byte and the name stand before the key.
-In a configuration change the origin stands in ``ConfChange.context``, followed by a
+For a named state machine, the length of the name in one byte and the name precede the key.
+In a configuration change the origin is in ``ConfChange.context``, followed by a
 ``MemberInfo``.
 
 Every node reads every context, so these bytes are part of the replicated format: they never change
@@ -104,7 +104,7 @@ def unpack_origin(context: bytes) -> Origin | None:
 
 
 def split_origin(context: bytes) -> tuple[Origin | None, bytes]:
-    """Read the context of a configuration change: its origin, and the bytes behind it.
+    """Read the context of a configuration change: its origin, and the bytes after it.
 
     Returns ``(None, context)`` when it does not start with an origin: the change was proposed by a
     program that uses the library alone.

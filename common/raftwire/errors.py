@@ -1,16 +1,15 @@
-"""What can go wrong between processes: the exceptions, and the stable codes with their meaning.
+"""The exceptions of raftwire, and the stable error codes.
 
     WireError
-    ├── LocalError            our own fault: what we were asked to send cannot be said
-    ├── RemoteError           the other side's fault: its bytes broke the protocol
-    │   ├── FrameError        a length of zero or above the limit, or an end inside a frame
-    │   ├── MessageError      a frame that does not parse, or says what may not be said
+    ├── LocalError            the caller's arguments cannot be sent
+    ├── RemoteError           the other side broke the protocol
+    │   ├── FrameError        a length of zero or above the limit, or a truncated frame
+    │   ├── MessageError      a frame that does not parse, or an invalid message
     │   └── HelloRefused      the two sides do not belong together (code, message, hint)
-    └── AdminError            a request was answered with an error, or could not be answered
-    LockLost                  a lock is held no longer
+    └── AdminError            a request was answered with an error, or was not answered
+    LockLost                  a lock is no longer held
 
-A code is one of ``Code``, which says of each what it means for a write, whether trying again may
-help, and the default advice.
+Each ``Code`` has defaults for the outcome of a write, for whether a retry may help, and for a hint.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ class WireError(Exception):
 
 
 class LocalError(WireError):
-    """We were asked to send what the protocol cannot carry. Nothing was sent."""
+    """An argument is invalid, or the protocol cannot carry it. Nothing was sent."""
 
 
 class RemoteError(WireError):
-    """The other side broke the protocol. The connection is of no further use."""
+    """The other side broke the protocol. The connection cannot be used any more."""
 
 
 class FrameError(RemoteError):
@@ -38,15 +37,15 @@ class FrameError(RemoteError):
 
 
 class MessageError(RemoteError):
-    """A frame does not parse, or its message says what may not be said here."""
+    """A frame does not parse, or its message is not valid at this point."""
 
 
 class HelloRefused(RemoteError):
     """The two sides of a connection do not belong together.
 
     Attributes:
-        code: Why, as a ``Code`` (or a newer one, as a string).
-        message, hint: For people.
+        code: The reason: a ``Code``, or the plain string of a newer node's code.
+        message, hint: What happened, and what to do.
     """
 
     def __init__(self, code: str, message: str, hint: str = "") -> None:
@@ -57,10 +56,10 @@ class HelloRefused(RemoteError):
 
 
 class LockLost(Exception):
-    """A lock is held no longer, or may not be.
+    """A lock is no longer held, or may not be.
 
     Attributes:
-        name: Of the lock.
+        name: The name of the lock.
         reason: How it was lost.
     """
 
@@ -74,7 +73,7 @@ class LockLost(Exception):
 
 
 class ExitCode(IntEnum):
-    """What a command's exit status says. Stable; ``raftctl --help`` has the meanings."""
+    """The exit status of a command. The values are stable; ``raftctl --help`` explains them."""
 
     OK = 0
     FAILED = 1
@@ -91,15 +90,17 @@ class ExitCode(IntEnum):
 
 
 class Outcome(StrEnum):
-    """What became of a write. ``number`` is the value of ``raftwire.admin.Outcome``."""
+    """The outcome of a write. ``number`` is its value on the wire."""
 
+    #: The write was applied.
     APPLIED = "applied"
+    #: The write was not applied, and never will be.
     NOT_APPLIED = "not_applied"
-    #: It may be, or may yet become, applied.
+    #: The write may have been applied, or may still be.
     UNKNOWN = "unknown"
-    #: Committed and not applied yet; only if no more was asked for.
+    #: The write is committed and not applied yet; only with ``wait="committed"``.
     COMMITTED = "committed"
-    #: Handed to the leader; only when that was all that was asked for.
+    #: A node has accepted the write; only with ``wait="none"``.
     SUBMITTED = "submitted"
 
     @property
@@ -109,7 +110,7 @@ class Outcome(StrEnum):
 
     @classmethod
     def from_number(cls, number: int) -> Outcome | None:
-        """Return the outcome of a value on the wire; None when it says none."""
+        """Return the outcome of a value on the wire; None if it is unset or unknown."""
         return _OUTCOMES[number - 1] if 0 < number <= len(_OUTCOMES) else None
 
 
@@ -117,27 +118,27 @@ _OUTCOMES = tuple(Outcome)
 
 
 class CodeFacts(NamedTuple):
-    """What a code stands for, unless the error says otherwise."""
+    """The defaults of an error code; a single error may override them."""
 
     exit_code: ExitCode
     outcome: Outcome
     retryable: bool
-    #: How long to wait before trying again, milliseconds; 0: not said.
+    #: Milliseconds to wait before a retry; 0: unspecified.
     retry_after_ms: int
     #: What to do next.
     hint: str
 
 
-def _no(
+def _refused(
     code: str, exit_code: ExitCode, retry_ms: int | None = None, hint: str = ""
 ) -> tuple[str, CodeFacts]:
-    """Describe a refusal: nothing was written. ``retry_ms`` None: trying again does not help."""
+    """Describe a refusal: nothing was written. ``retry_ms`` None: a retry does not help."""
     retryable = retry_ms is not None
     return code, CodeFacts(exit_code, Outcome.NOT_APPLIED, retryable, retry_ms or 0, hint)
 
 
 def _unknown(code: str, hint: str) -> tuple[str, CodeFacts]:
-    """Describe a lost answer: the write may have happened; only a keyed one may be repeated."""
+    """Describe a lost response: the write may be repeated only with an idempotency key."""
     return code, CodeFacts(ExitCode.OUTCOME_UNKNOWN, Outcome.UNKNOWN, True, 0, hint)
 
 
@@ -149,10 +150,10 @@ _OVERLOADED = ExitCode.OVERLOADED
 
 
 class Code(StrEnum):
-    """The stable error codes. Never renamed; new ones may come.
+    """The error codes. They are never renamed, but later releases may add more.
 
     Attributes:
-        facts: What the code stands for.
+        facts: The code's default outcome, exit status, retry advice and hint.
     """
 
     facts: CodeFacts
@@ -163,128 +164,226 @@ class Code(StrEnum):
         member._value_, member.facts = code, facts
         return member
 
-    # fmt: off
     # Leadership.
-    NOT_LEADER = _no("NOT_LEADER", _LEADERLESS, 50, "send it to the leader, or allow forwarding")
-    NO_LEADER = _no("NO_LEADER", _LEADERLESS, 200,
-        "an election may be under way: try again; if it lasts, see `raftctl doctor`")
-    NO_QUORUM = _no("NO_QUORUM", _LEADERLESS, 500,
-        "bring back enough voters for a majority; see `raftctl doctor`")
-    TRANSFER_IN_PROGRESS = _no("TRANSFER_IN_PROGRESS", _LEADERLESS, 100,
-        "leadership is moving: try again")
-    TRANSFER_FAILED = _no("TRANSFER_FAILED", _FAILED, 1000,
-        "see the target's lag with `raftctl progress`")
-    CAMPAIGN_LOST = _no("CAMPAIGN_LOST", _FAILED, 1000,
-        "see which node leads with `raftctl status`")
-    NOT_PROMOTABLE = _no("NOT_PROMOTABLE", _REJECTED, None,
-        "only a voter of the configuration may lead")
+    NOT_LEADER = _refused(
+        "NOT_LEADER", _LEADERLESS, 50, "send it to the leader, or allow forwarding"
+    )
+    NO_LEADER = _refused(
+        "NO_LEADER",
+        _LEADERLESS,
+        200,
+        "an election may be in progress: try again; if it lasts, see `raftctl doctor`",
+    )
+    NO_QUORUM = _refused(
+        "NO_QUORUM",
+        _LEADERLESS,
+        500,
+        "bring back enough voters for a majority; see `raftctl doctor`",
+    )
+    TRANSFER_IN_PROGRESS = _refused(
+        "TRANSFER_IN_PROGRESS", _LEADERLESS, 100, "leadership is moving: try again"
+    )
+    TRANSFER_FAILED = _refused(
+        "TRANSFER_FAILED", _FAILED, 1000, "see the target's lag with `raftctl progress`"
+    )
+    CAMPAIGN_LOST = _refused(
+        "CAMPAIGN_LOST", _FAILED, 1000, "see which node leads with `raftctl status`"
+    )
+    NOT_PROMOTABLE = _refused(
+        "NOT_PROMOTABLE", _REJECTED, None, "only a voter of the configuration may lead"
+    )
     # Time and connection.
-    TIMEOUT = _no("TIMEOUT", _FAILED, 0, "allow more time with --timeout, or see `raftctl doctor`")
-    TIMEOUT_UNKNOWN = _unknown("TIMEOUT_UNKNOWN",
-        "it may still be applied: look with `raftctl log show`, or repeat it with the same key")
-    LEADERSHIP_LOST_UNKNOWN = _unknown("LEADERSHIP_LOST_UNKNOWN",
-        "the next leader may have it: look with `raftctl log show`, or repeat it with the same key")
-    CONNECTION_LOST_UNKNOWN = _unknown("CONNECTION_LOST_UNKNOWN",
-        "the node may have taken it: look with `raftctl log show`, or repeat it with the same key")
-    CONNECT = _no("CONNECT", _UNREACHABLE, 100, "is raftd running, and is this its --admin-socket?")
-    SHUTTING_DOWN = _no("SHUTTING_DOWN", _LEADERLESS, 200, "ask another member")
-    MEMBER_UNREACHABLE = _no("MEMBER_UNREACHABLE", _LEADERLESS, 500,
-        "see `peers` in `raftctl status` for the reason")
-    CANCELLED = _no("CANCELLED", _FAILED)
+    TIMEOUT = _refused(
+        "TIMEOUT", _FAILED, 0, "allow more time with --timeout, or see `raftctl doctor`"
+    )
+    TIMEOUT_UNKNOWN = _unknown(
+        "TIMEOUT_UNKNOWN",
+        "it may still be applied: see `raftctl log show`, or retry with its idempotency key",
+    )
+    LEADERSHIP_LOST_UNKNOWN = _unknown(
+        "LEADERSHIP_LOST_UNKNOWN",
+        "the next leader may have it: see `raftctl log show`, or retry with its idempotency key",
+    )
+    CONNECTION_LOST_UNKNOWN = _unknown(
+        "CONNECTION_LOST_UNKNOWN",
+        "the node may have taken it: see `raftctl log show`, or retry with its idempotency key",
+    )
+    CONNECT = _refused(
+        "CONNECT", _UNREACHABLE, 100, "is raftd running, and is this its --admin-socket?"
+    )
+    SHUTTING_DOWN = _refused("SHUTTING_DOWN", _LEADERLESS, 200, "ask another member")
+    MEMBER_UNREACHABLE = _refused(
+        "MEMBER_UNREACHABLE", _LEADERLESS, 500, "see `peers` in `raftctl status` for the reason"
+    )
+    CANCELLED = _refused("CANCELLED", _FAILED)
     # Load and size.
-    OVERLOADED = _no("OVERLOADED", _OVERLOADED, 100, "slow down and try again")
-    TOO_LARGE = _no("TOO_LARGE", _FAILED, None,
-        "split the data, or raise --max-entry-bytes on every member")
-    QUOTA = _no("QUOTA", _OVERLOADED, 5000,
-        "free space or raise --quota; writes resume by themselves")
-    STALE = _no("STALE", _LEADERLESS, 0, "allow an older state, or ask for a linearizable read")
+    OVERLOADED = _refused("OVERLOADED", _OVERLOADED, 100, "slow down and try again")
+    TOO_LARGE = _refused(
+        "TOO_LARGE", _FAILED, None, "split the data, or raise --max-entry-bytes on every member"
+    )
+    QUOTA = _refused(
+        "QUOTA", _OVERLOADED, 5000, "free space or raise --quota; writes resume automatically"
+    )
+    STALE = _refused(
+        "STALE", _LEADERLESS, 0, "allow an older state, or ask for a linearizable read"
+    )
     # Membership.
-    CONF_PENDING = _no("CONF_PENDING", _REJECTED, 200,
-        "another change is not applied yet: wait for it with `raftctl wait stable-config`")
-    ALREADY_JOINT = _no("ALREADY_JOINT", _REJECTED, None,
-        "end it first: `raftctl member finalize` or `raftctl member abort`")
-    NOT_JOINT = _no("NOT_JOINT", _REJECTED, None,
-        "there is no change to end; see `raftctl member status`")
-    UNSAFE_RECONFIG = _no("UNSAFE_RECONFIG", _REJECTED, None,
-        "start the missing members first; --unsafe skips this check")
-    INVALID_CONFIG = _no("INVALID_CONFIG", _REJECTED, None,
-        "name at least one voter, and each id once")
-    LEARNER_LAGGING = _no("LEARNER_LAGGING", _REJECTED, 1000,
-        "wait until it has caught up (`raftctl progress`), or add it with promotion")
-    UNKNOWN_MEMBER = _no("UNKNOWN_MEMBER", _REJECTED, None,
-        "see the ids with `raftctl member list`")
-    MEMBER_EXISTS = _no("MEMBER_EXISTS", _REJECTED, None, "see the ids with `raftctl member list`")
-    REMOVED_MEMBER = _no("REMOVED_MEMBER", _REJECTED, None,
-        "an id that has left cannot be used again: start the node with new data under another id")
-    NOT_MEMBER = _no("NOT_MEMBER", _REJECTED, None,
-        "the node is not, or no longer, a member of the cluster: ask a member")
-    PRECONDITION = _no("PRECONDITION", _REJECTED, None,
-        "look at the state as it is now, then decide again")
+    CONF_PENDING = _refused(
+        "CONF_PENDING",
+        _REJECTED,
+        200,
+        "another change is not applied yet: wait for it with `raftctl wait stable-config`",
+    )
+    ALREADY_JOINT = _refused(
+        "ALREADY_JOINT",
+        _REJECTED,
+        None,
+        "end it first: `raftctl member finalize` or `raftctl member abort`",
+    )
+    NOT_JOINT = _refused(
+        "NOT_JOINT", _REJECTED, None, "there is no change to end; see `raftctl member status`"
+    )
+    UNSAFE_RECONFIG = _refused(
+        "UNSAFE_RECONFIG",
+        _REJECTED,
+        None,
+        "start the missing members first; --unsafe skips this check",
+    )
+    INVALID_CONFIG = _refused(
+        "INVALID_CONFIG", _REJECTED, None, "name at least one voter, and each id once"
+    )
+    LEARNER_LAGGING = _refused(
+        "LEARNER_LAGGING",
+        _REJECTED,
+        1000,
+        "wait until it has caught up (`raftctl progress`), or add it with promotion",
+    )
+    UNKNOWN_MEMBER = _refused(
+        "UNKNOWN_MEMBER", _REJECTED, None, "see the ids with `raftctl member list`"
+    )
+    MEMBER_EXISTS = _refused(
+        "MEMBER_EXISTS", _REJECTED, None, "see the ids with `raftctl member list`"
+    )
+    REMOVED_MEMBER = _refused(
+        "REMOVED_MEMBER",
+        _REJECTED,
+        None,
+        "an id that has left cannot be used again: start the node with new data under another id",
+    )
+    NOT_MEMBER = _refused(
+        "NOT_MEMBER",
+        _REJECTED,
+        None,
+        "the node is not, or no longer, a member of the cluster: ask a member",
+    )
+    PRECONDITION = _refused(
+        "PRECONDITION", _REJECTED, None, "look at the state as it is now, then decide again"
+    )
     # Log, state and storage.
-    COMPACTED = _no("COMPACTED", _REJECTED, None,
+    COMPACTED = _refused(
+        "COMPACTED",
+        _REJECTED,
+        None,
         "start at the first index that is still kept; proposals alone (type normal) may be kept "
-        "longer")
-    OUT_OF_RANGE = _no("OUT_OF_RANGE", _REJECTED, None, "see the bounds with `raftctl log stat`")
-    REFUSED = _no("REFUSED", _FAILED)
-    SNAPSHOT_BUSY = _no("SNAPSHOT_BUSY", _OVERLOADED, 1000,
-        "another snapshot is being made: try again")
-    CORRUPT = _no("CORRUPT", ExitCode.CORRUPT, None,
-        "do not restart it: replace the member under a new id")
+        "longer",
+    )
+    OUT_OF_RANGE = _refused(
+        "OUT_OF_RANGE", _REJECTED, None, "see the bounds with `raftctl log stat`"
+    )
+    REFUSED = _refused("REFUSED", _FAILED)
+    SNAPSHOT_BUSY = _refused(
+        "SNAPSHOT_BUSY", _OVERLOADED, 1000, "another snapshot is being made: try again"
+    )
+    CORRUPT = _refused(
+        "CORRUPT", ExitCode.CORRUPT, None, "do not restart it: replace the member under a new id"
+    )
     # Protocol and identity.
-    CLUSTER_MISMATCH = _no("CLUSTER_MISMATCH", _REJECTED, None,
+    CLUSTER_MISMATCH = _refused(
+        "CLUSTER_MISMATCH",
+        _REJECTED,
+        None,
         "the two nodes belong to different clusters: check addresses and data directories; on the "
-        "first start, --peers and --cluster-token must be the same on all nodes")
-    WRONG_NODE = _no("WRONG_NODE", _REJECTED, None,
+        "first start, --peers and --cluster-token must be the same on all nodes",
+    )
+    WRONG_NODE = _refused(
+        "WRONG_NODE",
+        _REJECTED,
+        None,
         "another node listens there: correct the address with `raftctl member set-addr`, or, if "
-        "that node is to take the place of this one, `raftctl member replace OLD NEW=HOST:PORT`")
-    SAME_ID = _no("SAME_ID", _REJECTED, None,
+        "that node is to take the place of this one, `raftctl member replace OLD NEW=HOST:PORT`",
+    )
+    SAME_ID = _refused(
+        "SAME_ID",
+        _REJECTED,
+        None,
         "two nodes carry one id: stop one; to keep both, start it with a new id and an empty data "
-        "directory, and add it")
-    DATA_LOST = _no("DATA_LOST", _REJECTED, None,
+        "directory, and add it",
+    )
+    DATA_LOST = _refused(
+        "DATA_LOST",
+        _REJECTED,
+        None,
         "if the disk with its data is not mounted, mount it and start the node again; if the data "
         "is lost, start a node with a new id (raftd --id NEW --join ...), and put it in the place "
-        "of the old one: `raftctl member replace OLD NEW=HOST:PORT` on another node")
-    CERTIFICATE_MISMATCH = _no("CERTIFICATE_MISMATCH", _UNREACHABLE, None,
-        "every node needs a certificate of its own: `raftctl tls issue ID`, by one CA")
-    STATE_MACHINE_MISMATCH = _no("STATE_MACHINE_MISMATCH", _REJECTED, None,
-        "every member runs the state machine that the cluster was made with")
-    UNSUPPORTED_VERSION = _no("UNSUPPORTED_VERSION", _UNREACHABLE, None,
-        "use versions of raftd and raftctl that share a protocol")
-    UNSUPPORTED = _no("UNSUPPORTED", _REJECTED, None,
-        "this state machine or version does not offer it")
-    INVALID_REQUEST = _no("INVALID_REQUEST", ExitCode.USAGE)
-    PERMISSION = _no("PERMISSION", _UNREACHABLE, None,
-        "run it as the daemon's user or as a member of --admin-group")
-    # Nothing is known of a write that met a bug.
+        "of the old one: `raftctl member replace OLD NEW=HOST:PORT` on another node",
+    )
+    CERTIFICATE_MISMATCH = _refused(
+        "CERTIFICATE_MISMATCH",
+        _UNREACHABLE,
+        None,
+        "every node needs a certificate of its own: `raftctl tls issue ID`, by one CA",
+    )
+    STATE_MACHINE_MISMATCH = _refused(
+        "STATE_MACHINE_MISMATCH",
+        _REJECTED,
+        None,
+        "every member runs the state machine that the cluster was made with",
+    )
+    UNSUPPORTED_VERSION = _refused(
+        "UNSUPPORTED_VERSION",
+        _UNREACHABLE,
+        None,
+        "use versions of raftd and raftctl that share a protocol",
+    )
+    UNSUPPORTED = _refused(
+        "UNSUPPORTED", _REJECTED, None, "this state machine or version does not offer it"
+    )
+    INVALID_REQUEST = _refused("INVALID_REQUEST", ExitCode.USAGE)
+    PERMISSION = _refused(
+        "PERMISSION",
+        _UNREACHABLE,
+        None,
+        "run it as the daemon's user or as a member of --admin-group",
+    )
+    # After a bug, the outcome of a write is unknown.
     INTERNAL = (
         "INTERNAL",
         CodeFacts(_FAILED, Outcome.UNKNOWN, False, 0, "see the daemon's log, and report it"),
     )
-    # fmt: on
 
 
 def as_code(code: str) -> str:
-    """Return the ``Code`` of that name, or the name itself when a newer node made it."""
+    """Return the ``Code`` of that name, or the name itself if only a newer node knows it."""
     return Code.__members__.get(code, code)
 
 
 def facts_of(code: str) -> CodeFacts:
-    """Return the facts of a code; those of a plain failure when it is a newer node's."""
+    """Return the defaults of a code; those of a plain failure if the code is unknown."""
     known = Code.__members__.get(code)
-    return _no(code, _FAILED)[1] if known is None else known.facts
+    return _refused(code, _FAILED)[1] if known is None else known.facts
 
 
 class AdminError(WireError):
-    """A request failed: a node answered so, or no answer could be had.
+    """A request failed: a node answered with an error, or did not answer.
 
     Attributes:
-        code: A ``Code``, or the plain string of a code that a newer node made.
-        message: What happened, and what it means.
+        code: A ``Code``, or the plain string of a newer node's code.
+        message: What happened.
         hint: What to do next; may be empty.
-        outcome: What became of the write. For a request that writes nothing it says nothing.
+        outcome: The outcome of a write. It has no meaning for other requests.
         retryable: Whether the same request may succeed later.
-        retry_after_ms: When to try again at the earliest, milliseconds; 0: not said.
-        details: Numbers and ids behind the message, by name.
+        retry_after_ms: Milliseconds to wait before a retry; 0: unspecified.
+        details: The numbers and ids in the message, by name.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""Commands, queries and answers of the key-value state machine, as typed functions. Sans-I/O.
+"""Encodes commands and queries of the key-value state machine, and decodes its results. Sans-I/O.
 
-Keys and values are bytes; a ``str`` stands for its UTF-8. What is built here travels as the data
-of a proposal, a query or a watch.
+Keys and values are bytes; a ``str`` is encoded as UTF-8. The encoded bytes are the data of a
+proposal, a query or a watch.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ _parse_query_result = KvQueryResult.FromString
 
 
 class Fence(NamedTuple):
-    """What shows that a lock is still held: ``Lock.fence``, which another process can use, too.
+    """A lock holder's key and token, with which any process can make writes depend on the lock.
 
     Attributes:
         key: The holder's key.
-        token: The revision that created it.
+        token: The fencing token: the revision that created the key.
     """
 
     key: bytes
@@ -53,7 +53,7 @@ class Fence(NamedTuple):
 
     @property
     def compare(self) -> list[KvCompare]:
-        """The comparisons of a transaction that hold for as long as the lock does."""
+        """Comparisons for a transaction that are true as long as the lock is held."""
         lease = self.key.rpartition(b"/")[2]
         if self.token < 1 or not lease or lease.strip(b"0123456789abcdef") or len(lease) > 16:
             raise LocalError(f"{self.key!r} and {self.token} are not the key and token of a lock")
@@ -68,9 +68,10 @@ def _raw(text: bytes | str) -> bytes:
 
 
 def put(key: bytes | str, value: bytes | str, *, prev: bool = False, lease: int = 0) -> bytes:
-    """Set a key; with ``prev`` the answer holds the pair it replaced.
+    """Set a key; with ``prev`` the result includes the pair that was replaced.
 
-    The key is deleted when ``lease`` ends. Without one it stays, also if it had one before.
+    The key is deleted when ``lease`` ends. Without ``lease`` it has none, even if it had one
+    before.
     """
     # Here and below, setting fields takes half as long as constructors with keywords.
     command = KvCommand()
@@ -107,7 +108,7 @@ def cas(
 ) -> bytes:
     """Set a key (or delete it, ``value=None``) if it is as expected; see ``Kv.cas``.
 
-    ``current`` tells what the key is afterwards.
+    ``current(result)`` returns the pair afterwards.
     """
     given = (expect_value is not None) + (expect_revision is not None)
     given += bool(expect_absent) + bool(expect_present)
@@ -142,7 +143,7 @@ def current(result: KvResult) -> KeyValue | None:
 
 
 def claim_key(name: str, lease: int) -> bytes:
-    """Return the key with which the owner of a lease asks for a lock; etcdctl uses the same."""
+    """Return the key with which the owner of a lease claims a lock; etcdctl uses the same."""
     return f"{name}/{lease:x}".encode()
 
 
@@ -158,7 +159,7 @@ def lock_claims(pairs: Iterable[KeyValue], name: str) -> list[KeyValue]:
 def txn(
     compare: Iterable[KvCompare] = (), success: Iterable[bytes] = (), failure: Iterable[bytes] = ()
 ) -> bytes:
-    """Carry out ``success`` if all comparisons hold, else ``failure``; see ``Kv.txn``."""
+    """Run ``success`` if all comparisons hold, else ``failure``; see ``Kv.txn``."""
     request = pb.KvTxn(compare=compare)
     for branch, commands in ((request.success, success), (request.failure, failure)):
         for command in commands:
@@ -167,7 +168,7 @@ def txn(
 
 
 def fenced(command: bytes, fence: Fence) -> bytes:
-    """Carry out a command only if a lock is still held; read the answer with ``unfenced``."""
+    """Run a command only if a lock is still held; pass the result to ``unfenced``."""
     return txn(fence.compare, [command])
 
 
@@ -188,27 +189,27 @@ def look(key: bytes | str, end: bytes | str = b"", *, prefix: bool = False) -> b
 
 
 def lease_grant(lease: int, ttl: int) -> bytes:
-    """Make a lease that lasts ``ttl`` seconds whenever it is renewed."""
+    """Create a lease that expires ``ttl`` seconds after its last renewal."""
     return pb.KvCommand(lease_grant=pb.KvLeaseGrant(id=lease, ttl=ttl)).SerializeToString()
 
 
 def lease_revoke(lease: int) -> bytes:
-    """End a lease and delete its keys. Repeat it while the answer has ``more``."""
+    """End a lease and delete its keys. Repeat it while the result has ``more``."""
     return pb.KvCommand(lease_revoke=pb.KvLeaseRevoke(id=lease)).SerializeToString()
 
 
 def compact(revision: int) -> bytes:
-    """Forget the changes before a revision: watches can no longer start there."""
+    """Delete the history before a revision; watches can no longer start there."""
     return pb.KvCommand(compact=pb.KvCompact(revision=revision)).SerializeToString()
 
 
 def deny(names: Iterable[str], *, allow: bool = False) -> bytes:
-    """Refuse clients on other hosts, by the name or serial number of their certificates."""
+    """Deny access on the client port, by the names or serial numbers of certificates."""
     return pb.KvCommand(deny=pb.KvDeny(names=names, allow=allow)).SerializeToString()
 
 
 def leases(lease: int = 0, after: int = 0) -> bytes:
-    """Ask for the leases with greater ids than ``after``, or for the keys of one lease."""
+    """List the leases with ids above ``after``, or the keys of one lease."""
     return pb.KvQuery(leases=pb.KvLeases(id=lease, after=after)).SerializeToString()
 
 
@@ -263,7 +264,7 @@ def watch(
     start_revision: int = 0,
     prev: bool = False,
 ) -> bytes:
-    """Follow one key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``."""
+    """Watch one key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``."""
     return pb.KvWatch(
         key=_raw(key),
         range_end=_raw(end or b""),
@@ -274,7 +275,7 @@ def watch(
 
 
 def parse_result(data: bytes) -> KvResult:
-    """Read a command's answer; a MessageError says that the cluster runs another state machine."""
+    """Parse a command's result; MessageError means that another state machine made it."""
     try:
         return _parse_result(data)
     except DecodeError:
@@ -282,12 +283,12 @@ def parse_result(data: bytes) -> KvResult:
 
 
 def read_result(data: bytes) -> KvResult:
-    """Read a command's answer as ``parse_result`` does, with ``prev.value`` and ``current``."""
+    """Parse a command's result as ``parse_result`` does, adding ``prev.value`` and ``current``."""
     return both_forms(parse_result(data))
 
 
 def read_query(data: bytes) -> KvQueryResult:
-    """Read a query's answer; errors as for ``parse_result``."""
+    """Parse a query's result; errors as for ``parse_result``."""
     try:
         return _parse_query_result(data)
     except DecodeError:
@@ -295,5 +296,5 @@ def read_query(data: bytes) -> KvQueryResult:
 
 
 def read_events(data: bytes) -> pb.KvWatchEvents:
-    """Read a watch's answer; errors as for ``parse_result``."""
+    """Parse a watch's events; errors as for ``parse_result``."""
     return parse(pb.KvWatchEvents, data, _NOT_KV)

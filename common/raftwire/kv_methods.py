@@ -9,11 +9,11 @@ from typing import Any
 from raftwire import admin, kv
 from raftwire._kv_calls import Fenced, check_revision, read, read_pair, write
 from raftwire._kv_delete import delete_any_size
-from raftwire.admin import Call, Consistency, Steps, Stream, Whole
+from raftwire.admin import Aggregate, Call, Consistency, Steps, Stream
 from raftwire.errors import LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
 from raftwire.limits import COUNT_MAX, LEASES_PER_REQUEST_MAX, NUMBER_MAX
-from raftwire.methods import Asyncio, Blocking, Method, StreamMethod
+from raftwire.methods import AsyncCaller, BlockingCaller, Method, StreamMethod
 from raftwire.proto.kv_pb2 import KvQuery, KvWatch, KvWatchEvents
 
 __all__ = ["AsyncKv", "Kv", "Text", "read", "write"]
@@ -22,7 +22,7 @@ Text = bytes | str
 
 
 def whole_seconds(ttl: object) -> int:
-    """Return the time of a lease for ``ttl`` seconds: rounded up, so that it never ends early."""
+    """Return a TTL in whole seconds, rounded up so that the lease never expires early."""
     if not isinstance(ttl, int | float) or not isfinite(ttl):
         raise LocalError(f"a ttl is a number of seconds, not {ttl!r}")
     if ttl < 0:
@@ -45,9 +45,9 @@ def _put(
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
-    """Set a key; with ``prev`` the result holds the pair it replaced.
+    """Set a key; with ``prev`` the result includes the pair that was replaced.
 
-    With ``lease`` the key is deleted when that lease ends; without, it stays.
+    With ``lease`` the key is deleted when that lease ends.
     """
     command = kv.put(key, value, prev=prev, lease=lease)
     return write(command, idempotency_key, timeout, fence=fence, both_forms=prev)
@@ -65,22 +65,23 @@ def _delete(
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult] | Steps[KvResult]:
-    """Remove a key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``.
+    """Delete a key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``.
 
-    ``deleted`` of the result is their number. Up to 10,000 keys are removed atomically. More are
-    removed in batches, in the order of the keys: readers see the steps, and a key that is put
-    meanwhile may stay. Then ``parts`` of the result has an item for each batch.
+    The result's ``deleted`` is their number. Up to 10,000 keys are deleted atomically. More are
+    deleted in batches, in key order: readers see the intermediate states, and a key that is put
+    meanwhile may stay. The result's ``parts`` then has an item for each batch.
 
     Args:
-        key, end, prefix: What to remove.
-        prev: The result holds the pairs. This implies ``atomic``.
+        key, end, prefix: The key or the range to delete.
+        prev: Include the deleted pairs in the result. This implies ``atomic``.
         atomic: Refuse a range that is too large for one command.
-        progress: Called after each batch with the number of keys removed so far.
-        timeout: For each batch, seconds.
+        progress: Called after each batch with the number of keys deleted so far.
+        timeout: Seconds for each batch.
 
     Raises:
-        AdminError: If it fails between batches, ``outcome`` is UNKNOWN and ``details["deleted"]``
-            counts the keys that are known to be gone. Call it again to remove the rest.
+        AdminError: After a failure between batches, ``outcome`` is UNKNOWN and
+            ``details["deleted"]`` counts the keys that are known to be deleted. Call it again to
+            delete the rest.
     """
     if prev or atomic or not (end or prefix):
         command = kv.delete(key, end, prefix=prefix, prev=prev)
@@ -98,7 +99,7 @@ def _delete_range(
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult] | Steps[KvResult]:
-    """Remove the keys in ``[key, end)``, or without ``end`` those that start with ``key``.
+    """Delete the keys in ``[key, end)``, or without ``end`` those that start with ``key``.
 
     See ``delete`` for large ranges.
     """
@@ -126,18 +127,21 @@ def _cas(
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
-    """Set a key (or remove it, ``value=None``) if it is as expected; see ``succeeded``.
+    """Set a key (or delete it, ``value=None``) if it is as expected.
 
-    ``raftwire.kv.current(result)`` is the pair afterwards.
+    The result's ``succeeded`` says whether it was. ``raftwire.kv.current(result)`` is the pair
+    afterwards.
 
     Args:
-        key, value: What to write.
-        expect_value, expect_revision, expect_absent, expect_present: Exactly one of them: the value
-            that the key has, its ``mod_revision``, that it does not exist, or that it does.
-        idempotency_key: Makes it safe to repeat.
+        key, value: The pair to write.
+        expect_value: The value that the key must have.
+        expect_revision: The ``mod_revision`` that the key must have.
+        expect_absent: The key must not exist.
+        expect_present: The key must exist.
+        idempotency_key: Makes the write safe to repeat.
 
     Raises:
-        LocalError: No expectation, or several.
+        LocalError: Not exactly one expectation was given.
     """
     command = kv.cas(
         key,
@@ -159,22 +163,24 @@ def _txn(
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
-    """Carry out ``success`` if all comparisons hold, else ``failure``, as one revision.
+    """Run ``success`` if all comparisons hold, else ``failure``, as one revision.
 
-    ``succeeded`` of the result tells which, ``parts`` has a result for each command.
+    The result's ``succeeded`` says which branch ran, and ``parts`` has a result for each command.
 
     Args:
-        compare: ``raftwire.kv.KvCompare(key=b"k", version=0)`` holds if there is no such key.
-        success, failure: Commands made by ``raftwire.kv``: ``put()``, ``delete()``, ``look()``.
-        idempotency_key: Makes it safe to repeat.
+        compare: The comparisons. For example, ``raftwire.kv.KvCompare(key=b"k", version=0)`` holds
+            if there is no such key.
+        success, failure: Commands made by ``raftwire.kv``: ``put()``, ``delete()``, and ``look()``
+            to read.
+        idempotency_key: Makes the write safe to repeat.
     """
     return write(kv.txn(compare, success, failure), idempotency_key, timeout, fence=fence)
 
 
 def _grant(ttl: float, *, timeout: float | None = None) -> Call[int]:
-    """Make a lease and return its id. It ends ``ttl`` seconds after it was last renewed.
+    """Create a lease and return its id. It expires ``ttl`` seconds after its last renewal.
 
-    It may end later, but not earlier. A fraction is rounded up to whole seconds.
+    It may expire later, but never earlier. A fraction is rounded up to whole seconds.
     """
     lease = new_lease_id()
     call = write(kv.lease_grant(lease, whole_seconds(ttl)), admin.new_key(), timeout)
@@ -192,20 +198,21 @@ def _revoke(lease: int, *, timeout: float | None = None) -> Steps[KvResult]:
 
 
 def _compact(revision: int, *, timeout: float | None = None) -> Call[KvResult]:
-    """Forget the changes before a revision; watches that have not read them are told so."""
+    """Delete the history before a revision; watches that still need it fail with COMPACTED."""
     return write(kv.compact(revision), admin.new_key(), timeout)
 
 
 def _deny(*names: str, allow: bool = False, timeout: float | None = None) -> Call[KvResult]:
-    """Refuse clients on other hosts, by their certificates' names or serial numbers.
+    """Deny access on the client port, by the names or serial numbers of certificates.
 
-    ``denied`` of the result has all that are refused. With ``allow`` these are no longer.
+    With ``allow`` they are removed from the deny list instead. The result's ``denied`` is the whole
+    list.
     """
     return write(kv.deny(names, allow=allow), admin.new_key(), timeout)
 
 
 def _renew(*leases: int, timeout: float | None = None) -> Steps[dict[int, float]]:
-    """Give leases their full time again; return the seconds of each, 0 if it has ended."""
+    """Reset leases to their full TTL; return the seconds left by id, 0 for one that has ended."""
     times: dict[int, float] = {}
     for start in range(0, len(leases), LEASES_PER_REQUEST_MAX):
         some = leases[start : start + LEASES_PER_REQUEST_MAX]
@@ -222,12 +229,12 @@ def _get(
     max_stale_ms: int = 0,
     timeout: float | None = None,
 ) -> Call[KeyValue | None] | Steps[KeyValue | None]:
-    """Return a key's pair; None if there is no such key. With ``rev``: as it was at that revision.
+    """Return a key's pair, or None if there is no such key; with ``rev``, as of that revision.
 
-    To watch the key from this moment on, read it by ``range`` instead, which knows the revision.
+    To watch the key from this moment on, read it with ``range``, which also gives the revision.
 
     Raises:
-        AdminError: REFUSED: ``rev`` is no longer kept, or lies in the future.
+        AdminError: REFUSED: ``rev`` is no longer kept, or is in the future.
     """
     if rev:
         return _get_at(read(kv.get(key, rev=_revision(rev)), consistency, timeout, max_stale_ms))
@@ -236,7 +243,7 @@ def _get(
 
 def _get_at(call: Call[KvQueryResult]) -> Steps[KeyValue | None]:
     while True:
-        # The node searches a bounded part of the history for each answer.
+        # The node searches a bounded part of the history for each response.
         result: KvQueryResult = yield call
         check_revision(result)
         if result.kvs or not result.more:
@@ -262,17 +269,17 @@ def _range(
 ) -> Stream[KeyValue]:
     """Yield the pairs of ``[key, end)``, or without ``end`` of the keys starting with ``key``.
 
-    Many pairs are read in pages, each at its own moment unless ``rev`` is given. The iterator's
-    ``revision`` is that of the first page: a watch from ``revision + 1`` on misses no later change.
+    A large range is read in pages, each at its own revision unless ``rev`` is given. The iterator's
+    ``revision`` is that of the first page, so a watch from ``revision + 1`` misses no later change.
 
     Args:
         key, end: The range; by default the whole store.
-        limit: At most so many; 0: all.
-        page: Pairs asked for at a time; 0: as many as the node gives.
-        keys_only: Without values.
-        rev: Read all pages as they were at this revision; 0: the newest.
-        consistency: Of each page.
-        timeout: For each page, seconds.
+        limit: The maximum number of pairs; 0: no limit.
+        page: The number of pairs in one request; 0: the node's limit.
+        keys_only: Leave out the values.
+        rev: Read all pages as of this revision; 0: the newest.
+        consistency: The consistency of each page, as for ``query``.
+        timeout: Seconds for each page.
     """
     if limit < 0 or page < 0:
         raise LocalError(f"limit and page are 0 or more, not {min(limit, page)}")
@@ -287,10 +294,10 @@ def _count(
     rev: int = 0,
     consistency: Consistency = "linearizable",
     timeout: float | None = None,
-) -> Whole[int]:
-    """Return how many keys there are in a range (as ``range`` takes it).
+) -> Aggregate[int]:
+    """Return the number of keys in a range, which is given as for ``range``.
 
-    Those of a large range are counted in parts, each at its own moment unless ``rev`` is given.
+    A large range is counted in parts, each at its own revision unless ``rev`` is given.
     """
     request = kv.range_(key, end, count_only=True, rev=_revision(rev))
     return _Count(read(request, consistency, timeout), rev)
@@ -305,21 +312,20 @@ def _watch(
     prev: bool = False,
     timeout: float | None = None,
 ) -> Call[KvWatchEvents]:
-    """Yield the changes of one key, of ``[key, end)``, or with ``prefix`` of all it starts.
+    """Yield the changes of one key, of ``[key, end)``, or of the keys with the prefix ``key``.
 
-    When its connection ends, another one continues after the last change, through any member, and
-    misses none. The iterator's ``revision`` is the one up to which all changes were seen.
+    If the connection ends, the watch resumes after the last change, through any member, and misses
+    none. The iterator's ``revision`` is the one up to which all changes were delivered.
 
     Args:
-        key, end, prefix: What to watch.
-        start_revision: The first revision wanted; 0: from the moment when the iteration begins.
-        prev: Each change also holds the pair as it was before, unless one command has deleted or
+        key, end, prefix: The key or the range to watch.
+        start_revision: The first revision to deliver; 0: start when the iteration begins.
+        prev: Include the previous pair in each change. It is missing if one command deleted or
             replaced more than 4 MiB, or the disks were full.
-        timeout: How long to wait for each change, also while no member can be reached,
-            seconds; None: without limit.
+        timeout: Seconds to wait for each change, also while no member is reachable; None: no limit.
 
     Raises:
-        AdminError: COMPACTED: the revision asked for is no longer kept.
+        AdminError: COMPACTED: the revision is no longer kept.
     """
     request = kv.watch(key, end, prefix=prefix, start_revision=start_revision, prev=prev)
     call = admin.watch(request, timeout=timeout)
@@ -335,9 +341,9 @@ class _Range(Stream[KeyValue]):
         super().__init__(call)
         self._query = KvQuery.FromString(call.request.query.data)
         self._left, self._page, self._rev = limit, page, rev
-        self._ask_after(b"")
+        self._continue_after(b"")
 
-    def _ask_after(self, key: bytes) -> None:
+    def _continue_after(self, key: bytes) -> None:
         ask = self._query.range
         ask.after = key
         ask.limit = min(self._left or self._page, self._page or self._left, COUNT_MAX)
@@ -347,17 +353,17 @@ class _Range(Stream[KeyValue]):
         """Return the pairs of a page."""
         if self._rev:
             check_revision(reply)
-        # A stale page may be older than the one before it. Seen from the oldest, none is too new.
+        # A stale page may be older than an earlier one, and a watch must start at the oldest.
         self.revision = self._rev or min(self.revision or reply.revision, reply.revision)
         self.done = not reply.more
         if self._left:
             self._left -= min(self._left, len(reply.kvs))
             self.done = self.done or not self._left
-        self._ask_after(reply.next or self._query.range.after)
+        self._continue_after(reply.next or self._query.range.after)
         return reply.kvs
 
 
-class _Count(Whole[int]):
+class _Count(Aggregate[int]):
     """The number of keys in a range."""
 
     def __init__(self, call: Call[KvQueryResult], rev: int) -> None:
@@ -386,25 +392,25 @@ class _Watch(Stream[KvWatchEvent]):
 
     def __init__(self, call: Call[KvWatchEvents]) -> None:
         super().__init__(call)
-        self._ask = KvWatch.FromString(call.request.watch.data)
+        self._watch = KvWatch.FromString(call.request.watch.data)
 
     def take(self, reply: KvWatchEvents) -> Iterable[KvWatchEvent]:
-        """Return the changes of an answer."""
+        """Return the changes in a reply."""
         if reply.revision > self.revision:
             self.revision = reply.revision
             # A watch may begin at a revision that does not exist yet.
-            self._ask.start_revision = max(self._ask.start_revision, reply.revision + 1)
-            self.call.request.watch.data = self._ask.SerializeToString()
+            self._watch.start_revision = max(self._watch.start_revision, reply.revision + 1)
+            self.call.request.watch.data = self._watch.SerializeToString()
         return reply.events
 
 
 class _Commands:
     """The commands of the key-value state machine.
 
-    Keys and values are text (sent as UTF-8) or bytes. ``put``, ``delete``, ``delete_range``,
-    ``cas`` and ``txn`` take two more arguments. With ``idempotency_key`` the write is repeated
-    until it is answered or the time is up, and applied once. With ``fence=lock`` it is applied only
-    if that lock is still held, and raises ``LockLost`` otherwise.
+    Keys and values are bytes, or text that is sent as UTF-8. ``put``, ``delete``, ``delete_range``,
+    ``cas`` and ``txn`` take two more arguments. With ``idempotency_key`` the write is retried until
+    it is answered or the timeout passes, and is applied once. With ``fence=lock`` it is applied
+    only if that lock is still held, and raises ``LockLost`` otherwise.
     """
 
     put = Method(_put)
@@ -423,9 +429,9 @@ class _Commands:
     watch = StreamMethod(_watch, _Watch, KvWatchEvent)
 
 
-class Kv(_Commands, Blocking):
+class Kv(_Commands, BlockingCaller):
     """The key-value commands of ``Client``."""
 
 
-class AsyncKv(_Commands, Asyncio):
+class AsyncKv(_Commands, AsyncCaller):
     """The key-value commands of ``AsyncClient``, as coroutines and asynchronous iterators."""

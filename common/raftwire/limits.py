@@ -1,7 +1,7 @@
-"""Every bound of the wire and of the queues behind it, in one place, with its unit.
+"""The limits of the protocols and of their queues, with their units.
 
-A bound that can be configured names its default here. Each has a named refusal: what exceeds it is
-answered with an error code (``raftwire.errors``) or closes the connection with a reason.
+For a limit that can be configured, this is the default. Exceeding a limit is answered with an error
+code (``raftwire.errors``) or closes the connection with a reason.
 """
 
 import sys
@@ -14,29 +14,30 @@ MIB: Final = 1024 * KIB
 
 #: Largest frame between peers, without its length, bytes. Longer: the connection is closed.
 PEER_FRAME_BYTES_MAX: Final = 8 * MIB
-#: Largest first frame of a connection, bytes; read before anything is known of the other side.
+#: Largest hello, the first frame of a peer connection, bytes.
 HELLO_BYTES_MAX: Final = 1 * KIB
 #: Largest answer to a hello, bytes: it may carry the addresses of every member.
 HELLO_REPLY_BYTES_MAX: Final = 64 * KIB
-#: How long the first frame may take to arrive, milliseconds.
+#: Time for the hello to arrive, milliseconds.
 HELLO_TIMEOUT_MS: Final = 5_000
-#: How long the rest of a frame may take once its first byte is here, milliseconds.
+#: Time for the rest of a frame to arrive after its first byte, milliseconds.
 FRAME_TIMEOUT_MS: Final = 10_000
-#: Connections that have not said a valid hello, over all of a node.
+#: Peer connections of a node that have not sent a valid hello yet.
 UNAUTHENTICATED_CONNECTIONS_MAX: Final = 64
 #: Accepted connections from peers.
 PEER_CONNECTIONS_MAX: Final = 256
-#: Those of one peer, which needs three at most.
+#: Accepted connections from one peer; a peer needs three at most.
 CONNECTIONS_OF_PEER_MAX: Final = 32
 #: Raft messages in one frame.
 MESSAGES_PER_FRAME_MAX: Final = 4_096
-#: Entries in one frame, over all its messages: an empty one costs more memory than its two bytes.
+# Needed beside the limit in bytes, because an empty entry takes two bytes but much more memory.
+#: Entries in one frame, in all its messages together.
 ENTRIES_PER_FRAME_MAX: Final = 4_096
 #: Bytes received and not yet handled, over all peer connections; beyond it reading pauses.
 INBOUND_BYTES_MAX: Final = 128 * MIB
 #: Bytes waiting to be sent to one peer; beyond it messages are dropped, which Raft repairs.
 PEER_QUEUE_BYTES_MAX: Final = 64 * MIB
-#: Bad messages after which a peer's connection is closed with a growing delay before the next.
+#: Invalid messages after which a peer's connection is closed; the next is accepted after a delay.
 STRIKES_MAX: Final = 3
 
 # ---- entries and proposals -----------------------------------------------------------------------
@@ -46,7 +47,7 @@ KEY_BYTES_MAX: Final = 256
 
 # ---- snapshots -----------------------------------------------------------------------------------
 
-#: Largest piece of a snapshot in one frame, bytes of data.
+#: Largest chunk of a snapshot in one frame, bytes of data.
 SNAPSHOT_CHUNK_BYTES_MAX: Final = 1 * MIB
 #: Largest snapshot a node accepts, bytes.
 SNAPSHOT_BYTES_MAX: Final = 64 * 1024 * MIB
@@ -55,27 +56,27 @@ SNAPSHOT_BYTES_MAX: Final = 64 * 1024 * MIB
 
 #: Largest admin request that proposes nothing, bytes.
 ADMIN_REQUEST_BYTES_MAX: Final = 64 * KIB
-#: Largest frame a node answers with, bytes; larger answers are paged or streamed.
+#: Largest response frame, bytes; larger results are paged or streamed.
 ADMIN_RESPONSE_BYTES_MAX: Final = PEER_FRAME_BYTES_MAX + ADMIN_REQUEST_BYTES_MAX
-#: Requests of one admin connection that are not answered yet; beyond it reading pauses.
+#: Requests in flight on one admin connection; beyond it reading pauses.
 ADMIN_PIPELINE_MAX: Final = 4_096
-#: Answers of one admin connection that its client has not read, bytes; beyond it no further request
-#: of the connection is served.
+#: Responses that the client of an admin connection has not read, bytes; beyond it no further
+#: request of the connection is served.
 ADMIN_QUEUED_BYTES_MAX: Final = 1 * MIB
 #: Requests and streams of one admin connection that run at once. Refused with OVERLOADED. Proposals
 #: and queries are not among them.
 ADMIN_TASKS_MAX: Final = 4_096
-#: The same for all connections of a user with read-only access.
+#: Requests and streams of one read-only user that run at once, on all its connections together.
 ADMIN_TASKS_READER_MAX: Final = 128
 #: Admin connections of one user with read-only access. Refused with OVERLOADED.
 ADMIN_CONNECTIONS_READER_MAX: Final = 64
-#: Admin connections, of all there may be, that only root and the daemon's own user get.
+#: Admin connections that are reserved for root and the daemon's own user.
 ADMIN_CONNECTIONS_RESERVED: Final = 16
 #: Leases that one request may renew.
 LEASES_PER_REQUEST_MAX: Final = 1_000
 #: Connections waiting to be accepted (listen backlog).
 ADMIN_BACKLOG: Final = 1_024
-#: How long a request may take when the client does not say, milliseconds.
+#: Default timeout of a request, milliseconds.
 REQUEST_TIMEOUT_MS: Final = 5_000
 #: Longest deadline a client may ask for, milliseconds.
 REQUEST_TIMEOUT_MS_MAX: Final = 3_600_000
@@ -84,14 +85,14 @@ SOCKET_PATH_BYTES_MAX: Final = 107 if sys.platform == "linux" else 103
 
 # ---- client port ---------------------------------------------------------------------------------
 
-#: The name by which a TLS client asks for the admin protocol (ALPN).
+#: ALPN name of the admin protocol.
 ALPN_PROTOCOL: Final = "raftwire"
 
 # ---- ids -----------------------------------------------------------------------------------------
 
 #: Largest id, index and term: the largest integer that JSON in every language holds exactly.
 NUMBER_MAX: Final = 2**53 - 1
-#: Largest number of things that a setting may name.
+#: Largest value of a setting that is a count.
 COUNT_MAX: Final = 2**32 - 1
 #: Bytes of a cluster id.
 CLUSTER_ID_BYTES: Final = 16
@@ -99,7 +100,7 @@ CLUSTER_ID_BYTES: Final = 16
 ADDR_BYTES_MAX: Final = 262
 #: Members of a cluster, voters and learners of both configurations together.
 MEMBERS_MAX: Final = 64
-#: Entries behind the leader at which a learner still counts as caught up, and may be promoted: what
-#: a busy cluster appends in a fraction of a second. Much fewer are in flight to any follower under
-#: full load, which would then never count; much more would hold up the commits that wait for it.
+# A busy cluster appends this many in a fraction of a second. With a much lower limit no learner
+# would catch up under full load; with a much higher one, commits would wait for the new voter.
+#: Entries by which a learner may lag and still be promoted.
 CAUGHT_UP_LAG_MAX: Final = 1_000

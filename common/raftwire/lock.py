@@ -1,10 +1,10 @@
-"""Locks and elections on the key-value store: one holder at a time, in the order of asking.
+"""Locks and elections on the key-value store: one holder at a time, first come, first served.
 
-The holder is the client whose key under the lock's name was created first. Each key has a lease,
-which its client renews; when the client dies, the lease ends, and the next one holds the lock. The
-revision that created the key is the fencing token: later holders have greater ones. A resource that
-refuses smaller tokens than it has seen is safe even from a holder that was stopped, and continues
-after its lease has ended.
+The holder is the client whose key under the lock's name was created first. Each key has a lease
+that its client renews. When the client dies, the lease expires and the next client holds the lock.
+The revision that created the key is the fencing token, so later holders have greater ones. A
+resource that refuses lower tokens than it has seen is safe even from a holder that was suspended
+and continues after its lease has expired.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class _Client(Protocol):
-    """What a lock needs of ``raftwire.Client``."""
+    """The part of ``raftwire.Client`` that a lock uses."""
 
     timeout: float
     last: Response | None
@@ -44,20 +44,22 @@ class _Client(Protocol):
 class Lock(BaseLock):
     """A lock that one client at a time holds.
 
+    Example::
+
         with client.lock("nightly-report", ttl=10) as lock:
             write_report(fencing_token=lock.token)
 
     While it is held, a thread renews its lease and watches its key. When the lock is lost, ``lost``
-    is set and ``on_lost`` is called in that thread. Nothing interrupts the ``with`` block; it
+    is set and ``on_lost`` is called in that thread. The ``with`` block is not interrupted; it
     raises ``LockLost`` at its end.
 
     Args:
-        client: Its connections are used. ``Client.lock`` passes itself.
-        name: Of the lock. Its keys in the store begin with ``name/``.
-        value: What others see of the holder.
+        client: The ``Client`` whose connections are used. ``Client.lock`` passes itself.
+        name: The name of the lock. Its keys in the store begin with ``name/``.
+        value: The value of the holder's key, which other clients can read.
         ttl: Seconds after which another client gets the lock if this one dies. A fraction is
             rounded up to whole seconds.
-        timeout: How long to wait for another holder, seconds; None: without limit.
+        timeout: Seconds to wait for the lock; None: no limit.
         on_lost: Called once if the lock is lost while it is held.
     """
 
@@ -86,7 +88,7 @@ class Lock(BaseLock):
         """Wait for the lock.
 
         Raises:
-            TimeoutError: It was not free within ``timeout``.
+            TimeoutError: The lock was not free within ``timeout``.
             AdminError: As ``acquire``.
         """
         if not self.acquire():
@@ -97,24 +99,26 @@ class Lock(BaseLock):
         """Release the lock.
 
         Raises:
-            LockLost: It was lost before, and the block did not fail by itself.
+            LockLost: The lock was lost, and the block raised no exception of its own.
         """
         self._release()
         if self._reason and error is None:
             raise LockLost(self.name, self._reason)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Wait for the lock; return False if another client holds it for all that time.
+        """Wait for the lock; return False if other clients hold it until the timeout.
 
-        The wait outlasts restarts and elections. A waiter whose lease ends meanwhile queues again.
+        The wait outlasts restarts and elections. A waiter whose lease expires meanwhile queues
+        again.
 
         Args:
-            blocking: False: do not wait for another holder.
+            blocking: False: return at once if another client holds the lock.
             timeout: Seconds; None: the lock's ``timeout``.
 
         Raises:
-            AdminError: CANCELLED: ``cancel()`` was called, or the client was closed. Otherwise the
-                cluster refuses the lock, was never reached, or did not answer in all that time.
+            AdminError: CANCELLED: ``cancel()`` was called, or the client was closed. Other codes:
+                the cluster refused the claim, was never reached, or did not answer before the
+                timeout.
         """
         seconds, client = self._wait_seconds(blocking, timeout), self._client
         if not self._use.acquire(blocking=False):
@@ -142,11 +146,11 @@ class Lock(BaseLock):
         self._waiting.end()
 
     def release(self) -> None:
-        """Release the lock; any thread may. If the cluster does not answer, it ends with its lease.
+        """Release the lock, from any thread. If the cluster does not answer, the lease expires.
 
         Raises:
-            LockLost: It was lost before.
-            RuntimeError: It is not acquired.
+            LockLost: The lock was lost before.
+            RuntimeError: The lock is not acquired.
         """
         if not self._release():
             raise self._not_acquired()
@@ -173,7 +177,7 @@ class Lock(BaseLock):
         return True
 
     def _finish(self, steps: Steps[T]) -> T:
-        """Revoke the lease, even if the client is closed meanwhile, and free this object."""
+        """Revoke the lease, even if the client is closed meanwhile, and allow another acquire."""
         try:
             return self._client._perform(steps, Waits())
         finally:
@@ -193,7 +197,7 @@ class Lock(BaseLock):
         self._keeper.start()
 
     def _keep(self, claim: Claim, waits: Waits, holder_thread: int) -> None:
-        """Keep the lock until it is released or lost. However this ends, the holder learns it."""
+        """Keep the lock until it is released or lost; notify the holder of any other end."""
         # Only the main thread runs signal handlers, so it must be the one that is interrupted.
         # A greenlet shares the signal mask of its thread, and must leave it alone.
         is_thread = threading.get_native_id() != holder_thread

@@ -1,4 +1,4 @@
-"""Turns the admin protocol's messages into what stands in ``--json`` answers."""
+"""Converts the admin protocol's messages to the data of ``--json`` output."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from google.protobuf.message import Message
 def to_dict(message: Message, *, drop: frozenset[str] = frozenset()) -> dict[str, Any]:
     """Return a message as plain data.
 
-    Every field is there, set or not, so that a script never has to ask whether it is: numbers
+    Every field is present, set or not, so that a script never has to test for one: numbers
     as numbers (all stay below 2^53), absent messages as null, enum values as lower-case words,
     bytes as ``NAME_b64``, and as ``NAME`` too when they are UTF-8.
 
     Args:
-        message: The answer.
+        message: The reply.
         drop: Fields of the outermost message to leave out.
     """
     out: dict[str, Any] = {}

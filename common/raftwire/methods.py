@@ -1,8 +1,8 @@
 """The requests as methods: one table, from which both clients take theirs.
 
-In ``Client`` such a method returns the result, in ``AsyncClient`` an awaitable of it; a stream is
-an iterator in the one and an asynchronous iterator in the other. Type checkers know which, and
-``help()`` shows the arguments as for any method.
+In ``Client`` such a method returns the result, in ``AsyncClient`` an awaitable; a stream is an
+iterator in the first and an asynchronous iterator in the second. Type checkers see the right type,
+and ``help()`` shows the arguments as for any method.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from typing import (
 )
 
 from raftwire import admin
-from raftwire.admin import Call, MemberOptions, Steps, Stream, Whole
+from raftwire._old_names import module_getattr
+from raftwire.admin import Aggregate, Call, MemberOptions, Steps, Stream
 from raftwire.proto.admin_pb2 import (
     Event,
     LogEntry,
@@ -40,35 +41,35 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 
-class Blocking:
-    """Sends requests and waits for the answers: a client, or something that has one."""
+class BlockingCaller:
+    """Base of blocking clients, and of objects that send their requests through one."""
 
-    def __init__(self, client: Blocking) -> None:
+    def __init__(self, client: BlockingCaller) -> None:
         self._client = client
 
-    def call(self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None) -> T:
+    def call(self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None) -> T:
         """Send a request and return its result."""
         return self._client.call(call, timeout)
 
     def read(self, stream: Stream[T]) -> Items[T]:
-        """Return an iterator of what a stream holds."""
+        """Return an iterator over the items of a stream."""
         return self._client.read(stream)
 
 
-class Asyncio:
-    """The same from an event loop."""
+class AsyncCaller:
+    """Base of asyncio clients, and of objects that send their requests through one."""
 
-    def __init__(self, client: Asyncio) -> None:
+    def __init__(self, client: AsyncCaller) -> None:
         self._client = client
 
     def call(
-        self, call: Call[T] | Whole[T] | Steps[T], timeout: float | None = None
+        self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None
     ) -> Coroutine[Any, Any, T]:
         """Send a request and return its result."""
         return self._client.call(call, timeout)
 
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
-        """Return an iterator of what a stream holds."""
+        """Return an iterator over the items of a stream."""
         return self._client.read(stream)
 
 
@@ -87,10 +88,10 @@ class _Method(Generic[P]):
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
         if self._build.__name__.startswith("_"):
-            self._build.__qualname__ = name  # A TypeError about its arguments has this name.
+            self._build.__qualname__ = name  # Shown in a TypeError about its arguments.
 
     def __get__(self, client: Any, owner: Any) -> Any:
-        is_async = issubclass(owner, Asyncio)
+        is_async = issubclass(owner, AsyncCaller)
         function = self._functions.get(is_async)
         if function is None:
             function = self._functions[is_async] = self._describe(owner, is_async)
@@ -120,7 +121,7 @@ class _Method(Generic[P]):
 class Method(_Method[P], Generic[P, T]):
     """A request with one result."""
 
-    def __init__(self, build: Callable[P, Call[T] | Whole[T] | Steps[T]]) -> None:
+    def __init__(self, build: Callable[P, Call[T] | Aggregate[T] | Steps[T]]) -> None:
         super().__init__(build)
 
     if TYPE_CHECKING:
@@ -128,21 +129,23 @@ class Method(_Method[P], Generic[P, T]):
         @overload
         def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
         @overload
-        def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
+        def __get__(self, client: BlockingCaller, owner: type) -> Callable[P, T]: ...
         @overload
-        def __get__(self, client: Asyncio, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
+        def __get__(
+            self, client: AsyncCaller, owner: type
+        ) -> Callable[P, Coroutine[Any, Any, T]]: ...
         def __get__(self, client: Any, owner: Any) -> Any: ...
 
     def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
         build: Callable[..., Any] = self._build
 
-        def blocking(self: Blocking, /, *args: Any, **kwargs: Any) -> Any:
+        def blocking(self: BlockingCaller, /, *args: Any, **kwargs: Any) -> Any:
             return self.call(build(*args, **kwargs))
 
-        async def coroutine(self: Asyncio, /, *args: Any, **kwargs: Any) -> Any:
+        async def coroutine(self: AsyncCaller, /, *args: Any, **kwargs: Any) -> Any:
             return await self.call(build(*args, **kwargs))
 
-        # Of Call[T] | Steps[T], and of each alone, the last argument is the result.
+        # In Call[T], Steps[T] and their union, the last type argument is the result.
         one = get_args(built)[0] if get_origin(built) in (Union, UnionType) else built
         return coroutine if is_async else blocking, get_args(one)[-1]
 
@@ -151,8 +154,8 @@ class StreamMethod(_Method[P], Generic[P, T]):
     """A request whose results are iterated over.
 
     Args:
-        build: Makes the first request, or all that ``stream`` needs.
-        stream: Makes the stream of that.
+        build: Converts the method's arguments to the first request.
+        stream: Converts the result of ``build`` to a stream.
         item: The type of the items.
         doc: Replaces the docstring of ``build``.
     """
@@ -170,16 +173,16 @@ class StreamMethod(_Method[P], Generic[P, T]):
         @overload
         def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
         @overload
-        def __get__(self, client: Blocking, owner: type) -> Callable[P, Items[T]]: ...
+        def __get__(self, client: BlockingCaller, owner: type) -> Callable[P, Items[T]]: ...
         @overload
-        def __get__(self, client: Asyncio, owner: type) -> Callable[P, AsyncItems[T]]: ...
+        def __get__(self, client: AsyncCaller, owner: type) -> Callable[P, AsyncItems[T]]: ...
         def __get__(self, client: Any, owner: Any) -> Any: ...
 
     def _define(self, built: Any, is_async: bool) -> tuple[Callable[..., Any], Any]:
         build: Callable[..., Any] = self._build
         stream = self._stream
 
-        def method(self: Blocking | Asyncio, /, *args: Any, **kwargs: Any) -> Any:
+        def method(self: BlockingCaller | AsyncCaller, /, *args: Any, **kwargs: Any) -> Any:
             return self.read(stream(build(*args, **kwargs)))
 
         items: Any = AsyncItems if is_async else Items
@@ -194,16 +197,17 @@ def _metrics(*, timeout: float | None = None) -> Call[str]:
 def _snapshot_save(
     write: Callable[[bytes], object], *, allow_stale: bool = False, timeout: float | None = None
 ) -> Steps[SnapshotInfo]:
-    """Read a new snapshot that holds every acknowledged write; verify each chunk and the whole.
+    """Read a new snapshot that has every acknowledged write, and verify its checksums.
 
     Args:
-        write: Takes the chunks, in order. What it got is good only once this method has returned.
-        allow_stale: Take the node's state as it is, also without a quorum.
-        timeout: How long to wait for each chunk, seconds.
+        write: Called with each chunk, in order. The data is valid only once this method has
+            returned.
+        allow_stale: Take the node's state as it is, even without a quorum.
+        timeout: Seconds to wait for each chunk.
 
     Raises:
         AdminError: CORRUPT: a checksum does not match, or a chunk is missing. PRECONDITION: the
-            snapshot is not current.
+            snapshot lacks acknowledged writes.
     """
     acknowledged = 0
     if not allow_stale:
@@ -223,9 +227,10 @@ def _begin(
     auto_finalize: bool = False,
     **options: Unpack[MemberOptions],
 ) -> Call[MemberChangeReply]:
-    """Enter the joint state towards a target, as ``member_change`` takes it.
+    """Enter a joint configuration; the target is given as for ``member_change``.
 
-    The cluster stays in it unless ``auto_finalize``.
+    The cluster stays in it until ``member_finalize`` or ``member_abort``, unless ``auto_finalize``
+    is set.
     """
     return admin.member_change(
         "begin",
@@ -246,22 +251,22 @@ def _change(
 ) -> Call[MemberChangeReply]:
     """Change to other voters and learners in one joint change.
 
-    New voters catch up as learners first. Members that are in neither list leave permanently;
-    without ``learners``, the learners that are not to vote stay.
+    New voters catch up as learners first. Members that are in neither list leave permanently.
+    Without ``learners``, the learners that do not become voters stay.
     """
     return admin.member_change("change", voters=voters, learners=learners, addrs=addrs, **options)
 
 
 def _finalize(**options: Unpack[MemberOptions]) -> Call[MemberChangeReply]:
-    """Leave the joint state for the new configuration."""
+    """Leave the joint configuration for the new one."""
     return admin.member_change("finalize", **options)
 
 
 def _abort(*, campaign: bool = False, **options: Unpack[MemberOptions]) -> Call[MemberChangeReply]:
-    """Leave the joint state for the old configuration.
+    """Leave the joint configuration for the old one.
 
-    With ``campaign`` this node stands for election under the old majority alone: for when the new
-    one is gone and no leader can be elected.
+    With ``campaign`` this node stands for election under the old majority alone. Use that when the
+    new majority is lost and no leader can be elected.
     """
     return admin.member_change("abort", campaign=campaign, **options)
 
@@ -274,7 +279,7 @@ def _add(member: int, addr: str, **options: Unpack[MemberOptions]) -> Call[Membe
 def _add_learner(
     member: int, addr: str, **options: Unpack[MemberOptions]
 ) -> Call[MemberChangeReply]:
-    """Add a learner that stays one."""
+    """Add a learner that is not promoted automatically."""
     return admin.member_change("add_learner", member=member, addr=addr, **options)
 
 
@@ -301,7 +306,7 @@ def _remove(member: int, **options: Unpack[MemberOptions]) -> Call[MemberChangeR
 def _replace(
     member: int, new_member: int, addr: str, **options: Unpack[MemberOptions]
 ) -> Call[MemberChangeReply]:
-    """Replace a member by a new node in one joint change, once that has caught up."""
+    """Replace a member by a new node in one joint change, once the new node has caught up."""
     return admin.member_change(
         "replace", member=member, new_member=new_member, addr=addr, **options
     )
@@ -312,8 +317,8 @@ def _set_addr(member: int, addr: str, *, timeout: float | None = None) -> Call[M
     return admin.member_change("set_addr", member=member, addr=addr, timeout=timeout)
 
 
-class Requests:
-    """What can be asked of a node."""
+class AdminMethods:
+    """The requests of the admin protocol, as methods."""
 
     # Data.
     propose = Method(admin.propose)
@@ -325,7 +330,7 @@ class Requests:
         admin.log_read,
         LogPages,
         LogReadReply,
-        "Yield what ``log_read`` yields, a page at a time, with the bounds of the log.",
+        "Yield the entries of ``log_read`` a page at a time, with the bounds of the log.",
     )
     log_stat = Method(admin.log_stat)
     watch = StreamMethod(admin.watch, Answers[WatchReply], WatchReply)
@@ -364,3 +369,7 @@ class Requests:
     loglevel = Method(admin.loglevel)
     config = Method(admin.config)
     reload = Method(admin.reload)
+
+
+if not TYPE_CHECKING:  # A type checker would accept any name.
+    __getattr__ = module_getattr(__name__)

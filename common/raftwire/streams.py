@@ -1,4 +1,4 @@
-"""What clients read in several answers: the log, events, changes, snapshots. Sans-I/O."""
+"""Requests with several responses: the log, events, changes and snapshots. Sans-I/O."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from zlib import crc32
 
 from raftwire._waits import Waits
-from raftwire.admin import Call, Stream, Whole
+from raftwire.admin import Aggregate, Call, Stream
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Items(Iterator[T]):
-    """What a stream yields. To end it early, ``close()`` it or forget it."""
+    """An iterator over the items of a stream. To end it early, call ``close()`` or drop it."""
 
     def __init__(self, stream: Stream[T], items: Generator[T], waits: Waits | None = None) -> None:
         self._waits = waits or Waits()
@@ -31,18 +31,18 @@ class Items(Iterator[T]):
 
     @property
     def revision(self) -> int:
-        """Of the key-value store, as ``kv.range`` and ``kv.watch`` say; 0 before the first item."""
+        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 before the first item."""
         return self._stream.revision
 
     def close(self) -> None:
         """End the stream and its connection; an iteration in another thread ends, too."""
         self._waits.end()
-        with suppress(ValueError):  # Another thread runs the generator, which now ends by itself.
+        with suppress(ValueError):  # The generator runs in another thread, and now ends there.
             self._items.close()
 
 
 class AsyncItems(AsyncIterator[T]):
-    """What a stream yields. To end it early, ``aclose()`` it."""
+    """An asynchronous iterator over the items of a stream. To end it early, await ``aclose()``."""
 
     def __init__(
         self, stream: Stream[T], items: AsyncGenerator[T], waits: Waits | None = None
@@ -59,7 +59,7 @@ class AsyncItems(AsyncIterator[T]):
 
     @property
     def revision(self) -> int:
-        """Of the key-value store, as ``kv.range`` and ``kv.watch`` say; 0 before the first item."""
+        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 before the first item."""
         return self._stream.revision
 
     async def aclose(self) -> None:
@@ -74,20 +74,20 @@ class LogPages(Stream[pb.LogReadReply]):
 
     def __init__(self, call: Call[pb.LogReadReply]) -> None:
         super().__init__(call)
-        self._ask = call.request.log_read
-        self.endless = self._ask.follow
-        self.resumable = not self._ask.uncommitted
+        self._request = call.request.log_read
+        self.endless = self._request.follow
+        self.resumable = not self._request.uncommitted
 
     def take(self, reply: pb.LogReadReply) -> Iterable[pb.LogReadReply]:
         """Return the page."""
-        ask = self._ask
+        request = self._request
         if reply.next:
-            ask.from_index = reply.next
+            request.from_index = reply.next
         if reply.entries:
-            ask.last = 0
-            if ask.limit:
-                ask.limit = max(0, ask.limit - len(reply.entries))
-                self.done = not ask.limit
+            request.last = 0
+            if request.limit:
+                request.limit = max(0, request.limit - len(reply.entries))
+                self.done = not request.limit
         return (reply,)
 
 
@@ -107,7 +107,7 @@ class LogEntries(Stream[pb.LogEntry]):
 
 
 class Events(Stream[pb.Event]):
-    """The events of one node; another node has others."""
+    """The events of one node. They cannot be resumed at another."""
 
     resumable = False
 
@@ -116,23 +116,23 @@ class Events(Stream[pb.Event]):
         self.endless = call.request.events.follow
 
     def take(self, reply: pb.EventsReply) -> Iterable[pb.Event]:
-        """Return the events of an answer."""
+        """Return the events in a reply."""
         return reply.events
 
 
 class Answers(Stream[T]):
-    """The answers themselves, of any request."""
+    """The replies to any request, unchanged."""
 
     resumable = False
     endless = True
 
     def take(self, reply: T) -> Iterable[T]:
-        """Return the answer."""
+        """Return the reply."""
         return (reply,)
 
 
-class Snapshot(Whole[pb.SnapshotInfo]):
-    """A snapshot, handed on chunk by chunk and verified."""
+class Snapshot(Aggregate[pb.SnapshotInfo]):
+    """A snapshot that is verified and passed to ``write`` chunk by chunk."""
 
     resumable = False
 
@@ -152,7 +152,7 @@ class Snapshot(Whole[pb.SnapshotInfo]):
         self._info = pb.SnapshotInfo()
 
     def take(self, reply: pb.SnapshotSaveReply) -> Iterable[Any]:
-        """Verify a chunk and hand it on."""
+        """Verify a chunk and write it."""
         if reply.HasField("snapshot"):
             self._info = reply.snapshot
             if self._info.index < self._least_index:
@@ -174,7 +174,7 @@ class Snapshot(Whole[pb.SnapshotInfo]):
         return ()
 
     def result(self) -> pb.SnapshotInfo:
-        """Verify the whole, and return what it is."""
+        """Verify the complete snapshot, and return its description."""
         info = self._info
         if (info.bytes and info.bytes != self._offset) or info.sha256 != self._digest.hexdigest():
             raise AdminError(

@@ -113,7 +113,7 @@ def parse_address(text: str) -> str:
 
 
 def _is_host(host: str) -> bool:
-    """Return whether a resolver can do anything with it; one it cannot encode raises odd errors."""
+    """Return whether a host is well-formed; resolvers raise obscure errors for others."""
     if host.startswith("["):
         import ipaddress
 
