@@ -37,8 +37,8 @@ def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterat
         )
     if split_address(values["advertise"])[0] in ALL_INTERFACES:
         yield (
-            f"peers are told to reach this node at {values['advertise']}, which is no address of "
-            "a host: give --advertise"
+            f"peers are told to reach this node at {values['advertise']}, which is not a host's "
+            "address: give --advertise"
         )
 
 

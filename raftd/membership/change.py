@@ -13,8 +13,8 @@ from raft.eraftpb import ConfState, member_ids
 from raftd.consensus.health import MemberStatus, out_of_sync
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
-from raftd.membership.planned import LOOK_SECONDS, PlannedChange, win_for_rollback
-from raftd.membership.reach import Probe, Reach, quorum_of, require_majority
+from raftd.membership.planned import POLL_SECONDS, PlannedChange, win_for_rollback
+from raftd.membership.reach import Probe, Reachability, quorum_of, require_majority
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import change_in_words, ids_in_words
@@ -61,7 +61,7 @@ class Membership:
         self._node = node
         self.planned = planned
         self._book = book
-        self._reach = Reach(node, book, probe)
+        self._reach = Reachability(node, book, probe)
         self._checking = asyncio.Lock()
 
     @property
@@ -252,7 +252,7 @@ class Membership:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(wait_until):
                 while node.is_leader and self.planned.lag(node_id):  # noqa: ASYNC110
-                    await asyncio.sleep(LOOK_SECONDS)
+                    await asyncio.sleep(POLL_SECONDS)
         self._require_leader()
         lag = self.planned.lag(node_id)
         if lag:

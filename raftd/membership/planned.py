@@ -26,7 +26,7 @@ from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo, PlanChange
 
-LOOK_SECONDS: Final = 0.02
+POLL_SECONDS: Final = 0.02
 """Interval for polling the members' progress while a change waits for them."""
 
 _PERMANENT: Final = frozenset(
@@ -83,7 +83,7 @@ class PlannedChange:
         except (AdminError, Error) as error:
             # For example during an election. This leader or the next one retries the step.
             self._log.debug("a change of membership waits", reason=str(error))
-        self._timer = self._loop.call_at(self._loop.time() + LOOK_SECONDS, self._poll)
+        self._timer = self._loop.call_at(self._loop.time() + POLL_SECONDS, self._poll)
 
     @property
     def request(self) -> MemberChangeRequest | None:

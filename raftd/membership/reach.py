@@ -15,7 +15,7 @@ Probe = Callable[[int, str], Awaitable[object]]
 """
 
 
-class Reach:
+class Reachability:
     """Finds out which nodes can be reached from here."""
 
     def __init__(self, node: RaftLoop, book: AddressBook, probe: Probe) -> None:

@@ -160,7 +160,7 @@ class PartialFile:
         remove_file(self.path)
 
 
-class SnapshotReceiver(PartialFile):
+class PartialDownload(PartialFile):
     """Receives a snapshot file chunk by chunk. An interrupted transfer resumes at ``offset``.
 
     That also works after a restart, because the id identifies the file's contents.
@@ -237,7 +237,7 @@ class SnapshotStore:
         self.directory = Path(directory)
         self.keep = keep
         self.directory.mkdir(mode=0o700, exist_ok=True)
-        self._receiver: SnapshotReceiver | None = None
+        self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}
         self.pinned: Collection[str] = ()  # Ids that `prune` must keep.
         # Unreadable files. They are left in place for the operator.
@@ -297,7 +297,7 @@ class SnapshotStore:
         """Return the complete snapshot with this id."""
         return next((file for file in self.list() if file.id == snapshot_id), None)
 
-    def receive(self, manifest: SnapshotManifest) -> SnapshotReceiver:
+    def receive(self, manifest: SnapshotManifest) -> PartialDownload:
         """Return the receiver for a file, resuming an interrupted transfer if there is one.
 
         Partial downloads of other snapshots are deleted. Blocks while hashing the existing part.
@@ -315,7 +315,7 @@ class SnapshotStore:
         for snapshot_id in self._parts - {manifest.id}:
             self.drop(snapshot_id)
         self._parts.add(manifest.id)
-        self._receiver = SnapshotReceiver(self.directory, manifest)
+        self._receiver = PartialDownload(self.directory, manifest)
         return self._receiver
 
     def bytes_present(self, snapshot_id: str) -> int:
@@ -337,7 +337,7 @@ class SnapshotStore:
             self._receiver = None
         remove_file(self.directory / (snapshot_id + PART))
 
-    def forget_parts(self, applied: int) -> None:
+    def drop_obsolete_parts(self, applied: int) -> None:
         """Delete partial downloads of obsolete snapshots.
 
         Once a node has applied a snapshot's index, no leader offers that snapshot again.

@@ -13,11 +13,11 @@ from raft.progress import Progress
 from raftd.snapshot.send import Sender
 from raftd.storage.log_store import LogStore
 
-UNHEARD_SECONDS: Final = 60.0
+SILENCE_SECONDS: Final = 60.0
 """How long the log is held for a silent member; long enough for a restart."""
 
 
-class Hold:
+class LogHold:
     """Computes the first entry that members will need after their snapshots.
 
     Args:
@@ -66,7 +66,7 @@ class Hold:
             # A new leader has not heard from anyone yet, so start the timeout now.
             if progress.recent_active or to not in self._last_heard:
                 self._last_heard[to] = now
-            elif now - self._last_heard[to] > UNHEARD_SECONDS:
+            elif now - self._last_heard[to] > SILENCE_SECONDS:
                 self._sender.forget(to)
                 continue
             index = self._index_after_snapshot(to, progress, first_index, near)

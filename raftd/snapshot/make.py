@@ -71,7 +71,7 @@ class SnapshotWriter(PartialFile):
         super().abort()
 
 
-class Making:
+class SnapshotMaker:
     """Creates snapshots, one at a time, when they are due or requested."""
 
     def __init__(

@@ -36,7 +36,7 @@ ALIVE_SECONDS: Final = 5.0
 _INSTALL_SECONDS: Final = 120.0
 
 
-class Receiving:
+class Receiver:
     """Receives snapshots, one at a time, and calls ``installed`` after each installation."""
 
     def __init__(
@@ -218,9 +218,9 @@ class Receiving:
 
 
 class SnapshotSession(Session):
-    """The receiving end of one snapshot connection; `Receiving` has a task for each."""
+    """The receiving end of one snapshot connection; `Receiver` has a task for each."""
 
-    def __init__(self, receiving: Receiving, peer_id: int, wire: Connection) -> None:
+    def __init__(self, receiver: Receiver, peer_id: int, wire: Connection) -> None:
         self.wire = wire
         self.peer_id = peer_id
         self.message = Message()  # The Raft message that refers to the file.
@@ -229,7 +229,7 @@ class SnapshotSession(Session):
         self._offset = 0
         self._frames: asyncio.Queue[PeerFrame] = asyncio.Queue()
         self.keepalive = asyncio.create_task(self._send_keepalives())
-        self._task = receiving.start(self)
+        self._task = receiver.start(self)
 
     def frame(self, frame: PeerFrame) -> bool:
         """Queue a frame, and pause reading until it is handled. False: no frame was expected."""

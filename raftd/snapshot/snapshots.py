@@ -13,9 +13,9 @@ from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
-from raftd.snapshot.log_hold import Hold
-from raftd.snapshot.make import Making
-from raftd.snapshot.receive import Receiving, SnapshotSession
+from raftd.snapshot.log_hold import LogHold
+from raftd.snapshot.make import SnapshotMaker
+from raftd.snapshot.receive import Receiver, SnapshotSession
 from raftd.snapshot.send import Dial, Sender
 from raftd.telemetry.timing import now_ms
 from raftd.transport.inbound import Connection
@@ -23,7 +23,7 @@ from raftwire.proto.admin_pb2 import SnapshotInfo
 
 
 class Snapshots:
-    """A node's snapshots. ``fresh`` comes from `Making`; ``send``, ``transfers`` from `Sender`."""
+    """A node's snapshots: combines `SnapshotMaker`, `Sender`, `Receiver` and `LogHold`."""
 
     def __init__(self, node: RaftLoop, replica: Replica, dial: Dial, threads: Threads) -> None:
         self._node = node
@@ -33,11 +33,11 @@ class Snapshots:
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:
             node.log.warning("snapshot damaged", file=str(path), reason="it is not offered")
-        self._making = Making(node, replica, files, threads)
+        self._maker = SnapshotMaker(node, replica, files, threads)
         self._sender = Sender(node, files, dial, threads)
-        self._hold = Hold(node.raft, self._sender, self._making.next_index, node.loop.time)
-        self._receiving = Receiving(node, replica, files, threads, self._making.installed)
-        self.fresh, self.send = self._making.fresh, self._sender.send
+        self._hold = LogHold(node.raft, self._sender, self._maker.next_index, node.loop.time)
+        self._receiver = Receiver(node, replica, files, threads, self._maker.installed)
+        self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
 
@@ -45,9 +45,9 @@ class Snapshots:
         """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""
         if self._sender.busy and self._node.raft.leader_id not in (0, self._node.id):
             self._sender.forget_all()
-        if not self._receiving.busy:
-            self.files.forget_parts(self._applier.index)
-        self._making.consider()
+        if not self._receiver.busy:
+            self.files.drop_obsolete_parts(self._applier.index)
+        self._maker.consider()
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return a snapshot for member ``to``, or start creating one if none is suitable."""
@@ -56,7 +56,7 @@ class Snapshots:
         # A member refuses a snapshot whose configuration does not include it.
         if file is not None and to in member_ids(file.header.conf_state):
             return file.message()
-        self._making.ask()
+        self._maker.ask()
         raise SnapshotTemporarilyUnavailable
 
     def info(self) -> SnapshotInfo | None:
@@ -66,7 +66,7 @@ class Snapshots:
 
     def session(self, peer_id: int, wire: Connection) -> SnapshotSession:
         """Return the session for a member's incoming snapshot connection."""
-        return SnapshotSession(self._receiving, peer_id, wire)
+        return SnapshotSession(self._receiver, peer_id, wire)
 
     def needed_from(self) -> int:
         """Return the first entry that a snapshot's receiver will need; 0 if none."""
@@ -76,8 +76,8 @@ class Snapshots:
     def close(self) -> None:
         """Stop making, sending and receiving."""
         self._sender.close()
-        self._making.close()
-        self._receiving.close()
+        self._maker.close()
+        self._receiver.close()
 
 
 def info_of(file: SnapshotFile) -> SnapshotInfo:

@@ -25,7 +25,7 @@ from raftd.snapshot.format import (
     verify,
 )
 from raftd.snapshot.install import Stager, clear_stage
-from raftd.snapshot.make import Making, SnapshotWriter, header_of
+from raftd.snapshot.make import SnapshotMaker, SnapshotWriter, header_of
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.storage.cluster_settings import ClusterSettings
@@ -457,7 +457,7 @@ def test_all_requests_for_a_snapshot_fail_on_a_full_disk(short_dir: Path) -> Non
 
     async def ask_twice() -> tuple[object, ...]:
         on_full_disk.loop = asyncio.get_running_loop()
-        making = Making(on_full_disk, replica, files, Mock())
+        making = SnapshotMaker(on_full_disk, replica, files, Mock())
         return await asyncio.gather(making.fresh(), making.fresh(), return_exceptions=True)
 
     for error in asyncio.run(ask_twice()):

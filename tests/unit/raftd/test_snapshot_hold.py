@@ -8,7 +8,7 @@ from typing import cast
 from raft import Config, MemStorage, RawNode, StateRole
 from raft.core import Raft
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
-from raftd.snapshot.log_hold import UNHEARD_SECONDS, Hold
+from raftd.snapshot.log_hold import SILENCE_SECONDS, LogHold
 from raftd.snapshot.send import Sender
 from raftd.storage.log_store import LogStore
 
@@ -43,7 +43,7 @@ class Scene:
         self.sent = Sent()
         self.newest = 150
         self.now = 0.0
-        self.hold = Hold(
+        self.hold = LogHold(
             cast(Raft[LogStore], self.raft),
             cast(Sender, self.sent),
             lambda: self.newest,
@@ -92,7 +92,7 @@ def test_entries_for_a_member_that_does_not_answer_are_kept_for_a_limited_time()
     scene = Scene()
     scene.at(2, 0, heard=False)
     assert scene.needed() == 151, "a new leader has no answers yet"
-    scene.now = UNHEARD_SECONDS
+    scene.now = SILENCE_SECONDS
     assert scene.needed() == 151
     scene.now += 0.1
     assert scene.needed() == 0
@@ -114,10 +114,10 @@ def test_partly_received_snapshots_are_removed_when_they_are_outdated(short_dir:
     passed, ahead = "9-1-0123456789abcdef", "30-1-0123456789abcdef"
     SnapshotStore(short_dir).receive(SnapshotManifest(passed, 10, bytes(32))).write(0, b"half")
     files = SnapshotStore(short_dir)
-    files.forget_parts(8)
+    files.drop_obsolete_parts(8)
     assert [path.stem for path in short_dir.iterdir()] == [passed]
-    files.forget_parts(9)
+    files.drop_obsolete_parts(9)
     assert list(short_dir.iterdir()) == []
     files.receive(SnapshotManifest(ahead, 10, bytes(32))).write(0, b"half")
-    files.forget_parts(29)
+    files.drop_obsolete_parts(29)
     assert [path.stem for path in short_dir.iterdir()] == [ahead]

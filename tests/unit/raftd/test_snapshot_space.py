@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
-from raftd.snapshot.receive import Receiving
+from raftd.snapshot.receive import Receiver
 
 OFFERED = SnapshotManifest("9-1-" + "a" * 16, 1000, bytes(32))
 OUTDATED = SnapshotManifest("5-1-" + "b" * 16, 1000, bytes(32))
@@ -13,7 +13,7 @@ def refusal(files, free):
     node, replica = Mock(), Mock()
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
-    return Receiving(node, replica, files, Mock(), Mock())._admit(Mock(), OFFERED)
+    return Receiver(node, replica, files, Mock(), Mock())._admit(Mock(), OFFERED)
 
 
 def test_a_new_snapshot_needs_twice_its_size(tmp_path):
