@@ -49,7 +49,7 @@ from raftd.state_machine.sessions import (
     Sessions,
     command_hash,
 )
-from raftd.state_machine.write_buffer import Records, WriteBuffer
+from raftd.state_machine.write_buffer import Records, TrustedWriteBuffer, WriteBuffer
 from raftd.storage import keys
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, ClusterSettings
 from raftd.storage.kvstore import Batch
@@ -168,8 +168,9 @@ class Applier:
         return hosted
 
     def _open(self, hosted: HostedMachine) -> None:
-        kv = self._log_store.kv
-        hosted.open(WriteBuffer(kv, self.epoch, self.settings, self.clock, hosted.name))
+        buffer = TrustedWriteBuffer if hosted.buffered else WriteBuffer
+        name = "" if hosted is self.default else hosted.name
+        hosted.open(buffer(self._log_store.kv, self.epoch, self.settings, self.clock, name))
 
     def reload(self) -> None:
         """Load everything from the store: at start, and after a snapshot was installed."""
@@ -182,8 +183,6 @@ class Applier:
         self.addresses: Mapping[int, str] = store.load_addresses()
         self.clock.open(epoch)
         self.settings = store.load_settings()
-        self._context = WriteBuffer(store.kv, epoch, self.settings, self.clock)
-        self.reader: Reader = self._context  # The machine's records as of ``index``, saved or not.
         self._saved_in: Batch | None = None
         self.unsaved_bytes = 0  # Of applied entries: what ``save`` writes at most.
         self._saved_index = self.index
@@ -195,10 +194,10 @@ class Applier:
         self.inherited = self.sessions.get(keys.INHERITED) is not None
         self.catalog = Catalog(store.kv, epoch)
         self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)
-        self.default.open(self._context)
         for hosted in self.hosted.values():
-            if hosted is not self.default:
-                self._open(hosted)
+            self._open(hosted)
+        self._context = self.default.context
+        self.reader: Reader = self._context  # The machine's records as of ``index``, saved or not.
 
     def named(self, name: str) -> HostedMachine:
         """Return the state machine of this name; the default one for the empty name."""
@@ -237,16 +236,15 @@ class Applier:
             self._settle()
         context = self._context
         results: list[Applied] = []
-        last, term, digest = self.index, self.term, self.digest
         for entry in entries:
             index = entry.index
-            if index != last + 1:
-                if index <= last:
+            if index != self.index + 1:
+                if index <= self.index:
                     continue
                 raise InvariantViolation(
-                    "an entry to apply is missing", {"expected": last + 1, "index": index}
+                    "an entry to apply is missing", {"expected": self.index + 1, "index": index}
                 )
-            context.index = last = index
+            context.index = index
             context.term = term = entry.term
             data = entry.data
             origin = entry.context
@@ -254,22 +252,21 @@ class Applier:
                 kind, first = _PROPOSAL, None
                 outcome, result = self.default.run(self.default.apply, data)
             else:
-                kind, origin, outcome, result, first = self._apply_other(
-                    batch, entry, origin, data, digest
-                )
+                kind, origin, outcome, result, first = self._apply_other(batch, entry, origin, data)
             if self._changed_leases:
                 self.lease_deadlines.note_changes(index, self.settings.cluster_version)
             size = len(data)
             self.unsaved_bytes += size
-            link = _pack_link(digest, index, term, kind, outcome, len(origin), size)
+            link = _pack_link(self.digest, index, term, kind, outcome, len(origin), size)
             hasher = _new_hasher()
             hasher.update(b"".join((link, origin, data, result)))
-            digest = hasher.digest()
+            self.digest = hasher.digest()
+            self.index = index
+            self.term = term
             if origin[_INCARNATION] == self._own or kind is _CONF or self._own is None:
                 results.append(_applied(index, term, kind, origin, outcome, result, first))
-        self.index, self.term, self.digest = last, term, digest
         if (
-            last - self._saved_index > self.save_entries
+            self.index - self._saved_index > self.save_entries
             or self.unsaved_bytes > SAVE_BYTES
             or context.deletes > SAVE_DELETES
         ):
@@ -277,7 +274,7 @@ class Applier:
         return results
 
     def _apply_other(
-        self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes, digest: bytes
+        self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes
     ) -> _Effect:
         """Apply any entry but a command for the default machine without an idempotency key."""
         if entry.entry_type:
@@ -294,7 +291,7 @@ class Applier:
             return self._apply_named(origin, data)
         if tag != CONTROL:
             raise _unknown_entry(entry.index, f"its kind is {tag}")
-        outcome, result = self._apply_control(batch, entry.index, data, digest)
+        outcome, result = self._apply_control(batch, entry.index, data)
         return _CONTROL, origin, outcome, result, None
 
     def skip_positions(self, index: int) -> None:
@@ -438,9 +435,7 @@ class Applier:
             self.addresses = addresses
             self._log_store.set_addresses(batch, addresses)
 
-    def _apply_control(
-        self, batch: Batch, index: int, data: bytes, digest: bytes
-    ) -> tuple[ApplyOutcome, bytes]:
+    def _apply_control(self, batch: Batch, index: int, data: bytes) -> tuple[ApplyOutcome, bytes]:
         context = self._context
         try:
             command = ControlCommand.FromString(data)
@@ -485,7 +480,7 @@ class Applier:
         elif which == "make_room":
             self._run_hooks("make_room")
         elif which == "verify_at":
-            self.verified = (command.verify_at.nonce, index, digest)
+            self.verified = (command.verify_at.nonce, index, self.digest)
         elif which == "noop":
             return ApplyOutcome.APPLIED, b""
         else:

@@ -59,6 +59,7 @@ class HostedMachine:
     Attributes:
         name: Its name in the cluster.
         reader: Its records as of the last applied entry; replaced when a snapshot is installed.
+        buffered: Whether it is a `BufferedStateMachine`.
         apply: The `Step` for its commands, to be passed to `run`.
         has_hooks: Whether the machine may write at entries that are not its own commands.
 
@@ -75,11 +76,11 @@ class HostedMachine:
         self.name = name
         self.machine = machine
         self._on_failure = on_failure
-        self._buffered = isinstance(machine, BufferedStateMachine)
+        self.buffered = isinstance(machine, BufferedStateMachine)
         # A plug-in that buffers writes must write them after each command. Otherwise the failure
         # of one command, which reopens the machine, would lose the writes of earlier ones.
-        self._finish_command = None if self._buffered else _finish_of(machine)
-        self.apply: Step = machine.apply if self._buffered else self._apply_plug_in
+        self._finish_command = None if self.buffered else _finish_of(machine)
+        self.apply: Step = machine.apply if self.buffered else self._apply_plug_in
         self.has_hooks = any(
             getattr(type(machine), hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS
         )
@@ -95,7 +96,7 @@ class HostedMachine:
 
     def finish(self) -> None:
         """Have a built-in machine write what it has buffered since the last save."""
-        if self._buffered:
+        if self.buffered:
             self.machine.finish(self.context)
 
     def run_hook(self, name: str) -> None:
@@ -139,13 +140,13 @@ class HostedMachine:
             ) from error
         except Exception as error:
             context.undo()
-            if isinstance(error, RecursionError) and not deep:
+            if isinstance(error, RecursionError) and not (deep or self.buffered):
                 self.machine.open(context)
                 with deep_stack():
                     return self.run(step, command, deep=True)
             self._on_failure(context.index, error)
             outcome = ApplyOutcome.REFUSED, _failed(error)
-        if self._buffered:
+        if self.buffered:
             raise MachineError(
                 f"the state machine {self.machine.name!r} failed at entry {context.index}:"
                 f" {read_refusal(outcome[1])[0]}; this is a fault of raftd; report it"

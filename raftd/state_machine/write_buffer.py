@@ -227,6 +227,24 @@ class WriteBuffer(Records):
         self._order = []
 
 
+class TrustedWriteBuffer(WriteBuffer):
+    """The records of a built-in machine, whose writes are neither type-checked nor undone.
+
+    If such a machine fails after a write, the node stops without saving.
+    """
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Set ``key`` to ``value``."""
+        if self._order and key not in self.unsaved:
+            insort(self._order, key)
+        self.unsaved[key] = value
+        self._undo.append((key, None))
+
+    def undo(self) -> bool:
+        """Return whether anything was written since ``begin``."""
+        return bool(self._undo)
+
+
 def _merged(
     changed: Iterable[tuple[bytes, bytes | None]],
     stored: Iterable[tuple[bytes, bytes]],

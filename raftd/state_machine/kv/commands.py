@@ -60,9 +60,9 @@ def translate(data: bytes) -> Parsed:
         if not old.HasField("delete_range") or old.SerializeToString() != data:
             raise not_a_command() from None
         return _delete_range(old.delete_range), "old_delete_range", "delete_range"
+    if command.HasField("put"):
+        return command, "", "put"
     kind = command.WhichOneof("command")
-    if kind == "put":
-        return command, "", kind
     if kind == "cas":
         return _compare_and_swap(command.cas, command.scope), "cas", "txn"
     if kind == "delete":

@@ -123,13 +123,34 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Carry out a ``KvCommand``; return a ``KvResult``."""
         current = context.settings.cluster_version > 1
         parsed, form, kind = translate(command) if current else parse_version_1(command)
-        if kind == "put":
-            put = parsed.put
-            if not (put.prev_kv or put.ignore_value or put.ignore_lease):
-                if lease := put.lease:
-                    check_key(put.key)
-                    self.check_lease(lease, parsed.scope if current else b"")
-                return self._put(context, put.key, put.value, lease)
+        if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
+            result = self._apply_other(context, parsed, kind, current=current)
+            if form == "old_cas":
+                return commands.old_cas_result(result)
+            return result.SerializeToString()
+        # Most commands are puts without options. A transaction would take twice as long.
+        key, lease = put.key, put.lease
+        if not key or len(key) > KEY_BYTES_MAX:
+            check_key(key)
+        if lease:
+            self.check_lease(lease, parsed.scope if current else b"")
+        self._put_result.revision = self.revision = revision = self.revision + 1
+        stored = KEY + key
+        if before := context.get(stored) or b"":
+            created, _, version, old_lease = unpack_meta(before)
+        else:
+            created, version, old_lease = revision, 0, 0
+        record = pack_meta(created, revision, version + 1, lease) + put.value
+        context.put(stored, record)
+        if lease != old_lease:
+            self.leased_keys.move(context, key, record, old_lease, lease)
+        self.history.append(context, revision, pack_change(PUT, key, record, before))
+        return self._put_result.SerializeToString()
+
+    def _apply_other(
+        self, context: ApplyContext, parsed: pb.KvCommand, kind: str | None, *, current: bool
+    ) -> pb.KvResult:
+        """Apply any command but a put without options; ``current``: not at cluster version 1."""
         scope = parsed.scope if current else b""
         result = pb.KvResult(succeeded=True)
         if kind in ("txn", "delete_range", "put"):
@@ -150,24 +171,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         else:
             raise commands.unknown_command()
         result.revision = self.revision
-        return commands.old_cas_result(result) if form == "old_cas" else result.SerializeToString()
-
-    def _put(self, context: ApplyContext, key: bytes, value: bytes, lease: int) -> bytes:
-        """Apply a put without options, the most common command, at half a transaction's cost."""
-        if not key or len(key) > KEY_BYTES_MAX:
-            check_key(key)
-        self._put_result.revision = self.revision = revision = self.revision + 1
-        stored = KEY + key
-        if before := context.get(stored) or b"":
-            created, _, version, old_lease = unpack_meta(before)
-        else:
-            created, version, old_lease = revision, 0, 0
-        record = pack_meta(created, revision, version + 1, lease) + value
-        context.put(stored, record)
-        if lease != old_lease:
-            self.leased_keys.move(context, key, record, old_lease, lease)
-        self.history.append(context, revision, pack_change(PUT, key, record, before))
-        return self._put_result.SerializeToString()
+        return result
 
     def sees_lease(self, lease: int, scope: bytes) -> bool:
         """Return whether a lease exists for a client with this ``scope``; empty: any client."""
