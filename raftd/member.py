@@ -40,7 +40,7 @@ _DRAIN_SECONDS_MAX: Final = 2.0
 
 
 class FrontEnd(RequestServer, Protocol):
-    """What serves the requests of clients."""
+    """Serves the requests of clients."""
 
     @property
     def count(self) -> int:
@@ -60,7 +60,7 @@ class Member(Wiring):
         store: Its data, open; closed by `close`.
         machine: The default state machine.
         machines: Named state machines beside it and those built in.
-        on_failure: Called once with what makes the member stop; it must be closed then.
+        on_failure: Called once with the error that stops the member; it must be closed then.
     """
 
     def __init__(
@@ -117,10 +117,10 @@ class Member(Wiring):
         compaction = Compaction(node, self._writer, self.snapshots.needed_from, threads)
         return compaction, (compaction.consider, self.snapshots.consider)
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- start and stop -----------------------------------------------------------------------
 
     def attach(self, requests: FrontEnd) -> None:
-        """Take what serves the requests of clients and of other members."""
+        """Set the server for the requests of clients and of other members."""
         self.requests = requests
         self.peers.attach(self.consensus, self.snapshots, self.conditions, self.versions, requests)
 
@@ -130,7 +130,7 @@ class Member(Wiring):
         self._first_start.start()
 
     async def wind_down(self, seconds: float) -> None:
-        """Hand leadership over and finish what clients wait for, within ``seconds``."""
+        """Hand leadership over and finish the pending proposals, within ``seconds``."""
         node = self.consensus
         deadline = self.loop.time() + seconds
         node.closing = True
@@ -171,7 +171,7 @@ class Member(Wiring):
                 raise
             self._log.error("the data could not be closed in good order", reason=str(error))
 
-    # --- what the node's loop reports: see `raftd.consensus.context.Owner` --------------------
+    # --- events of the Raft loop: see `raftd.consensus.context.Owner` -------------------------
 
     def failed(self, error: BaseException) -> None:
         """The member must stop."""
@@ -182,7 +182,7 @@ class Member(Wiring):
         """Send the answers that are queued."""
         self.requests.flush()
 
-    # --- what it tells ------------------------------------------------------------------------
+    # --- status -------------------------------------------------------------------------------
 
     @property
     def loop_name(self) -> str:

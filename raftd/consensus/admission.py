@@ -69,10 +69,10 @@ class Admission:
         self._quickest = min(self._quickest, seconds)
 
     def update(self, now: float, answered: int, waiting: int, oldest: float) -> None:
-        """Update the window, by how many were ever answered and when the oldest arrived."""
+        """Update the window from the total of answers and the oldest request's arrival time."""
         elapsed = now - self._since
         if elapsed >= _PERIOD:
-            # A period without any answer is an outage, such as an election, and tells no rate.
+            # A period without any answer is an outage, such as an election, and gives no rate.
             if answered > self._answered:
                 rate = (answered - self._answered) / elapsed
                 self._rate += (rate - self._rate) * (_SMOOTHING if self._rate else 1.0)
@@ -117,7 +117,7 @@ class Admission:
 
 
 class AdmittedRequests:
-    """What `Proposals` and `Reads` share: the node that they belong to, and how many may wait."""
+    """The base of `Proposals` and `Reads`: their node, and the limit on waiting requests."""
 
     def __init__(self, what: str, context: NodeContext, cluster: ClusterView) -> None:
         self._id, self._incarnation = context.id, context.incarnation

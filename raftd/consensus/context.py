@@ -1,4 +1,4 @@
-"""What the parts of a node's loop share, and the interfaces that it needs."""
+"""The state that the parts of the Raft loop share, and the interfaces that the loop uses."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -14,27 +14,27 @@ from raftwire.peer import PeerFrame
 
 
 class Timer(Protocol):
-    """A call that is due later."""
+    """A scheduled call."""
 
     def cancel(self) -> None:
-        """Do not call."""
+        """Cancel the call."""
 
 
 class EventLoop(Protocol):
-    """What a `RaftLoop` needs of an event loop; the simulator has one of its own."""
+    """The event loop of a `RaftLoop`; the simulator has its own implementation."""
 
     def time(self) -> float:
         """Return the loop's clock, seconds."""
 
     def call_soon(self, callback: Callable[[], None]) -> object:
-        """Call in the next round."""
+        """Call ``callback`` in the next iteration of the loop."""
 
     def call_at(self, when: float, callback: Callable[[], None]) -> Timer:
         """Call at a time of the loop's clock."""
 
 
 class Network(Protocol):
-    """What the loop needs of the links to other members."""
+    """The links to the other members."""
 
     def send(self, messages: Sequence[Message]) -> None:
         """Send Raft messages without blocking; some may be dropped."""
@@ -46,20 +46,20 @@ class Network(Protocol):
         """Return whether the link to a peer is up."""
 
     def remedy(self, peer_id: int) -> str:
-        """Return what to do about a peer that refuses this node; empty: it does not."""
+        """Return advice for a peer that refuses this node; empty if it does not."""
 
     def why_unreachable(self, peer_id: int) -> str:
         """Return the reason why the link to a peer is down."""
 
     def misbehaved(self, peer_id: int) -> None:
-        """A peer has sent what no correct member sends."""
+        """Count a protocol violation of a peer."""
 
 
 class Owner(Protocol):
-    """What a `RaftLoop` reports to."""
+    """Receives the events of a `RaftLoop`."""
 
     def failed(self, error: BaseException) -> None:
-        """The node must stop: nothing that it says after ``error`` can be trusted."""
+        """The node must stop: none of its answers can be trusted after ``error``."""
 
     def entries_applied(self) -> None:
         """Entries were applied."""
@@ -68,7 +68,7 @@ class Owner(Protocol):
         """This node has become the leader; it has not appended the held proposals yet."""
 
     def frees_space(self, command: bytes, machine: str) -> bool:
-        """Return whether a command only removes data: it is accepted while there is no room."""
+        """Return whether a command only removes data: it is accepted while the disk is full."""
 
     def configuration_changed(self, state: ConfState) -> None:
         """Another configuration is in force; also called once at the start."""
@@ -100,7 +100,7 @@ class Counters:
 
 @dataclass(eq=False)
 class NodeContext:
-    """What `ClusterView`, `Proposals` and `Reads` use of the `RaftLoop` that they belong to."""
+    """The part of a `RaftLoop` that its `ClusterView`, `Proposals` and `Reads` use."""
 
     config: DaemonConfig
     raw: RawNode[Any]
@@ -109,7 +109,7 @@ class NodeContext:
     incarnation: int  # Random number of this start; tells this process's proposals from others'.
     log: Log
     loop: EventLoop
-    # Returns the monotonic clock, seconds; that of ``loop`` stands still during a round.
+    # Returns the monotonic clock, seconds; that of ``loop`` is fixed during an iteration.
     clock: Callable[[], float]
 
     def __post_init__(self) -> None:
@@ -131,7 +131,7 @@ class NodeContext:
             self.loop.call_soon(self._turn)
 
     def refused(self, peer_id: int, reason: Reason, detail: str = "") -> None:
-        """A peer has sent what no correct member sends."""
+        """Count and log a message that violates the protocol."""
         self.refusals[reason] += 1
         self.counters.messages_refused += 1
         self.network.misbehaved(peer_id)

@@ -84,21 +84,21 @@ class Flusher:
 
 
 SETTLE_BYTES: Final = 8 * 1024 * 1024
-"""Bytes of a file after which they are made durable: else the disk would have to take all of them
-at the end, and every other write would wait behind them."""
+"""A large file is flushed after each so many bytes: one flush at its end would delay every other
+write for long."""
 
 
 class Threads:
-    """Work that waits for the disk, in worker threads."""
+    """Worker threads for calls that block on the disk."""
 
     def __init__(self) -> None:
-        # Its own: its threads end with the member, whatever event loop that runs on.
+        # Not the default executor: these threads end with the member, on any event loop.
         self._executor = ThreadPoolExecutor(4, "raftd")
         self._closed = False
         self._running: set[asyncio.Future[Any]] = set()
 
     async def run(self, action: Callable[[], T]) -> T:
-        """Do something in a thread; return what it returns."""
+        """Run ``action`` in a thread and return its result."""
         try:
             future = asyncio.get_running_loop().run_in_executor(self._executor, action)
         except RuntimeError:
@@ -116,7 +116,7 @@ class Threads:
 
         Args:
             stream: The file that the steps read or write.
-            settle: Called in a thread after each `SETTLE_BYTES` of it: makes durable what was done.
+            settle: Flushes the work so far; called in a thread after each `SETTLE_BYTES`.
         """
         settled = 0
         while step():

@@ -6,7 +6,7 @@ core's Ready (`ready.Driver`). So batches form by themselves: what arrives durin
 next batch. This path creates no task or future for a single request, logs nothing, and calls no
 part that has nothing to do.
 
-`proposals` and `reads` hold what clients ask; `cluster_view` knows the other members.
+`proposals` and `reads` hold the clients' requests; `cluster_view` describes the other members.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ class RaftLoop(NodeContext):
         self.election_timeout = config.election_timeout
         """Least time without a leader after which a voter campaigns, in seconds."""
         self.held = False
-        """Whether restored data waits for its timeline; until then the core only applies."""
+        """Whether restored data has no timeline yet; until then the node only applies entries."""
         self.cluster = ClusterView(self)
         self.proposals = Proposals(self, self.cluster)
         self.reads = Reads(self, self.cluster)
@@ -89,7 +89,7 @@ class RaftLoop(NodeContext):
         self._conf_seen: tuple[int, int, tuple[int, ...]] | None = None
         self._config_index = -1
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- start and stop -----------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the timer."""
@@ -99,7 +99,7 @@ class RaftLoop(NodeContext):
         self.schedule()
 
     def stop(self) -> None:
-        """Stop, and refuse the requests that wait, each with what is known of its outcome."""
+        """Stop, and fail the waiting requests, each with its known or unknown outcome."""
         self._halt()
         self.proposals.stop()
         self.reads.stop()
@@ -108,7 +108,7 @@ class RaftLoop(NodeContext):
         self.wake()
 
     def fail(self, error: BaseException) -> None:
-        """Stop permanently: nothing that this node says after ``error`` can be trusted."""
+        """Stop permanently: no answer of this node can be trusted after ``error``."""
         if not self.failed:
             self._halt()
             self.owner.failed(error)
@@ -244,7 +244,7 @@ class RaftLoop(NodeContext):
         return condition()
 
     def call(self, action: Callable[[], None]) -> None:
-        """Call the core, raise what it raises, and have the next turn carry out the result."""
+        """Call the core and schedule a turn for the result; the core's errors are passed on."""
         if self.failed:
             raise AdminError(Code.SHUTTING_DOWN, f"node {self.id} is stopping")
         if self.held:
@@ -327,7 +327,7 @@ class RaftLoop(NodeContext):
     # --- the turn -----------------------------------------------------------------------------
 
     def _guard(self, action: Callable[[], object]) -> None:
-        """Do something that concerns the core; if it raises, the node must stop."""
+        """Run ``action``, which uses the core; stop the node if it raises."""
         if self.failed:
             return
         try:

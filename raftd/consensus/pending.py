@@ -31,7 +31,7 @@ def over_limit(
     code: Code = Code.OVERLOADED,
     retry_after_ms: int | None = None,
 ) -> AdminError:
-    """Return the refusal of a request whose ``value``, told in ``words``, exceeds ``cap``.
+    """Return the refusal of a request whose ``value``, described by ``words``, exceeds ``cap``.
 
     ``limit`` is the setting that changes it, or the name of a fixed limit.
     """
@@ -52,7 +52,7 @@ def no_such_machine(name: str) -> AdminError:
 
 
 class Client(Protocol):
-    """What receives the result of a proposal or a read."""
+    """Receives the result of a proposal or a read."""
 
     def proposal_applied(self, request_id: int, applied: Applied) -> None:
         """The proposal has been applied."""
@@ -91,7 +91,7 @@ class FutureClient(CallbackClient):
         super().__init__(partial(_settle, self._result))
 
     async def result(self, refused: AdminError | None) -> Any:
-        """Return the result; raise ``refused``, what the node said to the request, or the error."""
+        """Wait for the result, or raise the error; ``refused`` is an immediate refusal."""
         if refused is not None:
             raise refused
         return await self._result
@@ -151,7 +151,7 @@ class PendingProposals:
     def waiting_since(self) -> float:
         """Return the time at which the oldest pending proposal arrived; ``inf`` if there is none.
 
-        Approximately: proposals that were proposed again are behind younger ones.
+        Approximately: proposals that were proposed again come after younger ones.
         """
         return next(iter(self.pending.values())).started if self.pending else math.inf
 
@@ -195,13 +195,13 @@ class PendingProposals:
         return lost
 
     def expired(self, now: float) -> list[Proposal]:
-        """Remove and return the proposals whose time is over; those with ``term`` 0 were held."""
+        """Remove and return the proposals that have timed out; those with ``term`` 0 were held."""
         late = [proposal for proposal in self.held if not self.may_hold(proposal, now)]
         if late:
             self.held = deque(proposal for proposal in self.held if self.may_hold(proposal, now))
             self.held_bytes -= sum(len(proposal.data) for proposal in late)
         slot = int(now / _SLOT_SECONDS)
-        # A deadline is in the future when it is noted, so slots before the last look are empty.
+        # A deadline is in the future when it is added, so slots before the last call are empty.
         for due in range(self._slot or slot, slot + 1):
             for sequence in self._slots.pop(due, ()):
                 if sequence in self.pending:

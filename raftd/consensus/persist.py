@@ -1,11 +1,11 @@
 """Writing a Ready to the disk: one atomic batch for log, hard state and applied changes.
 
-A commit index that came without entries, and what applying changed, may wait for a later batch: the
-leader says the first again, and the log brings about the second. Whatever is written carries the
-newest commit index, so nothing on the disk is applied and not known to be committed.
+A commit index that came without entries, and the changes of the state, may wait for a later batch:
+after a crash the leader sends the first again, and the log restores the second. Every batch carries
+the newest commit index, so the stored applied index never exceeds it.
 
-The daemon runs it over RocksDB, the simulator over memory that loses what was not flushed; neither
-this nor what it calls reads a clock or starts a thread.
+The daemon runs it over RocksDB, the simulator over memory that loses what was not flushed; this
+code starts no thread, and its results depend on no clock.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +24,7 @@ class StagedSnapshot(Protocol):
     """A snapshot that was received and checked."""
 
     def install(self, batch: Batch, log_store: LogStore, metadata: SnapshotMetadata) -> None:
-        """Put into ``batch`` what makes the snapshot the state in force."""
+        """Add the writes to ``batch`` that switch the state to this snapshot."""
 
 
 ReplayOld = Callable[[Batch, Sequence[Entry]], tuple[list[Applied], Sequence[Entry]]]
@@ -53,13 +53,13 @@ class Replica:
         self.saves = 0
         """How often a Ready has saved or replaced the state. One does whenever members, addresses
         or settings change, and after some hundred entries."""
-        # Not written yet: differs from what is by the commit index alone.
+        # Not written yet; between calls it differs from the stored one only by its commit index.
         self._hard_state: HardState | None = None
         # The batch of the next write. It is empty between calls.
         self._batch = store.new_batch()
 
     def persist(self, ready: Ready) -> Sequence[Applied]:
-        """Write all that a Ready brings, not flushed; if this fails, the node must stop."""
+        """Write a Ready and apply its entries, not flushed; if this fails, the node must stop."""
         started = self._clock()
         if ready.hard_state is not None:
             self._hard_state = ready.hard_state
@@ -105,7 +105,7 @@ class Replica:
         self.saves += 1
 
     def save(self) -> None:
-        """Write what was left for later, not flushed; if this fails, the node must stop."""
+        """Write the postponed changes, not flushed; if this fails, the node must stop."""
         if self.applier.unsaved:
             self.applier.save(self._batch)
         if len(self._batch) or self._hard_state is not None:

@@ -36,7 +36,7 @@ from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
 from raftwire.proto.peer_pb2 import Forward, ForwardRefused
 
-_WHO: Final = Struct(">QQQ")
+_ORIGIN: Final = Struct(">QQQ")
 """Node, incarnation and sequence; they follow the kind in an entry's context."""
 
 _FORWARD_BYTES_MAX: Final = 4 * MIB
@@ -75,14 +75,16 @@ class Proposals(AdmittedRequests):
         # Why this node refuses proposals whenever it leads; None: it takes them. A follower passes
         # its clients' proposals to the leader whatever its own disk is like.
         self.refusal: AdminError | None = None
-        self.apply_lag = 0  # Committed entries that wait to be applied; as of the last pump.
+        self.apply_lag = (
+            0  # Committed entries that wait to be applied; as of the last batch or tick.
+        )
         # From taking a client's proposal to answering it, for those that were applied.
         self.times = Durations()
         self._sequence = 0
         self.waiting = PendingProposals(HOLD_ELECTIONS * context.config.election_timeout)
         self.forwards: deque[tuple[int, list[Entry]]] = deque()
         self._forward_after = 0.0
-        # Until then a held proposal may have a condition, so each must be looked at.
+        # Until then a held proposal may have a condition, so each must be checked.
         self._conditions_until = 0.0
         self.guard("", (), (), lambda machine, data: None)
 
@@ -439,7 +441,7 @@ class Proposals(AdmittedRequests):
         refused.retry_after_ms = code.facts.retry_after_ms
         refused.leader, refused.term = self._raft.leader_id, term
         for context in contexts:
-            _, incarnation, sequence = _WHO.unpack_from(context, 1)
+            _, incarnation, sequence = _ORIGIN.unpack_from(context, 1)
             refused.incarnation = incarnation
             refused.sequences.append(sequence)
         self._network.send_frame(peer_id, frame)
@@ -464,7 +466,7 @@ class Proposals(AdmittedRequests):
         return True
 
     def retry_from_old_terms(self, term: int) -> None:
-        """Propose again what was sent to leaders of earlier terms: it will never be applied."""
+        """Retry the proposals sent to leaders of earlier terms: those will never be applied."""
         lost = self.waiting.of_earlier_terms(term)
         if not lost:
             return
@@ -489,7 +491,7 @@ class Proposals(AdmittedRequests):
         self._fail(self.waiting.of_earlier_terms(term + 1), error)
 
     def expire(self, now: float) -> None:
-        """Answer the proposals whose time is over."""
+        """Fail the proposals that have timed out."""
         expired = self.waiting.expired(now)
         if now > self._conditions_until:
             self._conditions_until = 0.0  # No proposal is held after its deadline.
@@ -506,7 +508,7 @@ class Proposals(AdmittedRequests):
         self._end(self.waiting.everything(), self._cluster.not_member_error(), unknown)
 
     def stop(self) -> None:
-        """The node stops: refuse all proposals, each with what is known of its outcome."""
+        """The node stops: fail all proposals, each with its known or unknown outcome."""
         words = f"node {self._id} is stopping"
         held = AdminError(Code.SHUTTING_DOWN, f"{words}; the proposal was not passed on")
         words += " before it knows whether the proposal is applied"

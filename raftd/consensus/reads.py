@@ -151,7 +151,7 @@ class Reads(AdmittedRequests):
         return answered
 
     def expire(self, now: float) -> None:
-        """Refuse the reads whose time is over; ask again for those without an answer."""
+        """Refuse the reads that have timed out; repeat the requests that got no answer."""
         if self._new and not self.can_ask():
             self._new = self._refuse_old(self._new, now)
         for context, read_round in list(self._sent.items()):
@@ -173,8 +173,8 @@ class Reads(AdmittedRequests):
         late = [read for read in reads if min(read.deadline, read.started + hold) <= now]
         if late:
             words = "this node has not applied all that the read must see yet"
-            behind = AdminError(Code.TIMEOUT, words)
-            error = behind if applied_late else self._cluster.no_leader_error()
+            lagging = AdminError(Code.TIMEOUT, words)
+            error = lagging if applied_late else self._cluster.no_leader_error()
             for read in late:
                 read.client.request_failed(read.request_id, error)
         return [read for read in reads if min(read.deadline, read.started + hold) > now]

@@ -1,20 +1,19 @@
-"""Carrying out what the Raft core says is ready: in which order, and what must wait for a flush.
+"""Carries out the Readys of the Raft core: the order of sending, writing and flushing.
 
-Nothing here reads a clock, a socket or a disk. `Driver` carries Readys out against a disk that it
-is handed, lets several be written while one flush runs, and says what may be sent when. The daemon
-and the simulator drive the same `Driver`, so the order that is searched for faults is the order
-that runs.
+This module uses no clock, socket or disk. `Driver` writes through a function that it is given, and
+lets several Readys be written while one flush runs. The daemon and the simulator use the same
+`Driver`, so the simulator searches the order that really runs.
 
 The order, and why:
 
 1. ``messages`` leave first: they promise nothing that is not durable yet (a leader's appends may
    overtake its own disk; Raft thesis section 10.2.1).
-2. ``snapshot``, ``entries``, ``hard_state`` and what applying ``committed_entries`` changes go to
+2. ``snapshot``, ``entries``, ``hard_state`` and the changes by ``committed_entries`` go to
    the disk in **one** atomic write. A commit index must not be on disk later than the entries it
    came with (else a node could campaign against a configuration it knows to be committed), nor an
    applied index before the commit index that allows it (else the log would not open).
-3. The flush makes that write durable, if ``must_sync``. What is written while a flush runs is
-   covered by the next one, together.
+3. The flush makes that write durable, if ``must_sync``. All writes during a flush share
+   the next one.
 4. ``persisted_messages`` leave, in order, only when their Ready and all before it are durable:
    votes and acknowledgements (Raft figure 2, "updated on stable storage before responding").
 5. Then the core is told, which lets the leader count itself.

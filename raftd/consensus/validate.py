@@ -26,7 +26,7 @@ class Reason(StrEnum):
 
 
 LEADERS_OWN: Final = frozenset({"set_version", "set_support", "lease_deadlines"})
-"""Control commands that state what a leader knows; they are never forwarded to another."""
+"""Control commands that rest on a leader's own knowledge; they are never forwarded."""
 
 RELAYED: Final = frozenset({MsgReadIndex, MsgReadIndexResp, MsgTransferLeader})
 """Followers pass these on in the name of another member."""
@@ -38,7 +38,7 @@ NOT_ON_LINKS: Final = frozenset({MsgSnapshot, MsgPropose})
 def valid_forward(context: bytes, data: bytes, peer_id: int) -> bool:
     """Return whether every member can apply a forwarded proposal, and it is the sender's own.
 
-    A committed entry cannot be passed over: one that cannot be read would stop the whole cluster.
+    A committed entry cannot be skipped: one that cannot be read would stop the whole cluster.
     """
     if len(context) < ORIGIN_BYTES or int.from_bytes(context[1:9], "big") != peer_id:
         return False
