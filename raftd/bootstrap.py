@@ -18,8 +18,8 @@ from raftd.service.membership import MembershipService
 from raftd.service.service import Service
 from raftd.service.status import StatusService
 from raftd.service.unix_socket import AdminServer
+from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
-from raftd.state_machine.preload import preloaded
 from raftd.state_machine.registry import create
 from raftd.storage.data_dir import is_initialized
 from raftd.storage.identity import Identity, KnownData, check_token, expect

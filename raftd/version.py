@@ -1,8 +1,4 @@
-"""The version of this package, as it is installed."""
+"""The version of this package; a test compares it with pyproject.toml."""
 
-from importlib import metadata
-
-try:
-    __version__ = metadata.version("raftd")
-except metadata.PackageNotFoundError:  # Run from a source tree that was never installed.
-    __version__ = "0+unknown"
+# Not read from the installed metadata: importing `importlib.metadata` costs a node 2 MB.
+__version__ = "0.2.0"

@@ -5,11 +5,9 @@ unknown key or ``RAFTD_*`` variable is an error that suggests the nearest known 
 silently ignored typo in a limit would only be discovered in an outage.
 """
 
-import difflib
 import ipaddress
 import os
 import re
-import tomllib
 import unicodedata
 from collections.abc import Mapping
 from functools import partial
@@ -114,6 +112,8 @@ def _unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 
 def _did_you_mean(word: str, known: Mapping[str, Any]) -> str:
+    import difflib  # Imported late, like tomllib: a running node need not hold it in memory.
+
     close = difflib.get_close_matches(word, known, n=1, cutoff=0.6)
     return f": did you mean {close[0]}?" if close else f"; known are {', '.join(sorted(known))}"
 
@@ -128,6 +128,8 @@ def _suggest_key(section: str, key: str) -> str:
 
 
 def _parse_file(file: Path) -> dict[str, Any]:
+    import tomllib
+
     try:
         text = read_text(file)
     except OSError as error:

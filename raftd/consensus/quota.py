@@ -57,6 +57,7 @@ class Quota:
         """Measure, and free space if it is low. Called every second."""
         config, written = self._config, self._writer.bytes_written
         self.used, self.free = self._disk.disk_usage(), self._disk.free_bytes()
+        self._disk.tune()
         left = self.free - config.min_free_disk
         if config.quota:
             left = min(left, config.quota - self.used)

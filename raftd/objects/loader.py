@@ -17,7 +17,7 @@ _Rows = list[tuple[str, bytes]]
 
 
 class Loader:
-    """Loads tables. A node runs the steps beforehand; see `raftd.state_machine.preload`."""
+    """Loads tables. A node runs the steps beforehand; see `raftd.snapshot.preload`."""
 
     def __init__(self) -> None:
         self._preloaded: dict[int | None, dict[str, Table]] = {}  # By epoch.

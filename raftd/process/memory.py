@@ -6,6 +6,7 @@ that size and returns it, and the kernel clears every page again: with 1 MB valu
 of a node's CPU.
 """
 
+import contextlib
 import ctypes
 import gc
 from typing import Final
@@ -14,24 +15,30 @@ from raftwire.limits import MIB
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _TRIM_BYTES: Final = 16 * MIB
 """Free memory at the end of the heap that is kept."""
 _MMAP_BYTES: Final = 4 * MIB
-"""Larger blocks are allocated one by one, as usual."""
+"""Larger blocks are mapped one by one, as usual."""
 
 
 def set_up() -> None:
-    """Set both; call it before the process has threads."""
+    """Configure the garbage collector and the allocator; call it before threads are started."""
     gc.set_threshold(20_000, 20, 20)
-    try:
-        mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError):
-        return  # Another C library than glibc: it has no such settings.
-    mallopt(_M_MMAP_THRESHOLD, _MMAP_BYTES)
-    mallopt(_M_TRIM_THRESHOLD, _TRIM_BYTES)
+    _call_glibc("mallopt", _M_MMAP_THRESHOLD, _MMAP_BYTES)
+    _call_glibc("mallopt", _M_TRIM_THRESHOLD, _TRIM_BYTES)
+    # Otherwise each of RocksDB's threads keeps free memory of its own.
+    _call_glibc("mallopt", _M_ARENA_MAX, 1)
 
 
 def settle() -> None:
-    """Exempt everything that the start has made from garbage collection."""
+    """Release what only the start needed, and exempt the rest from garbage collection."""
     gc.collect()
     gc.freeze()
+    _call_glibc("malloc_trim", 0)
+
+
+def _call_glibc(name: str, *arguments: int) -> None:
+    """Call a function of glibc; do nothing with a C library that lacks it."""
+    with contextlib.suppress(OSError, AttributeError):
+        getattr(ctypes.CDLL(None), name)(*arguments)

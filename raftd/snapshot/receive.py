@@ -21,7 +21,7 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager
-from raftd.state_machine.preload import preloaded
+from raftd.snapshot.preload import preloaded
 from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
 from raftd.transport.inbound import Connection, Session

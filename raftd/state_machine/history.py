@@ -24,7 +24,7 @@ BLOCK_BYTES: Final = 1024 * 1024
 CHUNK_BYTES: Final = 64 * 1024
 """A chunk ends when it has this size."""
 
-RECENT_BYTES: Final = 1024 * 1024
+RECENT_BYTES: Final = 256 * 1024
 """The newest chunks are kept in memory, for the many readers that follow closely."""
 
 _HEADER: Final = Struct(">QQI")

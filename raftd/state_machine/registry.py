@@ -7,13 +7,15 @@
     bank = "my_package.bank:BankMachine"
 """
 
-import importlib.metadata
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.log import LogMachine
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoints
 
 ENTRY_POINT_GROUP: Final = "raftd.state_machine"
 
@@ -26,10 +28,16 @@ class UnknownStateMachine(Exception):
     """No state machine of this name is installed."""
 
 
+def _installed() -> "EntryPoints":
+    # Imported late: it takes 2 MB, which a node without plug-ins can save.
+    from importlib.metadata import entry_points
+
+    return entry_points(group=ENTRY_POINT_GROUP)
+
+
 def names() -> list[str]:
     """Return the names of all state machines that can be created here."""
-    found = importlib.metadata.entry_points(group=ENTRY_POINT_GROUP)
-    return sorted({*_BUILT_IN, *(point.name for point in found)})
+    return sorted({*_BUILT_IN, *_installed().names})
 
 
 def create(name: str) -> StateMachine:
@@ -37,7 +45,7 @@ def create(name: str) -> StateMachine:
     factory = _BUILT_IN.get(name)
     if factory is not None:
         return factory()
-    for point in importlib.metadata.entry_points(group=ENTRY_POINT_GROUP, name=name):
+    for point in _installed().select(name=name):
         try:
             found = point.load()()
             # A replicated object is applied through an adapter, so its methods may have any name.

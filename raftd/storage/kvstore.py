@@ -209,6 +209,9 @@ class KeyValueStore(Protocol):
     def failure(self) -> StoreWriteError | None:
         """The latched write error, if one happened."""
 
+    def tune(self) -> None:
+        """Adapt the caches and write buffers to the amount of data; called regularly."""
+
     def disk_usage(self) -> int:
         """Return the bytes the store's files take."""
 

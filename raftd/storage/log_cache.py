@@ -8,7 +8,7 @@ from typing import Final
 
 from raft.eraftpb import Entry
 
-TAIL_ENTRIES: Final = 4096
+TAIL_ENTRIES: Final = 1024
 TAIL_BYTES: Final = 16 * 1024 * 1024
 """Bounds of the tail kept in memory, whichever is reached first. A small entry takes about 1 KB as
 an object; of large ones, those under way should be here until they are applied."""

@@ -50,7 +50,7 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
-from raftd.storage.rocksdb_options import options_for
+from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
@@ -142,7 +142,10 @@ class RocksStore:
             options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
         elif torn is not None:
             torn.drop()
-        self._db = _open_database(self._db_path, options, read_only=read_only, create=create)
+        self._budget = MemoryBudget()
+        self._db = _open_database(
+            self._db_path, options, self._budget, read_only=read_only, create=create
+        )
         try:
             self._mark = None if read_only else SyncMark(data_dir)
         except OSError:
@@ -365,6 +368,11 @@ class RocksStore:
         self._check_open()
         return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
 
+    def tune(self) -> None:
+        """Adapt the caches and write buffers to the amount of data."""
+        self._check_open()
+        self._budget.adapt(self._tables)
+
     def disk_usage(self) -> int:
         """Return the bytes allocated to all files under the data directory.
 
@@ -542,9 +550,17 @@ def _cannot_open(path: Path, error: Exception) -> StoreReadError:
 
 
 def _open_database(
-    db_path: Path, options: rocksdict.Options, *, read_only: bool, create: bool = False
+    db_path: Path,
+    options: rocksdict.Options,
+    budget: MemoryBudget,
+    *,
+    read_only: bool,
+    create: bool = False,
 ) -> rocksdict.Rdict:
-    families = {family.name.lower(): options_for(family, create=create) for family in ColumnFamily}
+    families = {
+        family.name.lower(): options_for(family, create=create, cache=cache)
+        for family, cache in budget.caches.items()
+    }
     access = rocksdict.AccessType
     try:
         return rocksdict.Rdict(
@@ -573,7 +589,7 @@ def read_manifest(data_dir: Path) -> wal.Manifest:
     """Return the facts about the WAL in a database's list of files, without reading the WAL."""
     options = options_for(None)
     options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
-    database = _open_database(data_dir / DB_DIR, options, read_only=True)
+    database = _open_database(data_dir / DB_DIR, options, MemoryBudget(), read_only=True)
     try:
         flushed = (Path(table["name"]) for table in database.live_files() if table["level"] == 0)
         return wal.Manifest(

@@ -1,5 +1,7 @@
 """How RocksDB is tuned. Every Options object is in raw mode: see `raftd.storage.rocksdb`."""
 
+import contextlib
+from collections.abc import Sequence
 from typing import Final
 
 import rocksdict
@@ -10,18 +12,19 @@ from raftwire.limits import KIB, MIB
 _LOOKED_UP: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS)
 """The families that hold state machines' records, which are read by single keys."""
 
-_LARGE_BUFFER_BYTES: Final = 4 * MIB
-_SMALL_BUFFER_BYTES: Final = 2 * MIB
-"""Size of one memtable, by family; the last is for META. Small ones are flushed often,
-large ones use memory and lengthen the WAL that is read at the start. With these values a whole
-node has some 70 MB resident."""
-_TOTAL_BUFFER_BYTES: Final = 12 * MIB
-_CACHE_BYTES: Final[dict[ColumnFamily | None, int]] = {
-    ColumnFamily.STATE: 8 * MIB,
-    ColumnFamily.SESSIONS: 8 * MIB,
-}
-_SMALL_CACHE_BYTES: Final = MIB
-"""Uncompressed blocks kept for reads, by family."""
+_MEMTABLE_BYTES: Final = 2 * MIB
+_CACHE_BYTES: Final = MIB
+"""Initial sizes of one memtable and of the block cache, per column family; see `MemoryBudget`.
+The kernel caches the files too, and reading a block from there takes only a few microseconds."""
+_LOG_MEMTABLE_BYTES: Final = MIB
+"""For the log and META, which are seldom read."""
+_BUDGET_BYTES_PER_KEY: Final = 16
+_BUDGET_BYTES_MAX: Final = 16 * MIB
+"""How both sizes grow with the keys of a column family."""
+_MEMTABLES_MAX: Final = 6
+"""Per column family. Writes stall at this number, which only a burst or a slow disk reaches."""
+_LEVEL_0_BYTES: Final = 16 * MIB
+"""Flushed data that is compacted together, at least: each time the next level is rewritten."""
 _DELETED_RUN: Final = (4096, 2048, 0.0)
 """A table is compacted if 2,048 of 4,096 consecutive keys in it are deleted."""
 _WAL_BYTES_MAX: Final = 64 * MIB
@@ -30,7 +33,48 @@ _BACKGROUND_JOBS: Final = 2
 """Threads for flushes and compactions."""
 
 
-def options_for(family: ColumnFamily | None, *, create: bool = False) -> rocksdict.Options:
+class MemoryBudget:
+    """The block caches and memtable sizes of one open database, which grow with its keys.
+
+    A node with few keys stays small. With a million keys the initial sizes would double the work
+    of compactions, and the cache would not even hold the indexes and filters.
+
+    Attributes:
+        caches: For `options_for`, by column family.
+    """
+
+    def __init__(self) -> None:
+        self.caches = {family: rocksdict.Cache(_CACHE_BYTES) for family in ColumnFamily}
+        self._sizes = dict.fromkeys(_LOOKED_UP, _MEMTABLE_BYTES)
+
+    def adapt(self, tables: Sequence[rocksdict.Rdict]) -> None:
+        """Double the sizes as far as the keys call for; ``tables`` is indexed by column family."""
+        for family, before in self._sizes.items():
+            keys = tables[family].property_int_value("rocksdb.estimate-num-keys") or 0
+            size = before
+            while 2 * size <= _BUDGET_BYTES_MAX and size * 3 // 2 <= keys * _BUDGET_BYTES_PER_KEY:
+                size *= 2
+            if size == before:
+                continue
+            self._sizes[family] = size
+            self.caches[family].set_capacity(size)
+            changes = {
+                "write_buffer_size": str(size),
+                "level0_file_num_compaction_trigger": str(_level_0_files(size)),
+            }
+            # This also writes a file, which fails on a full disk. A node must keep running then,
+            # and rocksdict has no narrower type for the error.
+            with contextlib.suppress(Exception):
+                tables[family].set_options(changes)
+
+
+def _level_0_files(memtable_bytes: int) -> int:
+    return max(4, _LEVEL_0_BYTES // memtable_bytes)
+
+
+def options_for(
+    family: ColumnFamily | None, *, create: bool = False, cache: rocksdict.Cache | None = None
+) -> rocksdict.Options:
     """Return the options of a column family; None: of the database."""
     options = rocksdict.Options(raw_mode=True)
     options.create_if_missing(create)
@@ -42,7 +86,7 @@ def options_for(family: ColumnFamily | None, *, create: bool = False) -> rocksdi
     options.set_max_open_files(_OPEN_FILES_MAX)
     options.set_max_background_jobs(_BACKGROUND_JOBS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
-    options.set_db_write_buffer_size(_TOTAL_BUFFER_BYTES)
+    options.set_writable_file_max_buffer_size(128 * KIB)
     options.set_bytes_per_sync(MIB)
     # Otherwise the thread that drops an iterator deletes all tables that only it had kept.
     options.set_avoid_unnecessary_blocking_io(True)
@@ -56,26 +100,34 @@ def options_for(family: ColumnFamily | None, *, create: bool = False) -> rocksdi
     options.set_compression_type(rocksdict.DBCompressionType.lz4())
     options.set_level_compaction_dynamic_level_bytes(True)
     # A stalled write would stop the node's loop, with the GIL held: let level 0 grow first.
+    options.set_level_zero_slowdown_writes_trigger(64)
+    options.set_level_zero_stop_writes_trigger(96)
     # Most of the log is dropped before it would be worth writing it again.
-    options.set_level_zero_file_num_compaction_trigger(16 if family is ColumnFamily.LOG else 4)
-    options.set_level_zero_slowdown_writes_trigger(40)
-    options.set_level_zero_stop_writes_trigger(80)
-    options.set_max_write_buffer_number(3)
+    files = 32 if family is ColumnFamily.LOG else _level_0_files(_MEMTABLE_BYTES)
+    options.set_level_zero_file_num_compaction_trigger(files)
+    options.set_max_write_buffer_number(_MEMTABLES_MAX)
     is_large = family is ColumnFamily.LOG or family in _LOOKED_UP
-    options.set_write_buffer_size(_LARGE_BUFFER_BYTES if is_large else _SMALL_BUFFER_BYTES)
+    options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
     options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
     if is_large:
         options.set_target_file_size_base((8 if family is ColumnFamily.LOG else 16) * MIB)
     if family in _LOOKED_UP:
         # A scan steps over deleted keys, however few pairs it is to return.
         options.add_compact_on_deletion_collector_factory(*_DELETED_RUN)
-    options.set_block_based_table_factory(_table_options(family))
+        # Most lookups are for keys that the memtable does not have.
+        options.set_memtable_whole_key_filtering(True)
+        options.set_memtable_prefix_bloom_ratio(0.02)
+    options.set_block_based_table_factory(
+        _table_options(family, cache or rocksdict.Cache(_CACHE_BYTES))
+    )
     return options
 
 
-def _table_options(family: ColumnFamily | None) -> rocksdict.BlockBasedOptions:
+def _table_options(
+    family: ColumnFamily | None, cache: rocksdict.Cache
+) -> rocksdict.BlockBasedOptions:
     table = rocksdict.BlockBasedOptions()
-    table.set_block_cache(rocksdict.Cache(_CACHE_BYTES.get(family, _SMALL_CACHE_BYTES)))
+    table.set_block_cache(cache)
     # A table's whole index and filter may be larger than a shard of the cache, and would then be
     # read again for each lookup. So both are split into blocks that go through the cache. Only
     # their top levels stay in memory, as do the unsplit ones in tables of earlier releases.
@@ -87,4 +139,6 @@ def _table_options(family: ColumnFamily | None) -> rocksdict.BlockBasedOptions:
         # Most lookups of idempotency keys and of new keys find nothing: spare them the disk.
         table.set_bloom_filter(10, False)
         table.set_partition_filters(True)
+        # A lookup consults every table of level 0.
+        table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     return table

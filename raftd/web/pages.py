@@ -11,7 +11,7 @@ import json
 import re
 import socket
 from collections.abc import Callable
-from importlib import resources
+from pathlib import Path
 from typing import Final
 
 from raftd.member import Member
@@ -84,7 +84,7 @@ def _host(address: str) -> str:
 
 def load_page() -> tuple[bytes, str]:
     """Return the live page, and the policy that lets a browser run its own code and no other."""
-    page = resources.files("raftd.web").joinpath("page.html").read_bytes()
+    page = Path(__file__).with_name("page.html").read_bytes()
     hashes = {
         tag: " ".join(
             f"'sha256-{base64.b64encode(hashlib.sha256(found).digest()).decode()}'"

@@ -292,6 +292,9 @@ class MemoryStore:
         """The latched write error."""
         return self._failure
 
+    def tune(self) -> None:
+        """There is nothing to adapt."""
+
     def disk_usage(self) -> int:
         """Return the bytes of all keys and values."""
         return sum(

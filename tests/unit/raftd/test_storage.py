@@ -331,7 +331,7 @@ def test_the_cache_is_limited_and_older_entries_are_read_from_disk() -> None:
         return plain(low, high)
 
     store.iterate = counted  # type: ignore[method-assign, assignment]
-    assert [each.index for each in store.entries(19_000, 20_002)] == list(range(19_000, 20_002))
+    assert [each.index for each in store.entries(19_500, 20_002)] == list(range(19_500, 20_002))
     assert reads == []
     border = store._tail.first
     across = store.entries(border - 5, border + 5)
