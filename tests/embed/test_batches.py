@@ -9,6 +9,7 @@ import raftd
 from raftd.objects.batch import BATCH_FEATURE, EMPTY_BATCH
 from raftd.objects.machine import ObjectMachine
 from raftwire.errors import AdminError, Code
+from tests.embed.faults import lose_the_answer
 
 
 class Ledger(raftd.Replicated):
@@ -123,22 +124,6 @@ def test_a_cancelled_caller_does_not_disturb_the_others(start):
         return await second
 
     assert together(cluster.node(1), run()) == [2]
-
-
-def lose_the_answer(node, *, applied):
-    """Make the outcome of the next proposal unknown; return a function that sends it late."""
-    consensus = node._node._running().consensus
-    propose, sent = consensus.propose, []
-
-    def lossy(client, request_id, data, key, *rest):
-        consensus.propose = propose
-        sent.extend((data, key))
-        if applied:
-            propose(type(client)(), request_id, data, key, *rest)
-        return AdminError(Code.TIMEOUT_UNKNOWN, "no answer", retryable=applied is not None)
-
-    consensus.propose = lossy
-    return lambda: node.propose(sent[0], key=sent[1])
 
 
 @pytest.mark.parametrize("applied", [True, False])

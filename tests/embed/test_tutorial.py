@@ -1,10 +1,15 @@
-"""The program of the tutorial prints what the tutorial shows."""
+"""The tutorial's program prints what it shows, and the fragments of raftd-embed(7) work."""
 
 import re
+import runpy
 import subprocess
 import sys
 
+import pytest
+
+import raftd
 from raftctl.ports import free_port
+from tests.embed.faults import lose_the_answer
 from tests.harness.processes import environment
 from tests.repo.tree import ROOT
 
@@ -21,3 +26,45 @@ def test_the_tour_twice(tmp_path):
         command = [sys.executable, "objects_tour.py"]
         printed = subprocess.check_output(command, cwd=tmp_path, env=environment(), text=True)
         assert printed == expected
+
+
+def fragment(heading):
+    """Return the first Python code after a heading of raftd-embed(7)."""
+    page = (ROOT / "man/raftd-embed.7.md").read_text()
+    return re.search(rf"# {heading}\n.*?```python\n(.*?)```", page, re.DOTALL)[1]
+
+
+def run(heading, **names):
+    names["raftd"] = raftd
+    exec(fragment(heading), names)
+    return names
+
+
+def test_the_fragment_on_retries(start):
+    cluster = start(runpy.run_path(ROOT / "man/examples/account.py")["Account"])
+    cluster[1].deposit(10)
+    lose_the_answer(cluster.node(1), applied=None)
+    run("Retries", account=cluster[1])
+    assert cluster[1].balance == 7
+
+
+def test_the_fragment_on_queues():
+    jobs, done = raftd.ReplicatedQueue(["job"]), []
+    run("Queues", jobs=jobs, work=done.append)
+    assert (done, len(jobs), jobs.unacknowledged()) == (["job"], 0, 0)
+
+
+def test_the_fragment_on_watching():
+    class Busy(raftd.ReplicatedDict):
+        def copy(self):
+            self["colour"] = "green"
+
+    def show(*change):
+        raise InterruptedError(change)
+
+    with pytest.raises(InterruptedError, match="'set', 'colour', 'green'"):
+        run("Watching changes", settings=Busy(), print=show)
+
+
+def test_the_fragment_on_versions():
+    assert run("Versions of your code")["Shop"]().price() == 12

@@ -1,6 +1,8 @@
 """Upgrades and rollbacks of one's own classes and state machines."""
 
+import asyncio
 import json
+import random
 import runpy
 import uuid
 
@@ -205,3 +207,76 @@ def test_a_method_that_exits_stops_the_node_and_loses_nothing(start):
     assert "has raised SystemExit" in str(cluster.node(1).failure)
     cluster.restart(1, Shop)
     assert cluster[1].pay.options(idempotency_key=caught.value.details["idempotency_key"])(3) == 3
+
+
+def test_a_call_converts_a_plain_attribute_to_a_collection(start):
+    class Plain(raftd.Replicated):
+        name = "Stock"
+
+        def __init__(self):
+            self.stock = {}
+
+        @raftd.replicated
+        def put(self, name):
+            self.stock[name] = 1
+
+    class Converted(Plain):
+        name = "Stock"
+
+        def __init__(self):
+            self.stock = raftd.ReplicatedDict()
+
+        @raftd.replicated
+        def convert(self):
+            if isinstance(self.stock, dict):
+                self.stock = raftd.ReplicatedDict(self.stock)
+
+    cluster = start(Plain)
+    cluster[1].put("tea")
+    cluster.restart(1, Converted)
+    cluster[1].convert()
+    cluster[1].convert()
+    cluster[1].stock.set("rice", 2)
+    cluster.restart(1)
+    cluster.sync()
+    assert cluster[1].stock.copy() == {"tea": 1, "rice": 2}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(3))
+def test_no_order_of_upgrades_crashes_and_rollbacks_loses_a_call(start, seed):
+    chance = random.Random(seed)
+    cluster = start(Shop, 3, call_timeout=2, compact_entries=20, compact_trailing=5)
+    acknowledged, unknown = [], []
+
+    async def pay(shop, note):
+        arguments = (1, note) if chance.random() < 0.5 else (1,)
+        try:
+            acknowledged.append(await shop.pay.aio(*arguments))
+        except raftd.AdminError as error:
+            if error.outcome == "unknown":
+                unknown.append((error.details["idempotency_key"], arguments))
+        except (TypeError, ApplyError):
+            pass  # This member's code lacks the argument, or the member has stopped.
+
+    async def change_a_member_during_calls(step):
+        calls = [pay(cluster[id], f"{step}.{n}") for id in cluster.running for n in range(8)]
+        calls = asyncio.gather(*calls)
+        await asyncio.sleep(chance.random() / 100)
+        id = chance.choice((1, 2, 3))
+        await asyncio.to_thread(chance.choice((cluster.kill, cluster.stop)), id)
+        await asyncio.to_thread(cluster.restart, id, chance.choice((Shop, Shop2, Shop2, Shop2)))
+        await calls
+
+    for step in range(25):
+        asyncio.run(change_a_member_during_calls(step))
+    for id in (1, 2, 3):
+        cluster.restart(id, Shop2)
+    cluster.sync()
+    cluster.wait_for(lambda: works(cluster[1].pay, 0, "ready"))
+    for key, arguments in unknown:
+        acknowledged.append(cluster[1].pay.options(idempotency_key=key, timeout=60)(*arguments))
+    cluster.sync()
+    assert sorted(acknowledged) == list(range(1, cluster[1].balance + 1))
+    assert len({cluster.node(id).query(b"") for id in (1, 2, 3)}) == 1
+    assert acknowledged

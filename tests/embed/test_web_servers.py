@@ -12,6 +12,7 @@ import urllib.request
 from contextlib import suppress
 from http.client import HTTPException
 from itertools import count
+from textwrap import indent
 
 import psutil
 import pytest
@@ -170,3 +171,43 @@ def test_every_acknowledged_write_is_kept_and_one_job_runs(tmp_path_factory, nam
     process_of = dict(servers.reports())
     assert len(process_of) >= 4
     assert set(servers.reports()) == set(process_of.items()), "two processes ran in one term"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("started_in", ["master", "worker"])
+def test_gunicorn_with_preload(tmp_path_factory, started_in):
+    servers = Servers(tmp_path_factory.mktemp("web"), "flask_app", 1)
+    settings = "preload_app = True\n"
+    if started_in == "worker":
+        app = servers.folder / "flask_app.py"
+        lines = "node.start()\nthreading.Thread(target=report, daemon=True).start()\n"
+        assert lines in app.read_text()
+        app.write_text(app.read_text().replace(lines, ""))
+        settings += "def post_worker_init(worker):\n"
+        settings += indent(f"from flask_app import node, report, threading\n{lines}", "    ")
+    (servers.folder / "gunicorn.conf.py").write_text(settings)
+
+    def stores(key):
+        with suppress(OSError, HTTPException):
+            return servers.ask(1, key, key) == "stored"
+
+    try:
+        servers.start(1)
+        until("a write", lambda: stores("first"))
+        until("four workers", lambda: len(servers.workers(1)) == 4)
+        old = servers.workers(1)
+        servers.processes[1].send_signal(signal.SIGHUP)
+        until("new workers", lambda: not servers.workers(1) & old)
+        until("a write after the reload", lambda: stores("second"))
+        servers.processes[1].terminate()
+        assert servers.processes.pop(1).wait(120) == 0
+        reports = len(servers.reports())
+        servers.start(1)
+        until("a write after the restart", lambda: stores("third"))
+        until("the job", lambda: len(servers.reports()) > reports)
+        assert [servers.ask(1, key) for key in ("first", "second")] == ["first", "second"]
+    finally:
+        for id in list(servers.processes):
+            servers.kill(id)
+        print((servers.folder / "output").read_text()[-5000:])
+    assert "Traceback" not in (servers.folder / "output").read_text()
