@@ -2,12 +2,13 @@
 
 proto/       etcd's messages
 errors.py    etcd's errors, and the conversion of the node's
-call.py      one call: its rights, its turns on the event loop, what it asks of the node
+call.py      one call: its rights, its turns on the event loop, its requests to the node
 commands.py  etcd's requests as commands of ``kv``
 keys.py, leases.py, watches.py, locks.py, cluster.py  the services
 api.py       the table of all methods and their paths
 codec.py     the messages in JSON
 gateway.py   JSON over HTTP/1.1
 grpc.py      gRPC over HTTP/2
+http2.py     the HTTP/2 library, with limits and caches
 port.py      the server with both
 """

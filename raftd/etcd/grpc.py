@@ -1,46 +1,36 @@
 """etcd's API as gRPC: HTTP/2 by the library h2, on the node's own event loop.
 
-This module frames messages, keeps deadlines and flow control, and bounds what a client can take.
+This module frames messages, keeps deadlines and flow control, and limits each client's resources.
 It is imported when the first client speaks HTTP/2.
 """
 
 import asyncio
 import re
 from collections import deque
+from collections.abc import Callable, Sequence
 from struct import Struct
-from typing import Final
+from typing import Any, Final
 from urllib.parse import quote
 
 from google.protobuf.message import DecodeError, Message
 from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError, StreamClosedError
-from h2.settings import SettingCodes, Settings
 
 from raftd.etcd import errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
 from raftd.etcd.call import Backend, Call
 from raftd.etcd.errors import EtcdError, Status, invalid
+from raftd.etcd.http2 import STREAMS_MAX, WINDOW_BYTES, Http2Connection
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.web.server import Connection
 from raftwire.errors import AdminError
-from raftwire.limits import KIB, MIB, REQUEST_TIMEOUT_MS_MAX
-
-STREAMS_MAX: Final = 1000
-"""Calls of one connection at a time; clients queue further ones."""
-
-HEADER_BYTES_MAX: Final = 16 * KIB
-"""The headers of one call."""
+from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
 
 RESETS_MAX: Final = 2 * STREAMS_MAX
 RESETS_SECONDS: Final = 10.0
 """A connection is closed that resets more calls in this time before they were answered."""
-
-WINDOW_BYTES: Final = 1 * MIB
-"""What a client may send ahead, on a connection and on each of its streams."""
 
 QUEUED_BYTES_MAX: Final = 256 * KIB
 """Responses of a stream that wait for its client; beyond it no more are made, and no more of its
@@ -48,7 +38,10 @@ requests are taken."""
 
 _READ_BYTES: Final = 2 * KIB
 _WRITE_BYTES: Final = 128 * KIB
-"""What h2 is given, and what is sent, in one step. Tiny frames take the most time."""
+"""Bytes that are parsed, and that are sent, in one step. Tiny frames take the most time."""
+
+_WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
+"""A window is opened again once so many of its bytes have been consumed."""
 
 _STEP_MESSAGES: Final = 100
 _SHORT_BYTES: Final = 8 * KIB
@@ -59,25 +52,8 @@ _PREFIX: Final = Struct(">BI")
 _TIMEOUT: Final = re.compile(rb"(\d{1,8})([HMSmun])")
 _UNIT_SECONDS: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _HEADERS: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_OK: Final = ((b"grpc-status", b"0"),)
 _UNESCAPED: Final = "".join(chr(code) for code in range(0x20, 0x7F) if chr(code) != "%")
-
-_CONFIGURATION: Final = H2Configuration(
-    client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
-)
-
-
-class _Http2(H2Connection):
-    MAX_CLOSED_STREAMS = 4 * STREAMS_MAX  # By default it remembers 6 MB of them.
-
-    def __init__(self) -> None:
-        super().__init__(_CONFIGURATION)
-        limits = {
-            SettingCodes.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
-            SettingCodes.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
-            SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
-        }
-        self.local_settings = Settings(client=False, initial_values=limits)
-        self.decoder.max_header_list_size = HEADER_BYTES_MAX
 
 
 class GrpcConnection(asyncio.Protocol):
@@ -85,7 +61,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def __init__(self, backend: Backend, connection: Connection) -> None:
         self.backend, self.connection = backend, connection
-        self.h2 = _Http2()
+        self.h2 = Http2Connection()
         self.user: User | None = None
         self._refusal: EtcdError | None = None
         self.account = Account(limited=True)
@@ -96,11 +72,13 @@ class GrpcConnection(asyncio.Protocol):
             self._refusal = errors.from_admin(error)
         self._transport, self._rounds = connection.transport, backend.service.rounds
         self._streams: dict[int, _Stream] = {}
-        self._sending: dict[_Stream, None] = {}  # Those with something to send, in turn.
+        self._sending: dict[_Stream, None] = {}  # The streams with output, served in turn.
+        self._blocked: dict[_Stream, None] = {}  # Those whose output waits for a window.
         self._unread = bytearray()
         self._reading = self._writable = True
         self._read_due = self._write_due = self._closed = self._greeted = False
         self._resets, self._resets_since = 0, 0.0
+        self._consumed = 0  # Bytes since the connection's window was last opened.
 
     # --- the transport ------------------------------------------------------------------------
 
@@ -170,7 +148,7 @@ class GrpcConnection(asyncio.Protocol):
             self._rounds.later(self._read, self.account.pause())
 
     def _read(self) -> None:
-        """Read frames as long as it is this client's turn, and it reads what they cause."""
+        """Read frames as long as it is this client's turn, and it reads the responses."""
         self._read_due = False
         account, rounds = self.account, self._rounds
         while self._unread and self._writable and not self._closed:
@@ -198,37 +176,75 @@ class GrpcConnection(asyncio.Protocol):
         data = bytes(self._unread[:_READ_BYTES])
         del self._unread[:_READ_BYTES]
         try:
-            for event in self.h2.receive_data(data):
-                if not self._closed:
-                    self._take(event)
+            received = self.h2.receive_data(data)
         except ProtocolError:
             self._close(None)
         except Exception as error:
-            self.backend.service.contain(error)
-            self._close(ErrorCodes.INTERNAL_ERROR)
+            self._failed(error)
+        else:
+            self._handle_all(received)
 
-    def _take(self, event: events.Event) -> None:
-        stream = self._streams.get(getattr(event, "stream_id", 0))
-        if isinstance(event, events.RequestReceived):
-            stream = self._streams[event.stream_id] = _Stream(self, event.stream_id)
-            stream.open(dict(event.headers), self._refusal)
-        elif isinstance(event, events.DataReceived):
-            if stream is not None:
-                stream.data_received(event.data, event.flow_controlled_length)
-            else:
-                self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
-        elif isinstance(event, events.StreamEnded) and stream is not None:
-            stream.requests_ended()
-        elif isinstance(event, events.StreamReset) and stream is not None:
+    def _handle_all(self, received: list[events.Event]) -> None:
+        try:
+            for event in received:
+                if (handle := _EVENT_HANDLERS.get(type(event))) and not self._closed:
+                    handle(self, event)
+        except ProtocolError as error:  # Malformed headers.
+            self._close(error.error_code)
+        except Exception as error:
+            self._failed(error)
+
+    def _failed(self, error: Exception) -> None:
+        self.backend.service.contain(error)
+        self._close(ErrorCodes.INTERNAL_ERROR)
+
+    def _on_request(self, event: events.RequestReceived) -> None:
+        headers = self.h2.request_headers(event.headers)
+        stream = self._streams[event.stream_id] = _Stream(self, event.stream_id)
+        stream.open(headers, self._refusal)
+        if event.stream_ended:
+            stream.data_received(b"", 0, last=True)
+
+    def _on_data(self, event: events.DataReceived) -> None:
+        size = event.flow_controlled_length
+        if (stream := self._streams.get(event.stream_id)) is not None:
+            stream.data_received(event.data, size, last=event.stream_ended is not None)
+        else:
+            self.consumed(size)
+
+    def _on_trailers(self, event: events.TrailersReceived) -> None:
+        self.h2.check_trailers(event.headers)
+        if (stream := self._streams.get(event.stream_id)) is not None:
+            stream.data_received(b"", 0, last=True)
+
+    def _on_reset(self, event: events.StreamReset) -> None:
+        if (stream := self._streams.get(event.stream_id)) is not None:
             stream.drop()
             if not stream.answered:
                 self._count_reset()
-        elif isinstance(event, (events.WindowUpdated, events.RemoteSettingsChanged)):
-            self._greeted = True
-            waiting = self._streams.values() if stream is None else (stream,)
-            self._sending |= dict.fromkeys(each for each in waiting if each.queued)
-        elif isinstance(event, events.ConnectionTerminated):
-            self._close(None)
+
+    def _on_window(self, event: events.WindowUpdated) -> None:
+        if not event.stream_id:
+            self._retry_blocked()
+        elif (stream := self._streams.get(event.stream_id)) is not None and stream.queued:
+            self._sending[stream] = None
+
+    def _on_settings(self, event: events.RemoteSettingsChanged) -> None:
+        self._greeted = True
+        self._retry_blocked()
+
+    def _on_goaway(self, event: events.ConnectionTerminated) -> None:
+        self._close(None)
+
+    def _retry_blocked(self) -> None:
+        self._sending |= self._blocked
+        self._blocked = {}
+
+    def consumed(self, size: int) -> None:
+        """Note that received bytes no longer count against the connection's window."""
+        self._consumed += size
+        if self._consumed >= _WINDOW_UPDATE_BYTES:
+            self.write_soon()
 
     def _count_reset(self) -> None:
         now = self.backend.member.loop.time()
@@ -241,7 +257,7 @@ class GrpcConnection(asyncio.Protocol):
     # --- writing ------------------------------------------------------------------------------
 
     def write_soon(self, stream: "_Stream | None" = None) -> None:
-        """Send what is queued, together with all that this turn adds."""
+        """Send the queued output in the next turn, in one write with all that is added by then."""
         if stream is not None:
             self._sending[stream] = None
         if not self._write_due:
@@ -258,6 +274,9 @@ class GrpcConnection(asyncio.Protocol):
     def _write(self) -> None:
         if self._closed or self._transport.is_closing():
             return
+        if self._consumed >= _WINDOW_UPDATE_BYTES:
+            self.h2.increment_flow_control_window(self._consumed)
+            self._consumed = 0
         left = _WRITE_BYTES
         while self._sending and self._writable and left > 0:
             stream = next(iter(self._sending))
@@ -267,9 +286,10 @@ class GrpcConnection(asyncio.Protocol):
             except StreamClosedError:
                 stream.drop()
             except ProtocolError as error:
-                self.backend.service.contain(error)
-                self._close(ErrorCodes.INTERNAL_ERROR)
+                self._failed(error)
                 return
+            if stream.queued:
+                self._blocked[stream] = None
         if data := self.h2.data_to_send():
             self._transport.write(data)
         if self._sending and self._writable:
@@ -280,6 +300,18 @@ class GrpcConnection(asyncio.Protocol):
         """Note that a stream is closed."""
         self._streams.pop(stream.id, None)
         self._sending.pop(stream, None)
+        self._blocked.pop(stream, None)
+
+
+_EVENT_HANDLERS: Final[dict[type[events.Event], Callable[[GrpcConnection, Any], None]]] = {
+    events.RequestReceived: GrpcConnection._on_request,
+    events.DataReceived: GrpcConnection._on_data,
+    events.TrailersReceived: GrpcConnection._on_trailers,
+    events.StreamReset: GrpcConnection._on_reset,
+    events.WindowUpdated: GrpcConnection._on_window,
+    events.RemoteSettingsChanged: GrpcConnection._on_settings,
+    events.ConnectionTerminated: GrpcConnection._on_goaway,
+}
 
 
 class _Stream:
@@ -299,11 +331,12 @@ class _Stream:
         self._receiver: Receiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._received = bytearray()
-        self._unacknowledged = 0
+        self._unconsumed = 0  # Received bytes that still count against the windows.
+        self._consumed = 0  # Bytes since the stream's window was last opened.
         self._served = self._requests_ended = self._take_due = self._dropped = False
-        self._out: deque[memoryview] = deque()
-        self._trailers: list[tuple[bytes, bytes]] | None = None
-        self._room: asyncio.Event | None = None
+        self._out: deque[bytes | memoryview] = deque()
+        self._trailers: Sequence[tuple[bytes, bytes]] | None = None
+        self._drained: asyncio.Event | None = None
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -323,7 +356,8 @@ class _Stream:
             call = self._call = Call(owner.backend, owner.user, owner.account, self)
             call.requires_leader = headers.get(b"hasleader") == b"true"
             try:
-                self._set_deadline(call, headers.get(b"grpc-timeout"))
+                if b"grpc-timeout" in headers:
+                    self._set_deadline(call, headers[b"grpc-timeout"])
                 call.admit()
                 if method.open is not None:
                     self._receiver = method.open(call)
@@ -335,27 +369,25 @@ class _Stream:
         self.answered = True
         self._owner.write_soon(self)
 
-    def _set_deadline(self, call: Call, timeout: bytes | None) -> None:
-        if timeout is None:
-            return
+    def _set_deadline(self, call: Call, timeout: bytes) -> None:
         if (parts := _TIMEOUT.fullmatch(timeout)) is None:
             raise invalid("grpc-timeout is malformed")
         seconds = int(parts[1]) * _UNIT_SECONDS[parts[2]]
         call.deadline_ms = max(1, min(int(seconds * 1000), REQUEST_TIMEOUT_MS_MAX))
-        late = EtcdError(Status.DEADLINE_EXCEEDED, "context deadline exceeded")
-        self._timer = call.backend.member.loop.call_later(seconds, self.fail, late)
+        self._timer = call.backend.member.loop.call_later(seconds, self._expired)
 
-    def data_received(self, data: bytes, flow_controlled: int) -> None:
-        self._unacknowledged += flow_controlled
+    def _expired(self) -> None:
+        self.fail(EtcdError(Status.DEADLINE_EXCEEDED, "context deadline exceeded"))
+
+    def data_received(self, data: bytes, flow_controlled: int, *, last: bool) -> None:
+        """Take a part of the requests; ``last``: the client has ended its side of the stream."""
+        self._unconsumed += flow_controlled
+        self._requests_ended = last
         if self._call is None or self._call.gone:
-            self._acknowledge()
+            self._consume()
             return
         self._received += data
         self._owner.connection.hold(len(data))
-        self._take_soon(at_once=True)
-
-    def requests_ended(self) -> None:
-        self._requests_ended = True
         self._take_soon(at_once=True)
 
     def _take_soon(self, *, at_once: bool) -> None:
@@ -365,7 +397,7 @@ class _Stream:
             begin(self._take_requests, costly=len(self._received) > _SHORT_BYTES)
 
     def _take_requests(self) -> None:
-        """Pass on the requests that are complete, as far as the client reads their responses."""
+        """Serve the requests that are complete, as long as the client reads the responses."""
         call, method = self._call, self._method
         assert call is not None
         assert method is not None
@@ -373,7 +405,7 @@ class _Stream:
         for _ in range(_STEP_MESSAGES):
             if self.queued > QUEUED_BYTES_MAX or call.gone:
                 return  # Its window is not opened either, so the client has to wait.
-            if (request := self._next_request(method)) is None:
+            if not self._received or (request := self._next_request(method)) is None:
                 break
             if self._receiver is not None:
                 self._receiver.receive(request)
@@ -385,7 +417,7 @@ class _Stream:
         else:
             self._take_soon(at_once=False)
             return
-        self._acknowledge()
+        self._consume()
         if self._requests_ended and not call.gone:
             if self._received or not (self._served or self._receiver):
                 raise invalid("the request is cut short")
@@ -414,28 +446,29 @@ class _Stream:
         except DecodeError:
             raise invalid(f"the request is no {method.request.__name__}") from None
 
-    def _acknowledge(self) -> None:
-        size, self._unacknowledged = self._unacknowledged, 0
-        if size:
-            self._h2.acknowledge_received_data(size, self.id)
-            self._owner.write_soon()
+    def _consume(self) -> None:
+        """Let the client send as many bytes again as were received."""
+        if size := self._unconsumed:
+            self._unconsumed = 0
+            self._owner.consumed(size)
+            self._consumed += size
+            if self._consumed >= _WINDOW_UPDATE_BYTES:
+                self._owner.write_soon(self)
 
     # --- responses ----------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
         data = message.SerializeToString()
         prefix = _PREFIX.pack(0, len(data))
-        parts = (prefix + data,) if len(data) <= _WRITE_BYTES else (prefix, data)
-        self._out.extend(map(memoryview, parts))
-        self.queued += len(prefix) + len(data)
-        self._owner.connection.hold(len(prefix) + len(data))
+        size = len(prefix) + len(data)
+        self._out += (prefix + data,) if size <= _WRITE_BYTES else (prefix, data)
+        self.queued += size
+        self._owner.connection.hold(size)
         self._owner.write_soon(self)
 
     def end(self, error: EtcdError | None) -> None:
-        self._trailers = [(b"grpc-status", b"%d" % (error.status if error else Status.OK))]
-        if error is not None:
-            self._trailers.append((b"grpc-message", quote(error.text, _UNESCAPED).encode()))
-        self._acknowledge()
+        self._trailers = _OK if error is None else _trailers_of(error)
+        self._consume()
         self._owner.write_soon(self)
 
     def fail(self, error: EtcdError) -> None:
@@ -445,24 +478,28 @@ class _Stream:
 
     async def drain(self) -> None:
         while self.queued > QUEUED_BYTES_MAX:
-            self._room = self._room or asyncio.Event()
-            await self._room.wait()
+            self._drained = self._drained or asyncio.Event()
+            await self._drained.wait()
 
     def write(self, most: int) -> int:
-        """Give h2 what the windows allow, about ``most`` bytes at most; return how many."""
+        """Send as much as the windows allow, about ``most`` bytes at most; return how many."""
         h2, out, written = self._h2, self._out, 0
+        if self._consumed >= _WINDOW_UPDATE_BYTES and not self._requests_ended:
+            h2.increment_flow_control_window(self._consumed, self.id)
+            self._consumed = 0
         if out and not self.answered:
             self.answered = True
             h2.send_headers(self.id, _HEADERS)
         while out and written < most:
-            room = min(h2.local_flow_control_window(self.id), h2.max_outbound_frame_size, most)
-            if room <= 0:
+            size = min(h2.local_flow_control_window(self.id), h2.max_outbound_frame_size, most)
+            if size <= 0:
                 break
             data = out.popleft()
-            if len(data) > room:
-                out.appendleft(data[room:])
-            h2.send_data(self.id, bytes(data[:room]))
-            written += min(len(data), room)
+            if len(data) > size:
+                out.appendleft(memoryview(data)[size:])
+                data = data[:size]
+            h2.send_data(self.id, bytes(data))
+            written += len(data)
         self._written(written)
         if out and written >= most:
             self._owner.write_soon(self)
@@ -479,24 +516,30 @@ class _Stream:
         self.queued -= size
         self._owner.connection.hold(-size)
         if was_full and self.queued <= QUEUED_BYTES_MAX:
-            room, self._room = self._room, None
-            if room is not None:
-                room.set()
+            drained, self._drained = self._drained, None
+            if drained is not None:
+                drained.set()
             self._take_soon(at_once=False)
 
     def drop(self) -> None:
-        """Forget the stream, which is closed, and end what runs for it."""
+        """Forget the stream, which is closed, and cancel its call."""
         if self._dropped:
             return
         self._dropped = True
         if self._timer is not None:
             self._timer.cancel()
-        if self._call is not None:
+        if self._call is not None and not self._call.gone:
             self._call.cancel()
-        self._owner.connection.hold(-self.queued - len(self._received))
+        if held := self.queued + len(self._received):
+            self._owner.connection.hold(-held)
+        self._consume()
         self._owner.forget(self)
-        self._acknowledge()
         self._out.clear()
         self._received.clear()
         self.queued = 0
         self._call = self._receiver = self._timer = None
+
+
+def _trailers_of(error: EtcdError) -> Sequence[tuple[bytes, bytes]]:
+    text = quote(error.text, _UNESCAPED).encode()
+    return (b"grpc-status", b"%d" % error.status), (b"grpc-message", text)

@@ -93,8 +93,8 @@ CLIENTS = {"json": Json, "grpc": Grpc}
 
 @contextlib.contextmanager
 def _counted():
-    """Yield the bytecodes of each function of the front ends that runs meanwhile."""
-    counts, before = Counter(), sys.gettrace()
+    """Yield a counter, which afterwards has the bytecodes of each function of the front ends."""
+    counts, by_code, before = Counter(), Counter(), sys.gettrace()
 
     def called(frame, event, argument):
         if not frame.f_code.co_filename.startswith(_FRONT_ENDS):
@@ -103,8 +103,7 @@ def _counted():
         return stepped
 
     def stepped(frame, event, argument):
-        code = frame.f_code
-        counts[f"{Path(code.co_filename).name}:{code.co_qualname}"] += event == "opcode"
+        by_code[frame.f_code] += event == "opcode"
         return stepped
 
     sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no opcodes without this.
@@ -113,6 +112,8 @@ def _counted():
         yield counts
     finally:
         sys.settrace(before)
+    for code, count in by_code.items():
+        counts[f"{Path(code.co_filename).name}:{code.co_qualname}"] += count
 
 
 async def _cost(client, name):

@@ -1,6 +1,7 @@
 """HTTP/2 on the client port, frame by frame: limits, pings, deadlines, and the end."""
 
 import contextlib
+import random
 import socket
 import struct
 
@@ -10,8 +11,16 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
+from hpack import Decoder, Encoder
 
-from raftd.etcd.grpc import HEADER_BYTES_MAX, RESETS_MAX, STREAMS_MAX
+from raftd.etcd.grpc import RESETS_MAX
+from raftd.etcd.http2 import (
+    HEADER_BYTES_MAX,
+    STREAMS_MAX,
+    WINDOW_BYTES,
+    CachingDecoder,
+    CachingEncoder,
+)
 from raftd.etcd.proto import etcd_pb2 as pb
 from tests.etcd.servers import running_raftd
 
@@ -28,7 +37,13 @@ class Peer:
 
     def __init__(self, port):
         self.socket = socket.create_connection(("127.0.0.1", port.number), timeout=60)
-        self.h2 = H2Connection(H2Configuration(header_encoding="latin-1"))
+        self.h2 = H2Connection(
+            H2Configuration(
+                header_encoding="latin-1",
+                validate_outbound_headers=False,
+                normalize_outbound_headers=False,
+            )
+        )
         self.h2.initiate_connection()
         self._events = []
 
@@ -116,6 +131,47 @@ def test_an_answer_waits_for_the_window_of_its_client(peer):
     assert peer.outcome()["grpc-status"] == "0"
 
 
+def test_closed_streams_do_not_count_against_the_limit(peer):
+    for _ in range(STREAMS_MAX - 1):
+        peer.open(WATCH)
+    for _ in range(5):
+        peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+        assert peer.outcome()["grpc-status"] == "0"
+
+
+@pytest.mark.parametrize("path", [WATCH, PUT])
+def test_the_windows_open_again_for_one_stream_and_for_many(peer, path):
+    key = bytes(16_000)
+    request = pb.WatchRequest(create_request={"key": key})
+    if path == PUT:
+        request = pb.PutRequest(key=b"k", value=key)
+    body, stream = framed(request), peer.open(WATCH)
+    peer.until(events.RemoteSettingsChanged)
+    for _ in range(WINDOW_BYTES * 5 // 4 // len(key)):
+        if path == PUT:
+            peer.open(PUT, body)  # h2 raises if a window is too small.
+        else:
+            peer.h2.send_data(stream, body)
+        peer.until(events.DataReceived)
+
+
+def test_cached_header_blocks_follow_the_table_of_hpack():
+    rng = random.Random(1)
+    lists = [
+        [(b":status", b"200"), (b"x-%d" % (n % 3), b"%d" % n * (1 + n * n))] for n in range(12)
+    ]
+    encoder, decoder = CachingEncoder(), CachingDecoder(HEADER_BYTES_MAX)
+    plain_encoder, plain_decoder = Encoder(), Decoder()
+    for _ in range(1000):
+        if rng.random() < 0.03:
+            size = rng.choice((0, 100, 300, 4096))
+            encoder.header_table_size = plain_encoder.header_table_size = size
+        headers = rng.choice(lists[: rng.choice((2, 4, 12))])
+        block = encoder.encode(headers)
+        assert block == plain_encoder.encode(headers)
+        assert decoder.decode(block, raw=True) == plain_decoder.decode(block, raw=True) == headers
+
+
 def too_many_streams(peer):
     for _ in range(STREAMS_MAX + 1):
         peer.open(WATCH)
@@ -130,12 +186,34 @@ def too_long_headers(peer):
     peer.open(PUT, padding="x" * HEADER_BYTES_MAX)
 
 
+def after_good_calls(peer, **headers):
+    for _ in range(3):
+        peer.open(PUT, framed(pb.PutRequest(key=b"k")), grpc_timeout="30S")
+        assert peer.outcome()["grpc-status"] == "0"
+    return peer.open(PUT, **{"grpc_timeout": "30S"} | headers)
+
+
+def upper_case_header(peer):
+    after_good_calls(peer, Origin="https://example.org")
+
+
+def line_break_in_timeout(peer):
+    after_good_calls(peer, grpc_timeout="30S\n")
+
+
+def pseudo_header_in_trailers(peer):
+    peer.h2.send_headers(after_good_calls(peer), [(":path", PUT)], end_stream=True)
+
+
 @pytest.mark.parametrize(
     ("exceed", "code"),
     [
         (too_many_streams, ErrorCodes.PROTOCOL_ERROR),
         (too_many_resets, ErrorCodes.ENHANCE_YOUR_CALM),
         (too_long_headers, ErrorCodes.ENHANCE_YOUR_CALM),
+        (upper_case_header, ErrorCodes.PROTOCOL_ERROR),
+        (line_break_in_timeout, ErrorCodes.PROTOCOL_ERROR),
+        (pseudo_header_in_trailers, ErrorCodes.PROTOCOL_ERROR),
     ],
 )
 def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
