@@ -1,9 +1,9 @@
-"""What a node knows of its cluster: whether it is a member, and which others it can reach.
+"""A node's view of its cluster: whether it is a member, and which others it can reach.
 
 A node that a change leaves out while it is down is sent no more entries, so by its own log it would
 be a member permanently, and campaign. Therefore members answer the hello of a node that is not in
-their configuration with that configuration, and refuse the ids of removed members. It counts if it
-is later than what this node has applied.
+their configuration with that configuration, and refuse the ids of removed members. That counts if
+it is later than the configuration that this node has applied.
 """
 
 from collections.abc import Container, Iterator, Mapping
@@ -46,6 +46,10 @@ class Position(NamedTuple):
 class Members(Protocol):
     """The part of `raft.ProgressSet` that only reads; progress is kept on the leader alone."""
 
+    @property
+    def awaiting_promotion(self) -> frozenset[int]:
+        """The learners that become voters once they have caught up."""
+
     def ids(self) -> tuple[int, ...]:
         """Return all members in ascending order."""
 
@@ -55,6 +59,9 @@ class Members(Protocol):
     def learner_ids(self) -> frozenset[int]:
         """Return the members that do not vote."""
 
+    def get(self, node_id: int) -> Progress | None:
+        """Return the progress of a member; None if it is none."""
+
     def iter(self) -> Iterator[tuple[int, Progress]]:
         """Yield each member with its progress."""
 
@@ -63,7 +70,7 @@ class Members(Protocol):
 
 
 class Reports(Protocol):
-    """What the members say of themselves; see `raftd.consensus.conditions`."""
+    """The members' reports of their own condition; see `raftd.consensus.conditions`."""
 
     def refusals(self) -> dict[int, Refusal]:
         """Return the members that refuse writes."""
@@ -98,7 +105,7 @@ class ClusterView:
 
     @property
     def status(self) -> MemberStatus:
-        """Whether this node is a member, by its own log and by what others have said."""
+        """Whether this node is a member, by its own log and the reports of others."""
         prs = self._raft.prs
         member = self.id in prs.ids()
         if self.turned_away or (self.id in prs.removed and not member):
@@ -170,7 +177,7 @@ class ClusterView:
         return [change.index for change in self._raft.membership_log]
 
     def configuration(self) -> ConfState:
-        """Return the latest configuration that this node has applied or been told of."""
+        """Return the latest configuration that this node has applied or received from a member."""
         return self.told or self._raft.prs.to_conf_state()
 
     def position(self) -> Position:
@@ -273,7 +280,7 @@ class ClusterView:
         return {member: why for member, why in self.missing().items() if member in voters}
 
     def facts(self) -> Facts:
-        """Return what this node knows of leader and majority, to judge the cluster's health."""
+        """Return this node's view of leader and majority, for the health check."""
         missing, reports = self.missing(), self.reports
         pending = {change.kind.name for change in self._raft.membership_log}
         return Facts(

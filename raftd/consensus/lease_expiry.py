@@ -1,8 +1,8 @@
-"""Keeps the time of leases, and ends those that nobody renews.
+"""Tracks the remaining time of leases, and ends those that are not renewed.
 
 Only the leader does this, in memory, by its monotonic clock. A lease that is renewed in time costs
 no entry. For one that is not, the leader records a deadline in the log, so that its successor does
-not begin again. Why no lease ends early is in raftd/DESIGN.md.
+not give it its full time again. Why no lease ends early is in raftd/DESIGN.md.
 """
 
 import heapq
@@ -21,7 +21,7 @@ from raftd.state_machine.kv.records import keys_of
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 
-LOOK_SECONDS: Final = 0.25
+CHECK_SECONDS: Final = 0.25
 """The end of a lease is proposed at most so much later than its time is up."""
 
 RETRY_SECONDS: Final = 1.0
@@ -93,7 +93,7 @@ class LeaseKeeper:
             self._update()
 
     def close(self) -> None:
-        """Keep no time any more."""
+        """Stop the timer."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -173,7 +173,7 @@ class LeaseKeeper:
             self._shrink()
         changed.clear()
         if self._ends and self._timer is None:
-            self._look_later()
+            self._check_later()
 
     def _begin(self, term: int) -> None:
         """Take over the leases from the log; term 0: this node does not lead."""
@@ -207,25 +207,25 @@ class LeaseKeeper:
             heapq.heapify(self._record_queue)
 
     def _slot(self, time: float) -> float:
-        """Round a time up to the next look.
+        """Round a time up to the next check.
 
         Leases that end together are then taken in the order of their ids, which is that of their
         records. In any other order each lookup steps over the records that were just deleted.
         """
-        step = LOOK_SECONDS * self._second
+        step = CHECK_SECONDS * self._second
         return math.ceil(time / step) * step
 
-    def _look_later(self) -> None:
+    def _check_later(self) -> None:
         margin = _TIMER_MARGIN * self._second
         at = self._slot(self._loop.time() + margin) + margin
-        self._timer = self._loop.call_at(at, self._look)
+        self._timer = self._loop.call_at(at, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer = None
         self._work()
 
     def _work(self) -> None:
-        """Propose what is due; a bounded amount, and the rest in later turns."""
+        """Propose the ends and deadlines that are due; a bounded number in each turn."""
         self._update()
         if not self._term or self._node.failed:
             return

@@ -22,7 +22,7 @@ class Receiver(Protocol):
 
 
 class Method(NamedTuple):
-    """A method: either ``serve`` takes its one request, or ``open`` returns what takes its many.
+    """A method: either ``serve`` takes its one request, or ``open`` returns its `Receiver`.
 
     Attributes:
         json_paths: After the version, with spaces between them.

@@ -1,4 +1,4 @@
-"""What etcd's clients may see of the cluster: members, status, alarms and health."""
+"""The cluster as etcd's clients see it: members, status, alarms and health."""
 
 from typing import Final
 
@@ -21,18 +21,18 @@ def _authorize(call: Call, kind: str) -> None:
 
 def members(call: Call, request: pb.Empty) -> None:
     _authorize(call, "member_list")
-    own, response = call.backend.member, pb.MemberListResponse()
-    view, now = own.consensus.cluster, own.loop.time()
+    member, response = call.backend.member, pb.MemberListResponse()
+    view, now = member.consensus.cluster, member.loop.time()
     configuration = view.configuration()
     for node_id in sorted(member_ids(configuration)):
-        link = own.outbound.link(node_id)
+        link = member.outbound.link(node_id)
         url = link.state.client_url if link is not None else ""
         if node_id == view.id:
-            url = own.config.client_url
+            url = member.config.client_url
         response.members.add(
             ID=node_id,
             name=f"node-{node_id}",
-            peerURLs=[f"raftd://{own.book.find(node_id, now)}"],
+            peerURLs=[f"raftd://{member.book.find(node_id, now)}"],
             clientURLs=[url] if url else [],
             isLearner=node_id in configuration.learners,
         )
@@ -42,8 +42,8 @@ def members(call: Call, request: pb.Empty) -> None:
 
 def status(call: Call, request: pb.Empty) -> None:
     _authorize(call, "status")
-    backend, own = call.backend, call.backend.member
-    view, size = own.consensus.cluster, own.store.kv.disk_usage()
+    backend, member = call.backend, call.backend.member
+    view, size = member.consensus.cluster, member.store.kv.disk_usage()
     position = view.position()
     errors = [
         f"memberID:{each.memberID} alarm:{pb.AlarmType.Name(each.alarm)}"
@@ -91,9 +91,9 @@ def _alarms(backend: Backend) -> list[pb.AlarmMember]:
 
 def health(call: Call, request: pb.Empty) -> None:
     _authorize(call, "health")
-    known = pb.HealthCheckResponse
+    reply = pb.HealthCheckResponse
     ready = call.backend.member.health().ready
-    call.answer(known(status=known.SERVING if ready else known.NOT_SERVING))
+    call.answer(reply(status=reply.SERVING if ready else reply.NOT_SERVING))
 
 
 def auth_status(call: Call, request: pb.Empty) -> None:

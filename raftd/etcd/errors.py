@@ -28,7 +28,7 @@ class Status(enum.IntEnum):
 
 
 class EtcdError(Exception):
-    """An error in etcd's code and words; ``reason`` is the node's own text, if that says more."""
+    """An error with etcd's code and text; ``reason`` is the node's own text, if that says more."""
 
     def __init__(self, status: Status, text: str, reason: str = "") -> None:
         super().__init__(text)
@@ -108,7 +108,7 @@ def from_refusal(error: CommandRefused) -> EtcdError:
 def _from_reason(reason: str, text: str) -> EtcdError:
     if reason in _BY_REASON:
         return EtcdError(*_BY_REASON[reason], text)
-    # etcd has no such limits, and so no words for them.
+    # etcd has no such limits, and so no texts for them.
     if reason in (Reason.ANSWER_TOO_LARGE, Reason.TOO_MANY_LEASES):
         return EtcdError(Status.RESOURCE_EXHAUSTED, text)
     return invalid(text)

@@ -30,7 +30,7 @@ from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
 
 RESETS_MAX: Final = 2 * STREAMS_MAX
 RESETS_SECONDS: Final = 10.0
-"""A connection is closed that resets more calls in this time before they were answered."""
+"""A connection is closed if it resets more unanswered calls than this within so many seconds."""
 
 QUEUED_BYTES_MAX: Final = 256 * KIB
 """Responses of a stream that wait for its client; beyond it no more are made, and no more of its
@@ -124,7 +124,7 @@ class GrpcConnection(asyncio.Protocol):
             self.connection.mark_idle()  # Pings count as use.
 
     def _shut_down(self) -> None:
-        """Tell every call that the node stops, so that its client goes to another at once."""
+        """End every call, so that its client moves to another node at once."""
         for stream in list(self._streams.values()):
             stream.fail(EtcdError(*errors.STOPPED))
         self._write()

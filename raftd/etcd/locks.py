@@ -13,7 +13,7 @@ from raftd.etcd import commands, errors, keys, leases
 from raftd.etcd.call import Call
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.etcd.watches import Follower, check_room
+from raftd.etcd.watches import ChangeReader, check_task_limit
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
 from raftd.state_machine.kv.records import KEY, unpack_meta
@@ -92,7 +92,7 @@ def leader(call: Call, request: pb.LeaderRequest) -> None:
 
 def observe(call: Call, request: pb.LeaderRequest) -> None:
     _authorize_claims(call, request.name)
-    check_room(call)
+    check_task_limit(call)
     call.read(lambda: call.spawn(_observe, call, request.name))
 
 
@@ -106,16 +106,16 @@ async def _observe(call: Call, name: bytes) -> None:
         with contextlib.suppress(HistoryCompacted):
             if response is None:
                 wanted = kv.KvWatch(key=name + b"/", prefix=True, start_revision=start)
-                await _changed(Follower(call, wanted))
+                await _changed(ChangeReader(call, wanted))
                 continue
             await call.emit(response)
-            follower = Follower(call, kv.KvWatch(key=response.kv.key, start_revision=start))
-            await _send_proclamations(call, follower)
+            reader = ChangeReader(call, kv.KvWatch(key=response.kv.key, start_revision=start))
+            await _send_proclamations(call, reader)
 
 
-async def _send_proclamations(call: Call, follower: Follower) -> None:
+async def _send_proclamations(call: Call, reader: ChangeReader) -> None:
     while True:
-        for event in await _changed(follower):
+        for event in await _changed(reader):
             if event.type == kv.KvWatchEvent.DELETE:
                 return
             response = pb.LeaderResponse()
@@ -139,15 +139,15 @@ def _first_claim(call: Call, name: bytes) -> pb.LeaderResponse | None:
     return None
 
 
-async def _changed(follower: Follower) -> list[kv.KvWatchEvent]:
-    """Return the next changes that there are."""
-    while not (events := follower.read().events):
-        await follower.wait()
+async def _changed(reader: ChangeReader) -> list[kv.KvWatchEvent]:
+    """Wait for the next changes, and return them."""
+    while not (events := reader.read().events):
+        await reader.wait()
     return list(events)
 
 
 async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.LeaderKey:
-    """Claim a lock and wait for it; take the claim back if the call ends before."""
+    """Claim a lock and wait for it; withdraw the claim if the call ends first."""
     _authorize_claims(call, name)
     if not lease:
         lease = (await call.invoke(leases.grant, pb.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
@@ -161,31 +161,35 @@ async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.Lead
         if await _wait_until_first(call, name, key, created):
             # The state here may be old by now, and the lease may have ended since.
             await call.invoke(keys.range_, pb.RangeRequest(key=key))
-            _claims_before(call, name, key, created)
+            _predecessor(call, name, key, created)
     except BaseException:
-        claiming.add_done_callback(partial(_take_back, call, name, key))
+        claiming.add_done_callback(partial(_withdraw, call, name, key))
         raise
     return pb.LeaderKey(name=name, key=key, rev=created, lease=lease)
 
 
-def _claims_before(call: Call, name: bytes, key: bytes, created: int) -> list[bytes]:
-    """Return the claims before one, by this node's state; refuse if that one has ended."""
+def _predecessor(call: Call, name: bytes, key: bytes, created: int) -> bytes | None:
+    """Return the claim just before one, by this node's state; refuse if that one has ended."""
     backend = call.backend
-    record = backend.reader.get(KEY + key)
-    claims = backend.machine.claims.of(name, created)
-    if record is None or unpack_meta(record)[0] != created or key not in claims:
+    record, claims = backend.reader.get(KEY + key), backend.machine.claims
+    # A transaction can create several claims at one revision.
+    ties = claims.count(name, created) - (claims.count(name, created - 1) if created > 1 else 0)
+    latest = claims.of(name, created, limit=ties + 1, descending=True)
+    if record is None or unpack_meta(record)[0] != created or key not in latest:
         raise EtcdError(*_EXPIRED)
-    return claims[: claims.index(key)]
+    return next(iter(latest[latest.index(key) + 1 :]), None)
 
 
 async def _wait_until_first(call: Call, name: bytes, key: bytes, created: int) -> bool:
     """Return once no claim is left before this one, and whether there was any."""
     waited = False
-    while before := _claims_before(call, name, key, created):
+    while before := _predecessor(call, name, key, created):
         waited, start = True, call.backend.machine.revision + 1
         changes = [
-            asyncio.ensure_future(_changed(Follower(call, kv.KvWatch(key=k, start_revision=start))))
-            for k in (before[-1], key)
+            asyncio.ensure_future(
+                _changed(ChangeReader(call, kv.KvWatch(key=k, start_revision=start)))
+            )
+            for k in (before, key)
         ]
         try:
             done, _ = await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)
@@ -198,7 +202,7 @@ async def _wait_until_first(call: Call, name: bytes, key: bytes, created: int) -
     return waited
 
 
-def _take_back(
+def _withdraw(
     call: Call, name: bytes, key: bytes, claiming: "asyncio.Future[pb.PutResponse]"
 ) -> None:
     """Delete a claim, unless another call with the same lease holds it or has made it again."""

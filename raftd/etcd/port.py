@@ -12,7 +12,7 @@ from raftd.web.server import HTTP2, Connection, HttpServer, Limits
 from raftwire.limits import MIB
 
 LIMITS: Final = Limits(connections=1024, body_bytes=6 * MIB, idle=300.0)
-"""Bodies have room for the largest proposal that can be configured, in base64."""
+"""A body can hold the largest proposal that can be configured, in base64."""
 
 
 def etcd_server(service: Service, log: Log) -> HttpServer:
@@ -21,11 +21,11 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
     assert isinstance(machine, KvMachine)
     backend = Backend(service, machine)
 
-    def speak_grpc(connection: Connection) -> asyncio.Protocol:
+    def grpc_protocol(connection: Connection) -> asyncio.Protocol:
         from raftd.etcd.grpc import GrpcConnection  # h2 takes 6 MB, which most nodes do not need.
 
         return GrpcConnection(backend, connection)
 
     server = HttpServer(Gateway(backend).answer, LIMITS, log, service.member.security)
-    server.protocols[HTTP2] = speak_grpc
+    server.protocols[HTTP2] = grpc_protocol
     return server

@@ -8,7 +8,7 @@ from raftd.etcd.call import Call
 from raftd.etcd.commands import copy_pair
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.service.watch import Pace
+from raftd.service.watch import ProgressPacer
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv.ranges import span
 from raftwire.errors import AdminError
@@ -22,7 +22,7 @@ _STEP_EVENTS: Final = 500
 _PROGRESS_POLL_SECONDS: Final = 0.005
 
 
-class Follower:
+class ChangeReader:
     """Reads the changes of some keys from a revision on; refuses keys that are not the client's."""
 
     def __init__(self, call: Call, wanted: kv.KvWatch) -> None:
@@ -48,15 +48,15 @@ class Follower:
         self.position = page.next
         return kv.KvWatchEvents.FromString(page.data)
 
-    async def wait(self, *, told: bool = True) -> None:
-        """Return when there may be more to read; unless ``told``, also after some seconds."""
+    async def wait(self, *, reported: bool = True) -> None:
+        """Return when there may be more to read; unless ``reported``, also after some seconds."""
         backend = self._backend
         if self.position <= backend.machine.revision:
             await asyncio.sleep(0)
             return
         self._woken = backend.member.loop.create_future()
         self.position = await backend.notifier.wait(
-            backend.machine, self._request, self.position, told=told, woken=self._woken
+            backend.machine, self._request, self.position, reported=reported, woken=self._woken
         )
 
 
@@ -65,9 +65,9 @@ class _Watch:
 
     task: "asyncio.Task[None]"
 
-    def __init__(self, watch_id: int, request: pb.WatchCreateRequest, follower: Follower) -> None:
-        self.id, self.follower = watch_id, follower
-        self.start = follower.position
+    def __init__(self, watch_id: int, request: pb.WatchCreateRequest, reader: ChangeReader) -> None:
+        self.id, self.reader = watch_id, reader
+        self.start = reader.position
         self.progress = request.progress_notify
         # The numbers of the filters are those of the types of event that they leave out.
         self.filters = {kind for kind in pb.Event.EventType.values() if kind in request.filters}
@@ -82,7 +82,7 @@ class WatchStream:
         self._next_id = 0
         self._requests_ended = False
         # Held from reading changes until they are sent, so that one response is made at a time.
-        self._turn = asyncio.Lock()
+        self._sending = asyncio.Lock()
         self._sent_up_to = 0  # The newest revision of which an event was sent.
         self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
         call.backend.supervise(call)
@@ -116,11 +116,13 @@ class WatchStream:
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
         try:
-            follower = self._follower_for(request)
+            reader = self._reader_for(request)
         except (AdminError, CommandRefused, EtcdError) as error:
-            why = _cancel_reason(error)
+            reason = _cancel_reason(error)
             self._send(
-                pb.WatchResponse(watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=why)
+                pb.WatchResponse(
+                    watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason
+                )
             )
             return
         watch_id = request.watch_id
@@ -128,11 +130,11 @@ class WatchStream:
             while self._next_id in self._watches:
                 self._next_id += 1
             watch_id, self._next_id = self._next_id, self._next_id + 1
-        watch = self._watches[watch_id] = _Watch(watch_id, request, follower)
+        watch = self._watches[watch_id] = _Watch(watch_id, request, reader)
         self._send(pb.WatchResponse(watch_id=watch_id, created=True))
         watch.task = self._call.spawn(self._run, watch)
 
-    def _follower_for(self, request: pb.WatchCreateRequest) -> Follower:
+    def _reader_for(self, request: pb.WatchCreateRequest) -> ChangeReader:
         start = request.start_revision
         wanted = kv.KvWatch(
             key=request.key or b"\x00",  # From the first key on, unlike in other requests.
@@ -140,7 +142,7 @@ class WatchStream:
             prev_kv=request.prev_kv,
             start_revision=max(start, 1) if start else self._backend.machine.revision + 1,
         )
-        follower = Follower(self._call, wanted)
+        reader = ChangeReader(self._call, wanted)
         first, end = span(wanted.key, wanted.range_end)
         if first >= end:
             raise invalid("mvcc: watcher range is empty")
@@ -148,21 +150,21 @@ class WatchStream:
             raise invalid("mvcc: duplicate watch ID provided on the WatchStream")
         if len(request.filters) > _STEP_EVENTS:
             raise EtcdError(*errors.TOO_LARGE)
-        check_room(self._call, len(self._watches))
-        return follower
+        check_task_limit(self._call, len(self._watches))
+        return reader
 
     async def _run(self, watch: _Watch) -> None:
-        follower, pace = watch.follower, Pace(self._backend.member)
-        pace.told(follower.position)
+        reader, pacer = watch.reader, ProgressPacer(self._backend.member)
+        pacer.reported(reader.position)
         try:
             while True:
-                async with self._turn:
+                async with self._sending:
                     await self._call.responder.drain()
-                    await self._send_changes(watch, pace)
-                waits = follower.position > self._backend.machine.revision
-                await follower.wait(told=not watch.progress or pace.knows(follower.position))
+                    await self._send_changes(watch, pacer)
+                waits = reader.position > self._backend.machine.revision
+                await reader.wait(reported=not watch.progress or pacer.is_reported(reader.position))
                 if waits:
-                    pace.waited()
+                    pacer.make_due()
         except HistoryCompacted as error:
             del self._watches[watch.id]
             self._send(
@@ -175,16 +177,16 @@ class WatchStream:
             )
             self._end_if_idle()
 
-    async def _send_changes(self, watch: _Watch, pace: Pace) -> None:
-        found = watch.follower.read()
+    async def _send_changes(self, watch: _Watch, pacer: ProgressPacer) -> None:
+        found = watch.reader.read()
         events = [each for each in found.events if each.type not in watch.filters]
         if events:
             await self._send_events(watch, events, found.revision)
-        elif watch.progress and pace.due(watch.follower.position):
+        elif watch.progress and pacer.due(watch.reader.position):
             self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
         else:
             return
-        pace.told(watch.follower.position)
+        pacer.reported(watch.reader.position)
 
     async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
         response = pb.WatchResponse(watch_id=watch.id)
@@ -202,17 +204,17 @@ class WatchStream:
         self._sent_up_to = max(self._sent_up_to, events[-1].kv.mod_revision)
 
     async def _report_progress(self) -> None:
-        """Tell a revision up to which every watch has been sent all its events, and none beyond.
+        """Report a revision up to which every watch has been sent all its events, and none beyond.
 
         Clients resume all their watches after it. So while a watch waits for a revision that does
-        not exist yet there is none to tell, and as in etcd the request is dropped.
+        not exist yet there is none to report, and as in etcd the request is dropped.
         """
         machine, watches = self._backend.machine, self._watches.values()
         while True:
-            async with self._turn:
+            async with self._sending:
                 if any(watch.start > machine.revision + 1 for watch in watches):
                     break
-                revision = min([machine.revision, *(each.follower.reached - 1 for each in watches)])
+                revision = min([machine.revision, *(each.reader.reached - 1 for each in watches)])
                 if revision >= max(self._progress_wanted, self._sent_up_to):
                     self._send(pb.WatchResponse(watch_id=NO_WATCH), revision)
                     break
@@ -221,10 +223,10 @@ class WatchStream:
         self._end_if_idle()
 
 
-def check_room(call: Call, of_the_call: int = 0) -> None:
-    """Refuse another task that waits if the call, or a client that only reads, has too many."""
+def check_task_limit(call: Call, tasks_of_call: int = 0) -> None:
+    """Refuse another waiting task if the call, or a read-only client, has too many."""
     account = call.account
-    if of_the_call >= ADMIN_TASKS_MAX or (
+    if tasks_of_call >= ADMIN_TASKS_MAX or (
         account.limited and account.running >= ADMIN_TASKS_READER_MAX
     ):
         raise EtcdError(*errors.TOO_MANY_REQUESTS)

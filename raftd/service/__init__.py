@@ -1,1 +1,1 @@
-"""The admin socket: who connects, what may be asked, and the answers."""
+"""The service layer behind every front end: rights, budgets, relaying, and the admin protocol."""

@@ -54,7 +54,7 @@ class AdminConnection(Caller, asyncio.Protocol):
         self.user, self.account, self.allowed = user, account, always_allowed(user)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Admit the client, or tell it why not and close."""
+        """Admit the client, or send it the refusal and close."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
         self._transport = transport
         transport.set_write_buffer_limits(high=_BUFFER_BYTES_MAX)

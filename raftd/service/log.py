@@ -1,4 +1,4 @@
-"""What the daemon does for clients that read or follow the log."""
+"""Serves requests that read or follow the log."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,7 +11,13 @@ from raft.eraftpb import Entry
 from raftd.member import Member
 from raftd.service.handler import Caller, Handler
 from raftd.service.service import HandlerGroup, Service
-from raftd.service.watch import Pace, WatchService, caught_up, compacted_error, removed_error
+from raftd.service.watch import (
+    ProgressPacer,
+    WatchService,
+    caught_up,
+    compacted_error,
+    removed_error,
+)
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.hosted import HostedMachine
 from raftd.state_machine.interface import HistoryAhead, HistoryCompacted
@@ -25,7 +31,7 @@ from raftwire.proto import admin_pb2 as pb
 
 _PAGE_BYTES: Final = 256 * KIB
 _PAGE_ENTRIES: Final = 125
-"""Bounds of what is read in one step: other work of the event loop waits for it."""
+"""The most that is read in one step: other work of the event loop waits for it."""
 
 
 class LogService(HandlerGroup):
@@ -38,7 +44,7 @@ class LogService(HandlerGroup):
 
     async def _log_stat(self, caller: Caller, request: Request) -> Message:
         store = self._member.store
-        log = self._member.consensus.raft.raft_log
+        log = self._view.position()
         info = self._member.snapshots.info()
         stat = pb.LogStatReply(
             first_index=store.first_index(),
@@ -75,7 +81,7 @@ class LogService(HandlerGroup):
         if read.last:
             position = max(position, await entries.first_of_last(read.last, end()))
         left = read.limit or 2**63
-        pace = Pace(self._member)
+        pacer = ProgressPacer(self._member)
         # Entries that are not committed may be replaced by fewer.
         confirmed = not read.follow or read.uncommitted
         while left > 0:
@@ -94,14 +100,14 @@ class LogService(HandlerGroup):
             left -= len(found)
             if not left:
                 position = found[-1].index + 1
-            if found or pace.due(position):
-                log = self._member.consensus.raft.raft_log
-                pace.told(position)
+            if found or pacer.due(position):
+                log = self._view.position()
+                pacer.reported(position)
                 yield pb.LogReadReply(
                     entries=found,
                     next=position,
                     first_index=entries.first(),
-                    last_index=log.last_index(),
+                    last_index=log.last_index,
                     commit=log.committed,
                     applied=log.applied,
                 )
@@ -112,11 +118,11 @@ class LogService(HandlerGroup):
             elif (removed := removed_error(self._member)) is not None:
                 raise removed
             else:
-                await pace.change(position)
+                await pacer.wait_for_change(position)
 
 
 def _source(member: Member, request: Request) -> "_Proposals | _RaftLog":
-    """Return where a reader of the log gets its entries from.
+    """Return the source of a reader's entries.
 
     ``first``: the first index that is kept. ``end``: one above the last that may be shown now.
     ``page``: some entries, and where to continue; raises HistoryCompacted if they are not kept.
@@ -157,7 +163,7 @@ class _RaftLog:
 
     def __init__(self, member: Member, read: pb.LogReadRequest) -> None:
         self._store = member.store
-        self._log = member.consensus.raft.raft_log
+        self._view = member.consensus.cluster
         self._read = read
         self._types = frozenset(read.types) or frozenset({"normal", "noop", "control", "conf"})
 
@@ -165,9 +171,9 @@ class _RaftLog:
         return self._store.first_index()
 
     def end(self) -> int:
-        log = self._log
+        log = self._view.position()
         if self._read.uncommitted:
-            return log.last_index() + 1
+            return log.last_index + 1
         return (log.applied if self._read.applied else log.committed) + 1
 
     async def first_of_last(self, count: int, end: int) -> int:

@@ -138,20 +138,20 @@ class DataService(HandlerGroup):
         return pb.CompactReply(dropped=dropped, first_index=self._member.store.first_index())
 
     def _spare_followers(self, last: int) -> None:
-        """Refuse to drop entries if a follower that is there would need a snapshot then."""
+        """Refuse to drop entries if an active follower would then need a snapshot."""
         node = self._node
         if not node.is_leader:
             return
-        behind = [
+        lagging = [
             (progress.matched, peer_id)
-            for peer_id, progress in node.raft.prs.iter()
+            for peer_id, progress in self._view.members.iter()
             if peer_id != node.id
             and progress.matched < last
-            # Who is connected is there, also when it has been slow to answer for a moment.
+            # A connected follower counts even if it has been slow to answer for a moment.
             and (progress.recent_active or node.cluster.reachable(peer_id))
         ]
-        if behind:
-            matched, peer_id = min(behind)
+        if lagging:
+            matched, peer_id = min(lagging)
             raise AdminError(
                 Code.PRECONDITION,
                 f"node {peer_id} holds the log up to {matched} only; dropping entries up to {last}"
@@ -167,19 +167,17 @@ class DataService(HandlerGroup):
         if not self._node.is_leader:
             return await self._service.relay(caller, request)
         deadline = self._node.loop.time() + seconds_of(request)
-        # Every member notes its hash at one entry.
+        # Every member records its hash at the same entry.
         command = ControlCommand(verify_at=VerifyAt(nonce=os.urandom(8)))
         applied = await self._node.proposals.control(command, seconds_of(request))
         return await self._compare(caller, applied.entry_index, deadline)
 
     async def _compare(self, caller: Caller, index: int, deadline: float) -> pb.VerifyReply:
         seconds = max(0.1, deadline - self._node.loop.time())
-        question = Request(
-            id=1, deadline_ms=int(seconds * 900), verify=pb.VerifyRequest(index=index)
-        )
+        query = Request(id=1, deadline_ms=int(seconds * 900), verify=pb.VerifyRequest(index=index))
         peers = self._member.peer_ids()
         answers = await answers_of(
-            {peer: self._service.ask(caller, peer, question, seconds) for peer in peers}
+            {peer: self._service.ask(caller, peer, query, seconds) for peer in peers}
         )
         rows = [await self._own_row(index, seconds)]
         for peer_id, answer in answers.items():
@@ -187,7 +185,7 @@ class DataService(HandlerGroup):
                 rows.append(pb.VerifyRow(id=peer_id, index=index, error=answer.error))
             else:
                 rows.append(pb.VerifyRow(id=peer_id, index=index, hash=answer.verify.rows[0].hash))
-        return judged(index, rows)
+        return compare_hashes(index, rows)
 
     async def _own_row(self, index: int, seconds: float) -> pb.VerifyRow:
         """Return this node's hash as of the entry at ``index``, once it is applied."""
@@ -205,8 +203,8 @@ class DataService(HandlerGroup):
         return pb.VerifyRow(id=node.id, index=index, hash=applier.verified[2].hex())
 
 
-def judged(index: int, rows: list[pb.VerifyRow]) -> pb.VerifyReply:
-    """Return the comparison of ``rows``: what most have is right, on a tie what the first has."""
+def compare_hashes(index: int, rows: list[pb.VerifyRow]) -> pb.VerifyReply:
+    """Compare the members' hashes: the most common one is right, on a tie that of the first."""
     votes = Counter(row.hash for row in rows if row.hash)
     right = max(votes, key=lambda found: (votes[found], found == rows[0].hash), default="")
     for row in rows:

@@ -21,7 +21,7 @@ _LEADER_GONE: Final = (
     Code.MEMBER_UNREACHABLE,
     Code.SHUTTING_DOWN,
 )
-"""Answers after which the next leader is asked the same."""
+"""Errors after which the request is repeated at the next leader."""
 
 
 class MembershipService(HandlerGroup):
@@ -33,10 +33,10 @@ class MembershipService(HandlerGroup):
         }
 
     async def _member_change(self, caller: Caller, request: Request) -> Message:
-        """Have the leader record a change, then wait for its outcome by what this node applies.
+        """Have the leader record a change, then wait until this node has applied it.
 
-        A leader that leaves by the change is cut off by the others as soon as they have applied it,
-        often before it could answer.
+        A leader that the change removes is disconnected as soon as the others have applied it,
+        often before it can answer.
         """
         node, change = self._node, request.member_change
         started = node.loop.time()
@@ -55,7 +55,7 @@ class MembershipService(HandlerGroup):
                 reply = await self._record(caller, request, end)
         except AdminError as error:
             stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
-            joint = node.raft.prs.is_in_membership_change()
+            joint = self._view.members.to_conf_state().voters_outgoing
             if request.no_forward or not (abort and stuck and joint):
                 raise
             reply = await self._abort_without_leader(caller, change, end, error)
@@ -70,7 +70,7 @@ class MembershipService(HandlerGroup):
         To ask again is safe: a leader that finds the same change recorded continues it.
         """
         node, lost = self._node, False
-        before = node.raft.prs.to_conf_state()
+        before = self._view.members.to_conf_state()
         while True:
             left = end - node.loop.time()
             try:
@@ -93,7 +93,7 @@ class MembershipService(HandlerGroup):
                         error.outcome = Outcome.UNKNOWN
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
-            # The next leader is known in a moment.
+            # Wait for the next leader.
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
 
     async def _abort_without_leader(
@@ -101,17 +101,18 @@ class MembershipService(HandlerGroup):
     ) -> pb.MemberChangeReply:
         """Have one old voter after the other campaign by the old majority alone.
 
-        Taking the change back is what was asked for, and with no leader there is no other way.
-        ``failure`` is that of the attempt before; the last one is raised.
+        The client has asked to abort the change, and without a leader there is no other way.
+        ``failure`` is the error of the previous attempt; the last one is raised.
         """
         node = self._node
-        old = node.raft.prs.configuration.voters
+        state = self._view.members.to_conf_state()
+        old = state.voters_outgoing or state.voters
         others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
-        stands = node.id in old and failure.code != Code.CAMPAIGN_LOST
+        eligible = node.id in old and failure.code != Code.CAMPAIGN_LOST
         request = Request(id=1, no_forward=True)
         request.member_change.CopyFrom(change)
         request.member_change.campaign = True
-        for peer_id in [node.id, *others] if stands else others:
+        for peer_id in [node.id, *others] if eligible else others:
             left = end - self._node.loop.time()
             if left <= 0:
                 break
@@ -136,40 +137,40 @@ class MembershipService(HandlerGroup):
         raise failure
 
     async def _campaign(self, caller: Caller, request: Request) -> Message:
-        node, raft = self._node, self._node.raft
+        node, view = self._node, self._view
         started = node.loop.time()
         if not node.is_leader:
-            await self._stand(request)
+            await self._win_election(request)
         took_ms = int((node.loop.time() - started) * 1000)
-        return pb.CampaignReply(won=True, leader=raft.leader_id, term=raft.term, took_ms=took_ms)
+        return pb.CampaignReply(won=True, leader=view.last_leader, term=view.term, took_ms=took_ms)
 
-    async def _stand(self, request: Request) -> None:
+    async def _win_election(self, request: Request) -> None:
         """Stand for election and return once it is won; raise the reason if it is not."""
-        node = self._node
-        raft = node.raft
-        if not raft.promotable():
+        node, view = self._node, self._view
+        if not view.promotable:
             raise AdminError(
                 Code.NOT_PROMOTABLE,
                 f"node {node.id} is {node.cluster.role} and may not stand for election",
             )
-        if any(change.index <= raft.raft_log.committed for change in raft.membership_log):
+        if any(index <= view.position().committed for index in view.unapplied_changes()):
             raise AdminError(
                 Code.CONF_PENDING,
                 "a committed change of membership is not applied here yet; it must be first",
             )
-        former = raft.leader_id
+        former = view.last_leader
         node.call(node.raw.campaign)
         patience = min(seconds_of(request), 2 * node.election_timeout)
         await node.until(
-            lambda: node.is_leader or raft.leader_id not in (0, former), node.loop.time() + patience
+            lambda: node.is_leader or view.last_leader not in (0, former),
+            node.loop.time() + patience,
         )
         if node.is_leader:
             return
-        if raft.leader_id and raft.leader_id != former:
-            why = f"node {raft.leader_id} was elected in term {raft.term}"
-        elif raft.leader_id or former:
+        if view.last_leader and view.last_leader != former:
+            why = f"node {view.last_leader} was elected in term {view.term}"
+        elif view.last_leader or former:
             why = (
-                f"the others still hear from leader {raft.leader_id or former} and do not vote "
+                f"the others still hear from leader {view.last_leader or former} and do not vote "
                 "against it"
             )
         else:
@@ -184,43 +185,46 @@ class MembershipService(HandlerGroup):
         )
 
     async def _transfer_leader(self, caller: Caller, request: Request) -> Message:
-        node, raft = self._node, self._node.raft
+        node, view = self._node, self._view
         if not node.is_leader:
             return await self._service.relay(caller, request)
         started = node.loop.time()
         target = request.transfer_leader.id
         if target != node.id:
             target = self._transfer_target(target)
-            node.call(lambda: node.raw.transfer_leader(target))
+            node.transfer_leader(target)
             patience = min(seconds_of(request), 2 * node.election_timeout)
             # Without a transferee the core has given up.
             await node.until(
                 lambda: (
-                    raft.leader_id not in (0, node.id)
-                    or (node.is_leader and not raft.lead_transferee)
+                    view.last_leader not in (0, node.id) or (node.is_leader and not view.transferee)
                 ),
                 started + patience,
             )
-            if raft.leader_id != target:
-                now = f"node {raft.leader_id} leads" if raft.leader_id else "there is no leader yet"
+            if view.last_leader != target:
+                now = (
+                    f"node {view.last_leader} leads"
+                    if view.last_leader
+                    else "there is no leader yet"
+                )
                 raise AdminError(
                     Code.TRANSFER_FAILED,
                     f"leadership did not pass to node {target}: {now}",
-                    details={"leader": raft.leader_id},
+                    details={"leader": view.last_leader},
                 )
         took_ms = int((node.loop.time() - started) * 1000)
         return pb.TransferLeaderReply(
-            from_id=node.id, to_id=raft.leader_id, term=raft.term, took_ms=took_ms
+            from_id=node.id, to_id=view.last_leader, term=view.term, took_ms=took_ms
         )
 
     def _transfer_target(self, wanted: int) -> int:
         """Return the member to hand over to; the core would ignore one that cannot lead."""
         node = self._node
-        prs = node.raft.prs
+        members = self._view.members
         if wanted:
-            if wanted not in prs.ids():
+            if wanted not in members.ids():
                 raise AdminError(Code.UNKNOWN_MEMBER, f"node {wanted} is not a member")
-            if wanted not in prs.voter_ids():
+            if wanted not in members.voter_ids():
                 raise AdminError(Code.NOT_PROMOTABLE, f"node {wanted} is a learner")
             if not node.cluster.reachable(wanted):
                 raise AdminError(

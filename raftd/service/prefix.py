@@ -1,7 +1,7 @@
 """Confines the requests of a client to the keys, leases and idempotency keys of its prefix.
 
-Keys are checked here, before anything is proposed. Whose a lease is can change until a command is
-applied, so commands and queries carry the prefix as their ``scope``, and ``kv`` checks that.
+Keys are checked here, before anything is proposed. The owner of a lease can change until a command
+is applied, so commands and queries carry the prefix as their ``scope``, and ``kv`` checks that.
 """
 
 from collections.abc import Iterator
@@ -95,7 +95,7 @@ def _confine_proposal(request: Request, prefix: bytes) -> None:
                 raise _refusal(prefix, f"may not use {each.WhichOneof('command') or 'this'} here")
             _require_within(each, prefix)
     command.scope = prefix
-    # As it was checked: no other reading of the client's bytes can reach the state machine.
+    # Encoded again, so that the state machine cannot read the bytes differently than this check.
     proposal.data = command.SerializeToString()
     if _is_translated(proposal.data):
         raise _refusal(prefix, "may not use the encodings of the first release")

@@ -20,7 +20,7 @@ _EVENTS_PER_ANSWER = 100
 
 
 class ProcessService:
-    """Serves what has nothing to do with Raft; ``metrics`` returns Prometheus' text."""
+    """Serves the requests that do not involve Raft; ``metrics`` returns Prometheus' text."""
 
     def __init__(
         self,
@@ -56,14 +56,14 @@ class ProcessService:
         return pb.LogLevelReply(level=logging.level(), previous=previous)
 
     def _set_level(self, level: str, seconds: float) -> None:
-        """Log from ``level`` up; after ``seconds``, unless 0, as the settings say again."""
+        """Log from ``level`` up; return to the configured level after ``seconds``, unless 0."""
         if self._level_timer is not None:
             self._level_timer.cancel()
             self._level_timer = None
         logging.set_level(level)
         self._log.info("log level set", level=level, seconds=seconds)
         if seconds:
-            # Back to the settings, not to what was before: two such requests may overlap.
+            # Not back to the previous level: two such requests may overlap.
             self._level_timer = asyncio.get_running_loop().call_later(
                 seconds, lambda: self._set_level(self._settings.log_level, 0)
             )

@@ -28,20 +28,20 @@ _STATES: Final = {
 def status_reply(member: Member) -> pb.StatusReply:
     """Return the node's own view of itself and the cluster."""
     node, config = member.consensus, member.config
-    raft = node.raft
-    log = raft.raft_log
+    view = node.cluster
+    log = view.position()
     now = member.loop.time()
     state = node.cluster.configuration()
     reply = pb.StatusReply(
         id=node.id,
         role=node.cluster.role,
         leader=node.cluster.leader,
-        term=raft.term,
-        vote=raft.vote,
+        term=log.term,
+        vote=view.vote,
         commit=log.committed,
         applied=log.applied,
-        last_index=log.last_index(),
-        first_index=log.first_index(),
+        last_index=log.last_index,
+        first_index=log.first_index,
         config=configuration_message(state),
         cluster_id=member.identity.cluster_id.hex(),
         version=__version__,
@@ -49,8 +49,8 @@ def status_reply(member: Member) -> pb.StatusReply:
         state_machine=member.identity.state_machine,
         addr=member.book.find(node.id, now),
         incarnation=node.incarnation,
-        lead_transferee=raft.lead_transferee,
-        promotable=raft.promotable(),
+        lead_transferee=view.transferee,
+        promotable=view.promotable,
         leader_contact_ms=0 if node.is_leader else int((now - node.leader_heard) * 1000),
         pid=os.getpid(),
         rss_bytes=resident_bytes(),
@@ -78,7 +78,7 @@ def status_reply(member: Member) -> pb.StatusReply:
     limits = reply.limits
     limits.pending, limits.pending_max = len(node.proposals), config.max_pending
     limits.apply_lag = max(0, log.committed - log.applied)
-    limits.uncommitted_bytes = raft.uncommitted_size
+    limits.uncommitted_bytes = log.uncommitted_bytes
     limits.uncommitted_bytes_max = config.max_uncommitted_size
     limits.entry_bytes_max = config.max_entry_bytes
     storage.quota_bytes = config.quota
@@ -121,7 +121,7 @@ def _versions(member: Member) -> pb.VersionStatus:
 
 
 def resident_bytes() -> int:
-    """Return the memory that this process uses; 0 where the system does not tell."""
+    """Return the memory that this process uses; 0 if the system does not report it."""
     try:
         with open("/proc/self/statm") as statm:
             return int(statm.read().split()[1]) * resource.getpagesize()
@@ -150,7 +150,7 @@ def _peers(member: Member) -> Iterable[pb.PeerStatus]:
 
 
 def health_message(found: health.Health) -> pb.Health:
-    """Return the health of the cluster as clients read it."""
+    """Convert the health of the cluster to its message."""
     return pb.Health(
         state=found.state,
         tolerance=found.tolerance,
@@ -165,21 +165,18 @@ def health_message(found: health.Health) -> pb.Health:
 def progress_reply(member: Member) -> pb.ProgressReply:
     """Return the leader's view of every member; on another node, only its own row."""
     node = member.consensus
-    raft = node.raft
-    prs = raft.prs
-    last = raft.raft_log.last_index()
+    members, log = node.cluster.members, node.cluster.position()
+    state, last = members.to_conf_state(), log.last_index
     now = member.loop.time()
     reply = pb.ProgressReply(
         leader=node.cluster.leader,
-        term=raft.term,
+        term=log.term,
         last_index=last,
-        commit=raft.raft_log.committed,
-        config=configuration_message(prs.to_conf_state()),
+        commit=log.committed,
+        config=configuration_message(state),
     )
-    incoming = (prs.next_configuration or prs.configuration).voters
-    outgoing = prs.configuration.voters if prs.is_in_membership_change() else frozenset()
-    learners = prs.learner_ids()
-    for node_id, progress in prs.iter():
+    learners = members.learner_ids()
+    for node_id, progress in members.iter():
         if not node.is_leader:
             # Only a leader tracks the others.
             if node_id == node.id:
@@ -205,10 +202,10 @@ def progress_reply(member: Member) -> pb.ProgressReply:
             learner=node_id in learners,
             committed_index=progress.committed_index,
             addr=member.book.find(node_id, now),
-            promotable=node_id in prs.awaiting_promotion,
+            promotable=node_id in members.awaiting_promotion,
             catch_up_round=rounds.round if rounds else 0,
-            voter_incoming=node_id in incoming,
-            voter_outgoing=node_id in outgoing,
+            voter_incoming=node_id in state.voters,
+            voter_outgoing=node_id in state.voters_outgoing,
         )
         transfer = member.snapshots.transfers.get(node_id)
         if transfer is not None:
@@ -221,11 +218,11 @@ def progress_reply(member: Member) -> pb.ProgressReply:
 
 def member_list_reply(member: Member) -> pb.MemberListReply:
     node = member.consensus
-    prs = node.raft.prs
-    state = prs.to_conf_state()
+    members = node.cluster.members
+    state = members.to_conf_state()
     now = member.loop.time()
     reply = pb.MemberListReply(config=configuration_message(state))
-    for node_id in prs.ids():
+    for node_id in members.ids():
         link = member.outbound.link(node_id)
         row = pb.Member(
             id=node_id,
@@ -233,7 +230,7 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
             role=admin.member_role(reply.config, node_id),
             leader=node_id == node.cluster.leader,
             reachable=node_id == node.id,
-            promotable=node_id in prs.awaiting_promotion,
+            promotable=node_id in members.awaiting_promotion,
             self=node_id == node.id,
         )
         if node_id == node.id:
@@ -248,10 +245,9 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
 
 
 def member_status_reply(member: Member) -> pb.MemberStatusReply:
-    """Return how far a change of membership is, and what to do next."""
+    """Return the progress of a membership change, and the next step."""
     node = member.consensus
-    raft = node.raft
-    prs = raft.prs
+    members = node.cluster.members
     state = node.cluster.configuration()
     phase = member.membership.phase
     reply = pb.MemberStatusReply(
@@ -259,7 +255,7 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         since_ms=int((member.loop.time() - member.peers.changed_at) * 1000),
         config=configuration_message(state),
     )
-    pending = raft.membership_log[-1].index if raft.membership_log else 0
+    pending = max(node.cluster.unapplied_changes(), default=0)
     reply.pending_index = pending
     groups = [("incoming", state.voters)]
     if state.voters_outgoing:
@@ -281,13 +277,13 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
             )
         )
     if node.is_leader:
-        learners = prs.learner_ids()
+        learners = members.learner_ids()
         reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in learners)
     planned = member.membership.planned
     target = planned.target()
     if target is not None:
         reply.planned.CopyFrom(configuration_message(target))
-    for node_id in prs.awaiting_promotion if node.is_leader else ():
+    for node_id in members.awaiting_promotion if node.is_leader else ():
         reply.waits_for[node_id] = planned.lag(node_id) or "is about to be promoted"
     reply.waits_for.update(planned.waits_for)
     if node.cluster.status is MemberStatus.MEMBER:
@@ -302,7 +298,7 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
 def _acked(member: Member, node_id: int, pending: int, lagging: Container[int]) -> bool:
     node = member.consensus
     if pending and node.is_leader:
-        progress = node.raft.prs.get(node_id)
+        progress = node.cluster.members.get(node_id)
         return progress is not None and progress.matched >= pending
     return node_id not in lagging and (node_id == node.id or node.cluster.reachable(node_id))
 

@@ -15,9 +15,9 @@ from raftwire.proto import admin_pb2 as pb
 
 async def cluster_status(member: Member, seconds: float) -> pb.StatusReply:
     """Return this node's status with that of every member, or why a member did not answer."""
-    question = Request(id=1, deadline_ms=int(seconds * 1000), status=pb.StatusRequest())
+    query = Request(id=1, deadline_ms=int(seconds * 1000), status=pb.StatusRequest())
     answers = await answers_of(
-        {peer: member.relays.read(peer, question, seconds) for peer in member.peer_ids()}
+        {peer: member.relays.read(peer, query, seconds) for peer in member.peer_ids()}
     )
     now, ahead = member.loop.time(), member.conditions.clocks()
     reply = replies.status_reply(member)
@@ -29,18 +29,18 @@ async def cluster_status(member: Member, seconds: float) -> pb.StatusReply:
             row.error.CopyFrom(answer.error)
         else:
             row.status.CopyFrom(answer.status)
-            # All clocks at one moment: one that does not answer is waited for after this answer.
+            # All clocks as of one moment: this answer may be as old as the timeout.
             row.status.now_ms = reply.now_ms + int(1000 * ahead[peer_id]) if peer_id in ahead else 0
     return reply
 
 
 async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
-    """Return the leader's view of every member; without a leader, what this node knows."""
-    leader = member.consensus.raft.leader_id
+    """Return the leader's view of every member; without a leader, this node's own."""
+    leader = member.consensus.cluster.last_leader
     if leader and not member.consensus.is_leader:
-        question = Request(id=1, deadline_ms=int(seconds * 1000), progress=pb.ProgressRequest())
+        query = Request(id=1, deadline_ms=int(seconds * 1000), progress=pb.ProgressRequest())
         try:
-            return (await member.relays.read(leader, question, seconds)).progress
+            return (await member.relays.read(leader, query, seconds)).progress
         except AdminError as error:
             member.consensus.log.debug("no progress from the leader", reason=str(error))
     return replies.progress_reply(member)
@@ -83,10 +83,10 @@ class StatusService(HandlerGroup):
         return replies.status_reply(self._member)
 
     async def _progress(self, caller: Caller, request: Request) -> Message:
-        """Ask the leader; where there is none, say at once what this node knows of itself."""
+        """Ask the leader; if there is none, answer at once with this node's own row."""
         node = self._node
         if node.cluster.outside:
-            # It receives no entries, and what it knows of the others is out of date.
+            # It receives no entries, so its view of the others is out of date.
             raise node.cluster.not_member_error()
         if not node.is_leader and (request.no_forward or node.cluster.quorum_linked):
             try:
@@ -116,41 +116,41 @@ class StatusService(HandlerGroup):
     async def _wait(self, caller: Caller, request: Request) -> Message:
         wait, node = request.wait, self._node
         started = node.loop.time()
-        detail = await node.until(lambda: self._holds(wait), started + seconds_of(request))
+        detail = await node.until(lambda: self._reached(wait), started + seconds_of(request))
         if not detail:
             name = pb.WaitRequest.What.Name(wait.what).lower() if wait.what in range(7) else "that"
-            raise AdminError(Code.TIMEOUT, f"the wait for {name} timed out; {self._instead(wait)}")
+            raise AdminError(Code.TIMEOUT, f"the wait for {name} timed out; {self._obstacle(wait)}")
         return pb.WaitReply(took_ms=int((node.loop.time() - started) * 1000), detail=detail)
 
-    def _holds(self, wait: pb.WaitRequest) -> str:
-        """Return what was waited for as it is now; empty if it does not hold."""
-        raft = self._node.raft
-        prs = raft.prs
+    def _reached(self, wait: pb.WaitRequest) -> str:
+        """Describe the awaited state if it has been reached; else return the empty string."""
+        members = self._view.members
         if wait.what == pb.WaitRequest.LEADER:
             leader = self._member.health().leader
-            return f"node {leader} leads in term {raft.term}" if leader else ""
+            return f"node {leader} leads in term {self._view.term}" if leader else ""
         if wait.what == pb.WaitRequest.HEALTHY:
             return "healthy" if self._member.health().state == "healthy" else ""
         if wait.what == pb.WaitRequest.READY:
             return "ready" if self._member.health().ready else ""
         if wait.what == pb.WaitRequest.STABLE_CONFIG:
-            stable = bool(prs.ids()) and self._member.membership.phase == "stable"
-            return f"configuration {prs.config_index} is in force" if stable else ""
+            stable = bool(members.ids()) and self._member.membership.phase == "stable"
+            index = members.to_conf_state().config_index
+            return f"configuration {index} is in force" if stable else ""
         if wait.what == pb.WaitRequest.INDEX_APPLIED:
-            applied = raft.raft_log.applied
+            applied = self._view.applied
             return f"applied {applied}" if applied >= wait.index else ""
         if wait.what == pb.WaitRequest.MEMBER:
             role = "absent"
-            if wait.id in prs.voter_ids():
+            if wait.id in members.voter_ids():
                 role = "voter"
-            elif wait.id in prs.learner_ids():
+            elif wait.id in members.learner_ids():
                 role = "learner"
             return f"node {wait.id} is {role}" if role == (wait.role or "voter") else ""
         raise AdminError(Code.INVALID_REQUEST, "it does not say what to wait for")
 
-    def _instead(self, wait: pb.WaitRequest) -> str:
+    def _obstacle(self, wait: pb.WaitRequest) -> str:
         if wait.what == pb.WaitRequest.INDEX_APPLIED:
-            return f"this node has applied {self._node.raft.raft_log.applied}"
+            return f"this node has applied {self._view.applied}"
         if wait.what == pb.WaitRequest.STABLE_CONFIG:
             return f"the change is {self._member.membership.phase}"
         found = self._member.health()

@@ -1,7 +1,7 @@
 """The admin socket, for clients on this host.
 
 The socket file is made under a hidden name, given its mode, and only then moved to its name, so
-that no client can connect before it is protected. The kernel tells who connects, see access.py.
+that no client can connect before it is protected. The kernel reports each client's user.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ from raftd.telemetry.logger import Log
 from raftwire import limits
 
 _KEEP_SECONDS: Final = 1.0
-"""How often to see whether the socket's file is still there."""
+"""Interval of the check that the socket's file still exists."""
 
 
 class SocketInUse(Exception):
-    """A process listens on the admin socket's path already, or something else lies there."""
+    """A process listens on the admin socket's path already, or the path is not a socket."""
 
 
 class AdminServer(Connections):
@@ -46,7 +46,7 @@ class AdminServer(Connections):
     async def _keep_socket(self) -> None:
         while True:
             await asyncio.sleep(_KEEP_SECONDS)
-            if self._is_there():
+            if self._file_exists():
                 continue
             try:
                 former = self._server
@@ -58,7 +58,7 @@ class AdminServer(Connections):
                     former.close()
                 self._log.warning("admin socket made again", path=str(self._path))
 
-    def _is_there(self) -> bool:
+    def _file_exists(self) -> bool:
         try:
             found = self._path.lstat()
         except OSError:
@@ -76,7 +76,7 @@ class AdminServer(Connections):
         try:
             # Set the mode before bind. Changing the umask would affect other threads.
             os.fchmod(sock.fileno(), 0o600)
-            # Relative to its directory: the temporary name must not exceed what bind takes.
+            # Relative to its directory: the temporary name must not exceed bind's limit for a path.
             _bind(sock, temporary)
             sock.listen(limits.ADMIN_BACKLOG)
             temporary.chmod(self._config.admin_mode)
@@ -108,14 +108,14 @@ class AdminServer(Connections):
         self.close()
 
     def close(self) -> None:
-        """Listen no more, write what is queued, close all connections, remove the socket."""
+        """Stop listening, send queued answers, close all connections, remove the socket."""
         if self._keeper is not None:
             self._keeper.cancel()
         if self._server is not None:
             self._server.close()
             self._server = None
         super().close()
-        if self._is_there():
+        if self._file_exists():
             self._path.unlink(missing_ok=True)
 
 

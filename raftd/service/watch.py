@@ -22,15 +22,15 @@ from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb
 
-_UNTOLD_MAX: Final = 500
-_UNTOLD_SECONDS: Final = 1.0
-"""How far, and for how long, a reader reads on without being told."""
+_UNREPORTED_MAX: Final = 500
+_UNREPORTED_SECONDS: Final = 1.0
+"""How far, and for how long, a reader may advance without a progress report."""
 
 _SHARED_PAGE_BYTES: Final = 16 * 1024
 _SHARED_PAGES_MAX: Final = 64
 
 _PROGRESS_SECONDS: Final = 10.0
-"""After this time watches whose keys have not changed tell their clients how far they have read."""
+"""After this time, watches whose keys have not changed send a progress report."""
 
 
 class WatchService(HandlerGroup):
@@ -62,7 +62,7 @@ class WatchService(HandlerGroup):
         applier = self._member.applier
         hosted = applier.named(request.state_machine)
         machine, position = hosted.machine, -1
-        pace, watch = Pace(self._member), request.watch.data
+        pacer, watch = ProgressPacer(self._member), request.watch.data
         confirmed = False
         while True:
             try:
@@ -77,8 +77,8 @@ class WatchService(HandlerGroup):
             except CommandRefused as error:
                 raise refused_query(error) from None
             position = page.next
-            if not page.empty or pace.due(position):
-                pace.told(position)
+            if not page.empty or pacer.due(position):
+                pacer.reported(position)
                 reply = [pb.WatchReply(data=page.data, index=applier.index)]
                 del page  # It may be large, and the client slow.
                 yield reply.pop()
@@ -88,11 +88,11 @@ class WatchService(HandlerGroup):
                 raise removed
             elif isinstance(machine, KvMachine):
                 position = await self._notifier.wait(
-                    machine, watch, position, told=pace.knows(position)
+                    machine, watch, position, reported=pacer.is_reported(position)
                 )
-                pace.waited()
+                pacer.make_due()
             else:
-                await pace.change(position)
+                await pacer.wait_for_change(position)
 
 
 def removed_error(member: Member) -> AdminError | None:
@@ -107,20 +107,20 @@ def removed_error(member: Member) -> AdminError | None:
 
 
 async def caught_up(service: Service, request: Request) -> bool:
-    """Wait until this node has applied all that readers can have seen; False: not yet."""
+    """Wait until this node has applied every change that a reader may have seen; False: not yet."""
     try:
         await service.linearize(request)
     except AdminError:
-        await asyncio.sleep(_UNTOLD_SECONDS)
+        await asyncio.sleep(_UNREPORTED_SECONDS)
         return False
     return True
 
 
-class Pace:
-    """When a reader is told how far it has read, though nothing there concerned it.
+class ProgressPacer:
+    """Decides when a reader gets a progress report although no change has matched.
 
-    A reader that continues elsewhere, or after a restart, continues from what it was told last. If
-    that were the last change it wanted, the history could begin later by then.
+    A reader that reconnects continues from the last position that it received. If that were its
+    last matching change, the history might have been compacted past it by then.
     """
 
     def __init__(self, member: Member) -> None:
@@ -129,55 +129,58 @@ class Pace:
         self._time = 0.0
 
     def due(self, position: int) -> bool:
-        """Return whether a reader at ``position`` is to be told; the first time at once."""
+        """Return whether a reader at ``position`` needs a report; the first is due at once."""
         moved = position - self._position
         waited = self._member.loop.time() - self._time
         return (
-            self._position < 0 or moved >= _UNTOLD_MAX or (moved > 0 and waited >= _UNTOLD_SECONDS)
+            self._position < 0
+            or moved >= _UNREPORTED_MAX
+            or (moved > 0 and waited >= _UNREPORTED_SECONDS)
         )
 
-    def told(self, position: int) -> None:
+    def reported(self, position: int) -> None:
+        """Note that the reader has been sent its position."""
         self._position, self._time = position, self._member.loop.time()
 
-    def knows(self, position: int) -> bool:
-        """Return whether the reader was told that it has read up to ``position``."""
+    def is_reported(self, position: int) -> bool:
+        """Return whether ``position`` is the last one that the reader was sent."""
         return position == self._position
 
-    def waited(self) -> None:
-        """Note that the reader has waited long enough to be told."""
+    def make_due(self) -> None:
+        """Make a report due as soon as the position has moved."""
         self._time = -math.inf
 
-    async def change(self, position: int) -> None:
-        """Wait for a change, or until the reader is to be told.
+    async def wait_for_change(self, position: int) -> None:
+        """Wait for a change, or until a report is due.
 
-        Call it without waiting for anything else since the last look at what there is: a change
-        in between would go unnoticed.
+        Do not await anything else between the last read and this call: a change in between would
+        go unnoticed.
         """
-        timeout = None if self.knows(position) else _UNTOLD_SECONDS
+        timeout = None if self.is_reported(position) else _UNREPORTED_SECONDS
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._member.consensus.changed()
 
 
 class WatchNotifier:
-    """Wakes the watches of ``kv`` that a change concerns: few of thousands.
+    """Wakes the watches of ``kv`` that match a change, which may be few of thousands.
 
-    A little later the others are woken, too, to tell their clients how far they have read.
+    The others are woken some seconds later, to send a progress report.
     """
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        # Those that wait, by the stored keys [start, end) that they watch: one key, or a range.
+        # The waiting watches, by the stored keys [start, end) that they watch: one key, or a range.
         self._single: _Waiting = {}
         self._ranges: _Waiting = {}
-        # No change before this revision concerned any of them; they were told so up to the second.
-        self._position = self._told = 0
+        self._position = 0  # No change before this revision matches any of them.
+        self._reported = 0  # The position at which they were last all woken.
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def position(self) -> int:
-        """No change before this revision concerns a watch that still waits."""
+        """No change before this revision matches a watch that still waits."""
         return self._position
 
     async def wait(
@@ -186,30 +189,30 @@ class WatchNotifier:
         request: bytes,
         position: int,
         *,
-        told: bool,
+        reported: bool,
         woken: "asyncio.Future[int] | None" = None,
     ) -> int:
-        """Return where to continue, once there is something to read or to tell.
+        """Return where to continue, once there is something to read or to report.
 
         Args:
             request: The ``KvWatch``.
-            position: The next revision now, or a later one; see `Pace.change`.
-            told: The client knows that it has read up to there.
+            position: The next revision now, or a later one; see `ProgressPacer.wait_for_change`.
+            reported: The client has been sent that position.
             woken: A new future, which is done from the moment when the watch no longer waits.
         """
         _, start, end = watched(request)
         waiting = self._single if end == start + b"\x00" else self._ranges
         if not (self._single or self._ranges):
-            self._position = self._told = machine.revision + 1
+            self._position = self._reported = machine.revision + 1
         if self._task is None:
             self._task = self._member.loop.create_task(self._follow(machine))
-        if not told:
+        if not reported:
             self._wake_later()
         woken = woken or self._member.loop.create_future()
         others = waiting.setdefault((start, end), set())
         others.add(woken)
         try:
-            # It may have read changes already that are only now looked at here.
+            # The watch may be ahead of this notifier.
             return max(position, await woken)
         finally:
             others.discard(woken)
@@ -221,20 +224,20 @@ class WatchNotifier:
 
     async def _follow(self, machine: KvMachine) -> None:
         while True:
-            behind = self._position <= machine.revision
-            await (asyncio.sleep(0) if behind else self._member.consensus.changed())
+            lagging = self._position <= machine.revision
+            await (asyncio.sleep(0) if lagging else self._member.consensus.changed())
             start, reader = self._position, self._member.applier.hosted[machine.name].reader
             try:
                 keys, self._position = machine.changed(reader, start)
             except Exception:
-                self._wake_all()  # Each meets the error itself, and tells its client.
+                self._wake_all()  # Each gets the error itself, and reports it to its client.
                 continue
             _wake(self._single, [(key, key + b"\x00") for key in keys], start)
-            _wake(self._ranges, [span for span in self._ranges if _meet(keys, *span)], start)
+            _wake(self._ranges, [span for span in self._ranges if _any_within(keys, *span)], start)
             if self._member.consensus.cluster.outside:
                 self._wake_all()
-            elif self._told - machine.history.first < self._position - self._told:
-                self._wake_all()  # Where they would continue is in the older half of the history.
+            elif self._reported - machine.history.first < self._position - self._reported:
+                self._wake_all()  # Their reported position is in the older half of the history.
             elif keys:
                 self._wake_later()
 
@@ -246,7 +249,7 @@ class WatchNotifier:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._told = self._position
+        self._reported = self._position
         for waiting in (self._single, self._ranges):
             _wake(waiting, list(waiting), self._position)
 
@@ -261,7 +264,7 @@ def _wake(waiting: _Waiting, spans: Iterable[tuple[bytes, bytes]], position: int
                 woken.set_result(position)
 
 
-def _meet(keys: Sequence[bytes], start: bytes, end: bytes) -> bool:
+def _any_within(keys: Sequence[bytes], start: bytes, end: bytes) -> bool:
     """Return whether one of ``keys``, which are in order, is in ``[start, end)``."""
     at = bisect_left(keys, start)
     return at < len(keys) and keys[at] < end

@@ -1,1 +1,1 @@
-"""HTTP for probes, metrics and the live page."""
+"""The HTTP server, and the probes, metrics and live page that it serves."""

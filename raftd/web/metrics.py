@@ -1,6 +1,6 @@
-"""What a node measures, in Prometheus' text format, read from its state at each request.
+"""The metrics of a node, in Prometheus' text format, read from its state at each request.
 
-Names and labels are a promise. Those about followers exist on the leader alone.
+Names and labels are stable. Metrics about followers exist on the leader alone.
 """
 
 import os
@@ -34,7 +34,7 @@ _HELP: Final = {
     "raftd_role{state}": "The node's role.",
     "raftd_leader_changes_total": "Changes of role or leader seen.",
     "raftd_elections_total": "Elections this node stood for.",
-    "raftd_term": "The term.",
+    "raftd_term": "The current Raft term.",
     "raftd_first_index": "First entry in the log.",
     "raftd_last_index": "Last entry in the log.",
     "raftd_commit_index": "Last entry known to be committed.",
@@ -46,30 +46,30 @@ _HELP: Final = {
     "raftd_joint": "Whether a membership change is in progress.",
     "raftd_config_index": "The entry that made the configuration.",
     "raftd_health{state}": "The cluster's health, as this node sees it.",
-    "raftd_health_reason{cause}": "What is wrong with the cluster: how often each cause applies.",
+    "raftd_health_reason{cause}": "Number of the cluster's health problems, by cause.",
     "raftd_failure_tolerance": "Further failures of voters that the cluster survives.",
     "raftd_member_in_sync{member}": "Whether a member keeps up, and counts towards the tolerance.",
     "raftd_cluster_version": "The cluster version.",
-    "raftd_cluster_version_obstacles": "Members that keep it below the highest this node supports.",
+    "raftd_cluster_version_obstacles": "Members that block a raise of the cluster version.",
     "raftd_proposals_total{outcome}": "Proposals of this node's clients.",
     "raftd_proposals_forwarded_total": "Proposals sent to the leader.",
     "raftd_proposals_pending": "Proposals without an answer.",
     "raftd_proposals_pending_max": "The limit --max-pending.",
-    "raftd_window{of}": "How many may wait at once; less than the limit in an overload.",
+    "raftd_window{of}": "Proposals or reads that may wait at once; lower during an overload.",
     "raftd_reads_total": "Linearizable reads answered.",
     "raftd_read_rounds_total": "Heartbeat rounds made for reads; many reads share one.",
     "raftd_uncommitted_bytes": "Entries appended and not committed.",
     "raftd_fsync_duration_seconds": "Time to make a write durable.",
     "raftd_apply_duration_seconds": "Time to write and apply a batch, without fsync.",
     "raftd_propose_duration_seconds": "Time from a proposal of this node's clients to its answer.",
-    "raftd_clients": "Connections to the admin socket.",
+    "raftd_clients": "Admin protocol connections, on the admin socket and the client port.",
     "raftd_clients_max": "The limit --max-clients.",
     "raftd_peer_reachable{peer}": "Whether the link to a member is up.",
     "raftd_peer_round_trip_seconds{peer}": "Round trip to a member.",
     "raftd_peer_queued_bytes{peer}": "Bytes waiting to be sent to a member.",
-    "raftd_peer_last_contact_seconds{peer}": "Time since a member was heard.",
+    "raftd_peer_last_contact_seconds{peer}": "Time since the last message from a member.",
     "raftd_peer_clock_ahead_seconds{peer}": "How far a member's clock is ahead of this node's.",
-    "raftd_messages_dropped_total": "Messages dropped for want of a link.",
+    "raftd_messages_dropped_total": "Raft messages dropped because a link was down or full.",
     "raftd_peer_match_index{peer}": "Last entry known to be on a member.",
     "raftd_peer_lag_entries{peer}": "Entries that a member lags behind the leader.",
     "raftd_peer_inflight_messages{peer}": "Appends sent and not answered.",
@@ -77,9 +77,9 @@ _HELP: Final = {
     "raftd_peer_snapshot_sent_bytes{peer}": "Bytes sent of the snapshot in flight.",
     "raftd_snapshot_index": "Last entry in the newest snapshot.",
     "raftd_snapshot_bytes": "Size of the newest snapshot.",
-    "raftd_snapshot_age_seconds": "Its age.",
+    "raftd_snapshot_age_seconds": "Age of the newest snapshot.",
     "raftd_storage_bytes": "Size of the data on disk.",
-    "raftd_storage_free_bytes": "Free space on its file system.",
+    "raftd_storage_free_bytes": "Free space on the file system of the data directory.",
     "raftd_storage_quota_bytes": "The limit --quota; 0: none.",
     "raftd_storage_full": "Whether this node has no free space for writes.",
     "raftd_sessions": "Idempotency keys remembered.",
@@ -100,7 +100,7 @@ _HELP: Final = {
     "process_max_fds": "Descriptors allowed.",
     "process_open_fds": "Descriptors open.",
 }
-"""What each metric means, by its name and labels."""
+"""The help text of each metric, by its name and labels."""
 _LABELS: Final = {name.split("{")[0]: re.findall(r"\w+", name)[1:] for name in _HELP}
 TEXTS: Final = {name.split("{")[0]: text for name, text in _HELP.items()}
 
@@ -291,7 +291,7 @@ class Metrics:
 
 
 def _process() -> dict[str, Samples]:
-    """Return what Prometheus' own clients say of every process."""
+    """Return the standard process metrics of Prometheus' client libraries."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     found: dict[str, Samples] = {
         "process_cpu_seconds_total": used.ru_utime + used.ru_stime,

@@ -1,7 +1,7 @@
 """The data of ``/status.json``, which anyone who reaches the port can read.
 
-It describes the cluster and never what clients stored or who they are. Events are therefore chosen
-by a list of what may be shown, so that a new kind of event stays private until it is added here.
+It describes the cluster and never clients or their data. Events are therefore chosen by an
+allow-list, so that a new kind of event stays private until it is added here.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What the HTTP port serves: metrics, probes, and a live page of the cluster.
+"""The pages of the HTTP port: metrics, probes, and a live page of the cluster.
 
 ``/livez`` concerns this process alone: a node without a quorum must not be restarted. ``/readyz``
 says whether the node is in sync and serves reads and writes; it fails as soon as a stop begins.
@@ -43,7 +43,7 @@ class Pages:
             return Answer(405, b"only GET\n", headers={"Allow": "GET, HEAD"})
         host = _host(request.headers.get("host", ""))
         if request.path in ("/", "/status", "/status.json") and not self._is_own(host):
-            # A page on the internet whose name was made to lead here could read this one.
+            # Otherwise any web page could read this one by DNS rebinding.
             return Answer(421, b"use this host's address, or the name in --advertise\n")
         match request.path:
             case "/livez" if self._watchdog.moving:
@@ -62,7 +62,7 @@ class Pages:
         return Answer(200, self._page, "text/html; charset=utf-8", self._policy)
 
     def _is_own(self, host: str) -> bool:
-        """Return whether a host name cannot be one that a stranger has made to lead here."""
+        """Return whether a host name is safe from DNS rebinding."""
         try:
             ipaddress.ip_address(host)
         except ValueError:

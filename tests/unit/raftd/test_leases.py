@@ -7,10 +7,10 @@ import pytest
 
 from raft.eraftpb import Entry
 from raftd.consensus.lease_expiry import (
+    CHECK_SECONDS,
     CLOCK_SECONDS,
     ENDS_IN_FLIGHT_MAX,
     KEYS_IN_FLIGHT_MAX,
-    LOOK_SECONDS,
     RETRY_SECONDS,
     LeaseKeeper,
 )
@@ -151,7 +151,7 @@ def test_a_lease_expires_unless_it_is_renewed(node):
     node.command(kv.lease_grant(2, 2))
     node.run(1.9)
     assert node.ended == []
-    node.run(0.1 + 2 * LOOK_SECONDS)
+    node.run(0.1 + 2 * CHECK_SECONDS)
     assert list(node.leases) == [1]
     assert node.renew(1, 2, 3) == {1: 10, 2: 0, 3: 0}
     assert node.keeper.left([1]) == {1: 10.0}
@@ -197,7 +197,7 @@ def test_remaining_time_survives_elections(term_seconds):
         if node.leases:
             node.restart(without_leader=0)
     lived = node.ended[0][0] - 100
-    assert 10 <= lived <= 10 + 5 + elections * (CLOCK_SECONDS + LOOK_SECONDS)
+    assert 10 <= lived <= 10 + 5 + elections * (CLOCK_SECONDS + CHECK_SECONDS)
 
 
 def test_at_cluster_version_1_a_new_leader_gives_the_full_time():
@@ -260,7 +260,7 @@ def test_ends_in_flight_are_bounded_and_not_repeated(node):
     node.run(20, commit=False)
     assert len(node.ended) == ENDS_IN_FLIGHT_MAX
     node.commit()
-    node.run(LOOK_SECONDS)
+    node.run(CHECK_SECONDS)
     assert sorted(lease for _, lease in node.ended) == list(range(1, 1001))
     assert not node.leases
 
@@ -282,13 +282,13 @@ def test_a_lease_is_not_renewed_while_its_end_may_be_applied():
     node = Node(1)
     refused, unknown = AdminError(Code.OVERLOADED, ""), AdminError(Code.TIMEOUT_UNKNOWN, "")
     node.command(kv.lease_grant(1, 1))
-    node.run(1 + LOOK_SECONDS, commit=False)
+    node.run(1 + CHECK_SECONDS, commit=False)
     assert node.renew(1) == {1: 0}
     node.log.pop()[0].request_failed(0, refused)
     assert node.renew(1) == {1: 1}, "the end was refused"
-    node.run(1 + LOOK_SECONDS, commit=False)
+    node.run(1 + CHECK_SECONDS, commit=False)
     node.log.pop()[0].request_failed(0, unknown)
-    node.run(RETRY_SECONDS + LOOK_SECONDS, commit=False)
+    node.run(RETRY_SECONDS + CHECK_SECONDS, commit=False)
     node.log.pop()[0].request_failed(0, refused)
     assert node.renew(1) == {1: 0}, "an earlier end may still be applied"
 
@@ -305,7 +305,7 @@ def test_a_refused_end_is_repeated_after_a_pause(node):
 def test_a_refusal_from_an_earlier_term_is_ignored():
     node = Node(1)
     node.command(kv.lease_grant(1, 1))
-    node.run(1 + LOOK_SECONDS, commit=False)
+    node.run(1 + CHECK_SECONDS, commit=False)
     client = node.log.pop()[0]
     node.leading_term += 1
     node.apply(b"", b"")
@@ -317,7 +317,7 @@ def test_a_refusal_from_an_earlier_term_is_ignored():
 
 def test_leases_that_are_due_together_end_in_the_order_of_their_records(node):
     for lease in (3, 1, 2):
-        node.run(LOOK_SECONDS / 10)
+        node.run(CHECK_SECONDS / 10)
         node.command(kv.lease_grant(lease, 1))
     node.run(2)
     assert [lease for _, lease in node.ended] == [1, 2, 3]
