@@ -5,7 +5,6 @@ the time for each step of it, and answers the requests of a connection in order.
 """
 
 import asyncio
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
@@ -67,7 +66,7 @@ class Answer:
     headers: Mapping[str, str] | None = None
 
 
-class Pending(ABC):
+class Pending:
     """An answer that needs no task: the handler calls ``reply`` later, once."""
 
     reply: Callable[[Answer], None]
@@ -76,7 +75,6 @@ class Pending(ABC):
     waits = False
     """It may wait indefinitely, so a client that closes its side of the connection has left."""
 
-    @abstractmethod
     def cancel(self) -> None:
         """Note that the client is gone."""
 
