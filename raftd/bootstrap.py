@@ -1,4 +1,4 @@
-"""Opens a node's data directory, or makes one; and puts together what serves requests."""
+"""Opens or initializes a node's data directory, and assembles the member and its services."""
 
 import hashlib
 import os
@@ -40,8 +40,8 @@ class StartRefused(Exception):
 def cluster_id_of(peers: Mapping[int, str], token: str) -> bytes:
     """Return the id of a cluster whose first members are started with these peers.
 
-    All first members must compute the same id without communication, so it is derived from what
-    all of them are given: ids, addresses and the token.
+    All first members must compute the same id without communication, so it is derived from their
+    common settings: ids, addresses and the token.
     """
     text = "".join(f"{node_id}={peers[node_id]}\n" for node_id in sorted(peers))
     return hashlib.sha256(f"raftd cluster\n{token}\n{text}".encode()).digest()[:16]
@@ -86,7 +86,7 @@ async def _open_data(
         created_ms=now_ms(),
     )
     voters = sorted(config.peers)
-    store = _make(
+    store = _initialize(
         config,
         directory,
         lambda kv: LogStore.create(
@@ -111,7 +111,7 @@ def _directory(config: DaemonConfig) -> Path:
 
 
 def _chosen_machine(config: DaemonConfig) -> str | None:
-    """Return the state machine that was asked for; None if any is right."""
+    """Return the state machine that was set explicitly; None if it was not."""
     return config.state_machine if config.origins["state_machine"] != "default" else None
 
 
@@ -132,7 +132,7 @@ def _check_migration(
 
 
 def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
-    """Return the node's data; None if it is to be made again."""
+    """Return the node's data; None if it must be initialized again."""
     try:
         store = LogStore.open(kv, node_id=config.node_id)
         if is_superseded(config, store):
@@ -160,7 +160,7 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
 def is_superseded(config: DaemonConfig, store: LogStore) -> bool:
     """Return whether the first start had other settings, and nobody has relied on its data yet.
 
-    Else a mistake in --peers would stay when it is corrected.
+    Such data is discarded, so that a mistake in --peers can be corrected.
     """
     made = store.identity.cluster_id, store.identity.state_machine
     wanted = cluster_id_of(config.peers, config.cluster_token), config.state_machine
@@ -197,7 +197,7 @@ async def _join(
             save_timeline(kv, TimelineState.decode(reply.timeline_state))
         return LogStore.create(kv, identity, addresses=dict(reply.addrs))
 
-    store = _make(config, directory, initialize)
+    store = _initialize(config, directory, initialize)
     log.info(
         "waiting to be added",
         cluster=identity.cluster_id.hex(),
@@ -206,7 +206,7 @@ async def _join(
     return store
 
 
-def _make(
+def _initialize(
     config: DaemonConfig, directory: Path, initialize: Callable[[RocksStore], LogStore]
 ) -> LogStore:
     kv = RocksStore.create(directory)
@@ -227,7 +227,7 @@ async def open_member(
     machine_named: Callable[[str], StateMachine] = create,
     machines: Mapping[str, StateMachine] | None = None,
 ) -> tuple[Member, AdminServer]:
-    """Return a member on its data, and what serves requests to it.
+    """Open a member on its data directory; return it and its admin server.
 
     If the data directory is empty, it is initialized as the settings say. A node that joins asks
     the members that it was given until one answers.
@@ -238,8 +238,8 @@ async def open_member(
         machines: Named state machines beside the default one and those built in.
 
     Raises:
-        StartRefused: The directory is empty, and the settings do not say what to make of it.
-        IdentityError, UnknownStateMachine, HelloRefused: The data, or the cluster, is another one.
+        StartRefused: The directory is empty, and the settings do not allow initializing it.
+        IdentityError, UnknownStateMachine, HelloRefused: The data or the cluster does not match.
         StoreError: The data is damaged, in use, or cannot be read.
     """
     incarnation = (int.from_bytes(os.urandom(8)) >> 11) or 1  # 53 bits: exact in JSON.

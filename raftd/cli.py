@@ -27,7 +27,7 @@ def _click_option(option: Option) -> click.Option:
     return click.Option(
         [flag, option.name],
         metavar=option.kind.metavar,
-        multiple=True,  # Also to tell when an earlier value is not used.
+        multiple=True,  # Also lets `_flags` warn of a repeated option.
         help=text,
     )
 
@@ -81,7 +81,7 @@ def _run(
         if check_config or not print_config:
             from raftd.check_config import check_environment, check_start
 
-            # A start finds the rest by itself, and ends with an exit status for each cause.
+            # A real start finds the other problems itself, and has an exit status for each.
             problems = check_environment(settings)
             problems += check_start(settings) if check_config else []
             if problems:
@@ -183,7 +183,7 @@ _EXAMPLES = {
     "client.ca": '"/etc/raftd/client-ca.crt"',
     "log.file": '"/var/log/raftd/1.log"',
 }
-"""What to write for keys that have no default."""
+"""Example values for keys that have no default."""
 
 
 def _toml(value: Any) -> str:
@@ -191,7 +191,7 @@ def _toml(value: Any) -> str:
         return "{ " + ", ".join(f'"{key}" = {_toml(item)}' for key, item in value.items()) + " }"
     if isinstance(value, list):
         return "[" + ", ".join(_toml(item) for item in value) + "]"
-    # JSON's texts, numbers and booleans are written as TOML writes them; only DEL it escapes not.
+    # JSON strings, numbers and booleans are valid TOML, except that TOML must escape DEL.
     return json.dumps(value).replace("\x7f", "\\u007f")
 
 
@@ -213,7 +213,9 @@ main = click.Command(
         ),
         click.Option(["--print-config"], is_flag=True, help="Print the settings and exit."),
         click.Option(
-            ["--origin"], is_flag=True, help="With --print-config: say of each where it comes from."
+            ["--origin"],
+            is_flag=True,
+            help="With --print-config: show where each value comes from.",
         ),
         click.Option(
             ["--json", "as_json"], is_flag=True, help="With --print-config: as one JSON object."
@@ -225,11 +227,11 @@ main = click.Command(
         ),
     ],
     help=(
-        "Run one Raft node: a replicated log (or key-value store) on RocksDB, "
-        "spoken to with raftctl.\n\n"
+        "Run one node of a Raft cluster, with a replicated log and a key-value store on RocksDB. "
+        "Use raftctl to work with it.\n\n"
         "Exit status: 0 stopped as asked, 1 failed, 2 bad settings, 4 not this node's data, "
-        "9 corrupt data, 70 a bug was caught, 74 the disk failed, 75 the data directory is in "
-        "use."
+        "9 corrupt data, 70 an internal error or an entry that this node cannot apply, "
+        "74 the disk failed, 75 the data directory is in use."
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )

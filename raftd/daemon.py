@@ -1,7 +1,7 @@
 """The daemon: a member with an admin socket, signals, systemd and web pages around it.
 
-What can end it, and with which status: a signal (0), a failed disk or another surprise (1), data
-that is not this node's (4), corrupt data (9), a broken invariant (70), data in use (75).
+Exit status: a signal (0), an unexpected error (1), bad settings (2), another node's data (4),
+corrupt data (9), a broken invariant (70), a failed disk (74), data in use (75).
 """
 
 import asyncio
@@ -140,14 +140,14 @@ async def _main(config: DaemonConfig, log: Log) -> int:
 
 
 def exit_status(error: BaseException) -> int | None:
-    """Return the exit status that ``error`` stands for; None for what is not ours to judge."""
+    """Return the exit status for ``error``; None if it must propagate, as a cancellation does."""
     if isinstance(error, (asyncio.CancelledError, KeyboardInterrupt, SystemExit)):
         return None
     return next((status for kinds, status in _STATUS if isinstance(error, kinds)), EXIT_RUNTIME)
 
 
 _Port = tuple[str, str, HttpServer]
-"""A port for HTTP: the option that asks for it, its address, what serves it."""
+"""An HTTP port: the option that enables it, its address and its server."""
 
 
 @contextlib.contextmanager
@@ -160,14 +160,14 @@ def _starting(what: str, advice: str = "") -> Iterator[None]:
 
 
 class Daemon:
-    """One running node and what an operator sees of it."""
+    """One running node, with its ports, signals and watchdog."""
 
     def __init__(self, config: DaemonConfig, log: Log) -> None:
         self.config = config
         self.log = log
         self._loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
-        self._hurry = asyncio.Event()
+        self._stop_now = asyncio.Event()
         self._failure: BaseException | None = None
         self._member: Member | None = None
         self._events = EventLog(now_ms)
@@ -175,11 +175,11 @@ class Daemon:
         self._notifier = Notifier(os.environ)
         self._reloader = Reloader(config, log)
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Run until a signal or a failure ends it; raise the failure."""
-        self._take_signals()
+        self._install_signal_handlers()
         self._loop.set_exception_handler(self._uncaught)
         security = Security(self.config, self.log)
         self._reloader.steps.append(security.reload)
@@ -192,7 +192,7 @@ class Daemon:
         self._member = member
         self._reloader.steps.append(member.duties.reconsider)
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
-        ports = self._offer(member, admin, watchdog)
+        ports = self._set_up_services(member, admin, watchdog)
         watching: asyncio.Task[None] | None = None
         stopped = False
         try:
@@ -210,7 +210,7 @@ class Daemon:
             forget_stop(self.config.admin_socket)
             self._notifier.ready()
             watching = self._loop.create_task(watchdog.run(), name="watchdog")
-            watching.add_done_callback(self._watching_ended)
+            watching.add_done_callback(self._watchdog_ended)
             await self._stop.wait()
             stopped = True
             if self._failure is None:
@@ -228,7 +228,7 @@ class Daemon:
             raise self._failure
 
     async def _until_stopped(self, opening: Coroutine[Any, Any, T]) -> T | None:
-        """Return what was opened; None if the daemon is told to stop before it finds a member."""
+        """Return the result of ``opening``; None if the daemon is stopped first."""
         if will_join(self.config):
             # Ready: a restart by the service manager would not help it.
             self._notifier.ready()
@@ -236,13 +236,13 @@ class Daemon:
             reporting = self._loop.create_task(self._feed_watchdog())
         else:
             self._notifier.opening(_OPENING_SECONDS)
-            reporting = self._loop.create_task(self._ask_for_time())
+            reporting = self._loop.create_task(self._extend_start_timeout())
         try:
             return await _unless(self._stop, opening)
         finally:
             reporting.cancel()
 
-    async def _ask_for_time(self) -> None:
+    async def _extend_start_timeout(self) -> None:
         """Extend the start while the loop runs: a migration yields to it, a hung open does not."""
         while True:
             await asyncio.sleep(_OPENING_SECONDS / 10)
@@ -260,22 +260,24 @@ class Daemon:
             with _starting(f"listen on {option} {address}"):
                 await server.listen(address)
         member.start()
-        # Last: it may have to wait for DNS, and says so to those who ask.
+        # Last: it may have to wait for DNS, and status requests must be answered meanwhile.
         advice = "; is another raftd running there, or is --listen not an address of this host?"
         with _starting(f"listen on {self.config.listen} for peers", advice):
             await _unless(self._stop, member.peers.connect())
 
     async def _wind_down(self, member: Member) -> None:
-        """Stop in good order, unless a second signal asks to hurry."""
+        """Shut down gracefully, unless a second signal arrives."""
         try:
-            await _unless(self._hurry, member.wind_down(self.config.shutdown_timeout))
+            await _unless(self._stop_now, member.wind_down(self.config.shutdown_timeout))
         except Exception as error:
             self.log.warning("the stop was not orderly", reason=str(error))
 
-    # --- what an operator sees ----------------------------------------------------------------
+    # --- ports and metrics --------------------------------------------------------------------
 
-    def _offer(self, member: Member, admin: AdminServer, watchdog: Watchdog) -> list[_Port]:
-        """Offer the requests about the process; return the ports for HTTP that are wanted."""
+    def _set_up_services(
+        self, member: Member, admin: AdminServer, watchdog: Watchdog
+    ) -> list[_Port]:
+        """Register the admin requests about the process; return the configured HTTP ports."""
         config = self.config
         metrics = Metrics(member, watchdog).text
         process = ProcessService(config, self._reloader, self._events, metrics, self.log)
@@ -295,7 +297,7 @@ class Daemon:
 
     # --- signals and failures -----------------------------------------------------------------
 
-    def _take_signals(self) -> None:
+    def _install_signal_handlers(self) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
             self._loop.add_signal_handler(number, self._signalled, number)
         self._loop.add_signal_handler(signal.SIGHUP, self._reload)
@@ -306,14 +308,14 @@ class Daemon:
     def _signalled(self, number: signal.Signals) -> None:
         if self._stop.is_set():
             self.log.warning("stopping at once", signal=signal.Signals(number).name)
-            self._hurry.set()
+            self._stop_now.set()
             return
         self.log.info("stopping", signal=signal.Signals(number).name)
         self._notifier.stopping(self.config.shutdown_timeout)
         self._stop.set()
 
     def _reload(self) -> None:
-        """Read the settings again (SIGHUP); the reloader logs what is wrong with them."""
+        """Read the settings again (SIGHUP); the reloader logs any errors."""
         self._notifier.reloading()
         try:
             self._reloader.reload()
@@ -323,7 +325,7 @@ class Daemon:
             self._notifier.ready()
 
     def _dump(self) -> None:
-        """Log the state of the node and of every task (SIGUSR1); nothing that clients sent."""
+        """Log the state of the node and of every task (SIGUSR1), without any client data."""
         out = io.StringIO()
         if self._member is not None:
             node = self._member.consensus
@@ -346,7 +348,7 @@ class Daemon:
             self._failure = error
         self._stop.set()
 
-    def _watching_ended(self, task: "asyncio.Task[None]") -> None:
+    def _watchdog_ended(self, task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._failed(error)
@@ -354,8 +356,8 @@ class Daemon:
     def _uncaught(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Stop the node if an exception that no task handles means that its data is unreadable.
 
-        A client's read, for example, may be what finds the damage. It would only cost that client
-        its connection, but a node that cannot read what it wrote may neither serve nor vote.
+        A client's read, for example, may find the damage. Closing that client's connection is not
+        enough: a node that cannot read its own data must neither serve nor vote.
         """
         loop.default_exception_handler(context)
         error = context.get("exception")

@@ -22,19 +22,19 @@ class Notifier:
         """How long the service manager waits for `alive`; 0: it has no watchdog."""
 
     def opening(self, seconds: float) -> None:
-        """The data is being read, for ``seconds`` at most."""
+        """Report that the data is being opened, which takes ``seconds`` at most."""
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}", "STATUS=opening the data")
 
     def ready(self) -> None:
-        """The data is open and all sockets listen; also the end of a reload."""
+        """Report that the data is open and all sockets listen, or that a reload has ended."""
         self._send("READY=1")
 
     def reloading(self) -> None:
-        """The settings are being read again."""
+        """Report that the settings are being reloaded."""
         self._send("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def stopping(self, seconds: float) -> None:
-        """The stop has begun and takes ``seconds`` at most."""
+        """Report that the shutdown has begun and takes ``seconds`` at most."""
         self._send(
             "STOPPING=1", "STATUS=stopping", f"EXTEND_TIMEOUT_USEC={int((seconds + 5) * 1e6)}"
         )

@@ -1,7 +1,7 @@
-"""Looks at the node once a second: feeds systemd's watchdog, warns of slow disks.
+"""Checks the node once a second: feeds systemd's watchdog, and warns of slow disks.
 
-The watchdog is fed only while the node keeps time and its disk finishes its writes: that the
-process runs does not mean that the node works.
+The watchdog is fed only while the node ticks and its disk completes writes: a running process does
+not prove that the node works.
 """
 
 import asyncio
@@ -13,9 +13,9 @@ from raftd.process.systemd import Notifier
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations
 
-_LOOK_SECONDS: Final = 1.0
+_CHECK_SECONDS: Final = 1.0
 WARN_SECONDS: Final = 30.0
-"""A warning that still holds is repeated after this long."""
+"""A warning that still applies is repeated after this long."""
 
 
 class Watchdog:
@@ -26,7 +26,7 @@ class Watchdog:
         self._log = log
         self._ticks = -1
         self._warned: dict[str, float] = {}
-        # Whether the node kept time and finished its writes, as of the last look.
+        # Whether the node ticked and completed its writes, as of the last check.
         self.moving = True
         self.withheld = 0  # How often the watchdog was not fed.
 
@@ -34,15 +34,15 @@ class Watchdog:
     def interval(self) -> float:
         seconds = self._notifier.watchdog_seconds
         # At most half the time that systemd waits, as sd_watchdog_enabled(3) advises.
-        return min(_LOOK_SECONDS, seconds / 2) if seconds else _LOOK_SECONDS
+        return min(_CHECK_SECONDS, seconds / 2) if seconds else _CHECK_SECONDS
 
     async def run(self) -> None:
         while True:
-            self.look(asyncio.get_running_loop().time())
+            self.check(asyncio.get_running_loop().time())
             await asyncio.sleep(self.interval)
 
-    def look(self, now: float) -> None:
-        """Look once, at loop time ``now``."""
+    def check(self, now: float) -> None:
+        """Check once, at loop time ``now``."""
         member, node = self._member, self._member.consensus
         ticks = node.counters.ticks
         self.moving = ticks > self._ticks and not member.conditions.disk_hangs
@@ -59,7 +59,7 @@ class Watchdog:
             self._log.warning("slow apply", **found)
         seconds = now - member.peers.changed_at
         if (
-            node.raft.prs.is_in_membership_change()
+            node.cluster.members.to_conf_state().voters_outgoing
             and 0 < self._config.joint_warn_after < seconds
             and self._may_warn("still joint", now)
         ):
@@ -69,10 +69,10 @@ class Watchdog:
                 advice="see raftctl member status; then finalize or abort",
             )
 
-    def _slow(self, what: str, times: Durations, limit: float, now: float) -> dict[str, float]:
+    def _slow(self, kind: str, times: Durations, limit: float, now: float) -> dict[str, float]:
         """Return the durations for a warning; empty if none is due."""
         worst = times.take_worst()
-        if not 0 < limit < worst or not self._may_warn(what, now):
+        if not 0 < limit < worst or not self._may_warn(kind, now):
             return {}
         return {
             "worst_ms": round(worst * 1000, 1),

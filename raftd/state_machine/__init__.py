@@ -1,6 +1,6 @@
-"""State machines, and what applying committed entries does to one node's state.
+"""State machines, and the code that applies committed entries to them.
 
-What packages with a state machine of their own import is here; see raftd-machine(7).
+Packages that provide a state machine import from here; see raftd-machine(7).
 """
 
 from raftd.state_machine.interface import (

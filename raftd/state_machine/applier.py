@@ -1,16 +1,16 @@
-"""Committed entries into the state machines: strictly in order, each exactly once.
+"""Applies committed entries to the state machines: strictly in order, each exactly once.
 
-What applying changes goes into one batch: the machine's records, the table of client keys, the
-configuration, addresses, settings and the applied position. A crash therefore leaves all of it or
-none, and entries applied again after a restart meet the state from before them.
+All changes are saved in one batch: the machines' records, the table of idempotency keys, the
+configuration, addresses, settings and the applied position. A crash therefore keeps all of them or
+none, and entries that are applied again after a restart see the state from before them.
 
-The entries are in the log already, so what they change may wait in memory, where reads find it,
-until some hundred entries share one write.
+The entries are in the log already, so their changes stay in memory, where reads find them, until a
+few hundred entries can share one write.
 
 **The rolling digest.** Members that applied the same entries to the same effect have the same
 ``AppliedState.digest``: for each entry, BLAKE2b with 16 bytes over the digest before it, its index,
-term, kind, outcome, context, data and result. The result is included so that a state machine that
-answers differently on one member shows, not only a log that differs.
+term, kind, outcome, context, data and result. The result is included to detect a state machine that
+answers differently on one member.
 """
 
 import enum
@@ -62,12 +62,12 @@ from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo, SetVersion
 SAVE_ENTRIES: Final = 512
 SAVE_BYTES: Final = 512 * 1024
 SAVE_DELETES: Final = 100
-"""Applied entries, their bytes, and deleted keys that wait to be saved at most. So much is applied
-again at a restart, and writing it takes about a millisecond."""
+"""Limits on unsaved entries, their bytes, and the keys that they deleted. At most this much is
+applied again after a restart, and writing it takes about a millisecond."""
 
 _LINK: Final = Struct(">16sQQBBII")
 _pack_link = _LINK.pack
-_new_hasher = blake2b(digest_size=16).copy  # Quicker than the constructor.
+_new_hasher = blake2b(digest_size=16).copy  # Faster than the constructor.
 
 # Parts of the origin at the start of an entry's context; see `raftwire.envelope`.
 _unpack_proposer = Struct(">xQQQ").unpack_from
@@ -75,7 +75,7 @@ _INCARNATION: Final = slice(9, 17)
 
 
 class EntryKind(enum.IntEnum):
-    """What an applied entry was."""
+    """The kind of an applied entry."""
 
     NOOP = 0
     PROPOSAL = 1
@@ -96,17 +96,17 @@ proposal, the record of the first one with its idempotency key."""
 class Applied:
     """One applied entry."""
 
-    # Of the entry; for a deduplicated proposal those of the first one with its key.
+    # The entry's position; for a deduplicated proposal, that of the first one with its key.
     index: int
     term: int
-    kind: EntryKind  # What it was.
-    # Who proposed it, from its context; 0 for the leader's own.
+    kind: EntryKind
+    # The proposer, from the entry's context; 0 for a new leader's empty entry.
     node: int
     incarnation: int
     sequence: int
-    outcome: ApplyOutcome  # Whether the machine took it.
-    # The machine's answer, or its refusal as UTF-8; None if it was first applied long ago and the
-    # result was too long to remember.
+    outcome: ApplyOutcome  # Whether the machine accepted it.
+    # The machine's result, or its refusal as UTF-8; None for a deduplicated proposal whose first
+    # result was too long to store.
     result: bytes | None
     deduplicated: bool  # An earlier proposal had the same key: nothing was changed now.
     entry_index: int  # Of this entry, also when ``index`` names an earlier one.
@@ -120,9 +120,9 @@ class Applier:
     Args:
         machine: The default state machine, which receives proposals without a name.
         machines: Named state machines beside it and those built in.
-        on_conf_entry: Told each committed entry that changes the configuration; returns the
-            configuration from it on (``RawNode.apply_conf_entry``). May raise CommandRefused if the
-            core refuses the change at apply; the configuration then stays.
+        on_conf_entry: Called with each committed configuration change; returns the new
+            configuration (``RawNode.apply_conf_entry``). Raises CommandRefused if the core refuses
+            the change, which leaves the configuration as it is.
         own_incarnation: Return only proposals and control entries of this incarnation (and all
             entries of kind CONF); None: return all entries.
         on_machine_failure: Called with the index of a command that the machine failed at, and the
@@ -177,14 +177,14 @@ class Applier:
         store = self._log_store
         applied = store.applied
         self.epoch = epoch = store.load_epoch()
-        # Of the last applied entry, and the rolling digest as of there.
+        # The last applied entry, and the rolling digest up to it.
         self.index, self.term, self.digest = applied.index, applied.term, applied.digest
-        # Of the members, as replicated; replaced, never changed in place.
+        # The replicated addresses of the members; replaced, never changed in place.
         self.addresses: Mapping[int, str] = store.load_addresses()
         self.clock.open(epoch)
         self.settings = store.load_settings()
         self._saved_in: Batch | None = None
-        self.unsaved_bytes = 0  # Of applied entries: what ``save`` writes at most.
+        self.unsaved_bytes = 0  # The size of the commands applied since the last save.
         self._saved_index = self.index
         self.due = False
         counters = applied.sessions_next, applied.sessions_oldest, applied.sessions_floor
@@ -209,28 +209,28 @@ class Applier:
 
     @property
     def unsaved(self) -> bool:
-        """Whether something was applied and not put into a batch yet."""
+        """Whether entries were applied since the last save."""
         return self.index != self._log_store.applied.index
 
     def apply(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
-        """Apply ``entries`` and put all that changes into ``batch``: ``stage`` and ``save``."""
+        """Apply ``entries`` and put their changes into ``batch``: ``stage`` and ``save``."""
         results = self.stage(batch, entries)
         if self.unsaved:
             self.save(batch)
         return results
 
     def stage(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
-        """Apply ``entries``: reads see them, ``save`` puts what they changed into a batch.
+        """Apply ``entries`` in memory, where reads see them; ``save`` writes their changes.
 
-        What is not saved is lost with the process and applied again from the log, which must not be
-        compacted beyond what is saved. If ``due`` is true afterwards, save to this batch.
+        Unsaved changes are lost in a crash and applied again from the log, so the log must not be
+        compacted beyond the last save. If ``due`` is true afterwards, save to this batch.
 
-        Entries at or below ``index`` are passed over: they were applied before a restart.
+        Entries at or below ``index`` are skipped: they were applied before a restart.
 
         Raises:
             InvariantViolation: An entry is missing between ``index`` and the first of them.
             ApplyError: An entry is of a kind this version does not know, or is malformed.
-            MachineError: The state machine failed in a way it may not.
+            MachineError: The state machine failed, and the node must stop.
         """
         if self._saved_in is not None and self._saved_in is not batch:
             self._settle()
@@ -295,9 +295,9 @@ class Applier:
         return _CONTROL, origin, outcome, result, None
 
     def skip_positions(self, index: int) -> None:
-        """Continue at ``index``, far beyond data of which some may be lost; then save.
+        """Jump to ``index`` after a restore or a recovery. The caller must then save.
 
-        No index or revision is given again that a client may have kept for a lost change.
+        Clients may remember indexes and revisions of lost changes, so those are never reused.
         """
         for hosted in self.hosted.values():
             hosted.context.restored_index = self.index
@@ -321,7 +321,7 @@ class Applier:
         return [*contexts, self.sessions, self.catalog, self.lease_deadlines]
 
     def save(self, batch: Batch) -> None:
-        """Put all that was staged since the last time, and the applied position, into ``batch``.
+        """Put all unsaved changes, and the applied position, into ``batch``.
 
         The caller writes the batch before it stages more.
         """
@@ -336,7 +336,7 @@ class Applier:
         self.due = False
 
     def _run_hooks(self, hook: str) -> None:
-        """Call a method of every state machine that may have state, in a fixed order."""
+        """Call a hook of every state machine that may have state, in a fixed order."""
         position = self._context
         names = {self.default.name}
         names.update(name for name, has_hooks in self.catalog.machines.items() if has_hooks)
@@ -392,13 +392,13 @@ class Applier:
     ) -> _Effect:
         context, sessions = self._context, self.sessions
         known = sessions.lookup(key)
-        used_for = self._hash(hosted, command)
+        hashed = self._hash(hosted, command)
         if known is None:
             outcome, result = hosted.run(hosted.apply, command)
-            record = SessionRecord(context.index, context.term, outcome, used_for, result)
+            record = SessionRecord(context.index, context.term, outcome, hashed, result)
             sessions.record(key, record, context.settings.sessions_max)
             return _PROPOSAL, origin, outcome, result, None
-        if known.command in (used_for, UNKNOWN_COMMAND):
+        if known.command in (hashed, UNKNOWN_COMMAND):
             return _PROPOSAL, origin, ApplyOutcome(known.outcome), known.result or b"", known
         text = (
             f"the idempotency key was used for another command, at index {known.index}; nothing was"
@@ -511,8 +511,8 @@ class Applier:
             return ApplyOutcome.REFUSED, b"a member was added meanwhile"
         self._finish()
         if not (self.clock.advanced_at or len(self.sessions) or any(context.scan(limit=1))):
-            # Programs of the first release take the clock for Unix time. It may jump there only
-            # while no reading of it can have been stored.
+            # Programs of the first release expect Unix time. The clock may jump to it only while no
+            # earlier reading can have been stored.
             self.clock.start(context.index, wanted.unix_ms)
         self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
         if context.index > POSITIONS_SKIPPED and self.default.name != "kv":

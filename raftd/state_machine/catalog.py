@@ -1,4 +1,4 @@
-"""Replicated records about code: the state machines in use, and what each member supports."""
+"""Replicated records about code: the state machines in use, and each member's features."""
 
 from collections.abc import Container, Iterable, Mapping
 
@@ -12,7 +12,7 @@ Features = Mapping[str, frozenset[str]]
 
 
 def features_of(machines: Iterable[MachineSupport]) -> Features:
-    """Return what a member has announced, in a form that can be compared."""
+    """Return the features that a member has announced, in a form that can be compared."""
     return {machine.name: frozenset(machine.features) for machine in machines}
 
 
@@ -22,7 +22,7 @@ class Catalog(Records):
     Attributes:
         machines: The named state machines that have received a command, each with whether it has
             hooks. A member that lacks one with hooks cannot apply the entries that call them.
-        features: What each member announced last, by id. A member that is down cannot be asked.
+        features: The last announcement of each member, by id; known while the member is down.
     """
 
     def __init__(self, kv: KeyValueStore, epoch: int) -> None:
@@ -42,7 +42,7 @@ class Catalog(Records):
             self.unsaved[keys.MACHINE_IN_USE + name.encode()] = b"hooks" if has_hooks else b""
 
     def record(self, member: MemberSupport) -> None:
-        """Store what a member supports."""
+        """Store the features of a member."""
         self.features[member.id] = features_of(member.machines)
         self.unsaved[keys.MEMBER_SUPPORT + keys.pack_u64(member.id)] = member.SerializeToString()
 

@@ -16,11 +16,11 @@ from raftd.storage.kvstore import Batch, ColumnFamily, CorruptionError, KeyValue
 _SESSIONS: Final = ColumnFamily.SESSIONS
 _MARK: Final = Struct(">QQ")
 _PRECISION: Final = 16
-"""An age is known to a sixteenth: older marks are removed, so that they stay few for ever."""
+"""An age is known to a sixteenth: older marks are thinned out, so that they remain few."""
 
 
 class ClusterClock:
-    """Elapsed time, and which entries were applied before when."""
+    """Elapsed time, and the age of applied entries."""
 
     def __init__(self, kv: KeyValueStore) -> None:
         self._kv = kv
@@ -29,11 +29,11 @@ class ClusterClock:
         self._times: list[int] = []
         self._indexes: list[int] = []
         self._changed = False
-        self.now_ms = 0  # Its start, and the time that the cluster has run.
+        self.now_ms = 0  # The initial value plus the time that the cluster has run.
         self.advanced_at = 0  # Index of the last entry that advanced the clock; 0: none has.
 
     def open(self, epoch: int) -> None:
-        """Load what is stored under ``epoch``."""
+        """Load the clock stored under ``epoch``."""
         self._stored_key = keys.epoch_prefix(epoch) + keys.CLOCK
         stored = self._kv.get(_SESSIONS, self._stored_key) or b""
         if len(stored) % _MARK.size:
@@ -72,7 +72,7 @@ class ClusterClock:
         return self._indexes[position - 1] if position else 0
 
     def flush(self, batch: Batch) -> None:
-        """Put what has changed into ``batch``."""
+        """Put the clock into ``batch`` if it has changed."""
         if self._changed:
             marks = zip(self._times, self._indexes, strict=True)
             batch.put(_SESSIONS, self._stored_key, b"".join(_MARK.pack(*mark) for mark in marks))

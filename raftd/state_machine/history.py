@@ -25,7 +25,7 @@ CHUNK_BYTES: Final = 64 * 1024
 """A chunk ends when it has this size."""
 
 RECENT_BYTES: Final = 256 * 1024
-"""The newest chunks are kept in memory, for the many readers that follow closely."""
+"""The newest chunks are kept in memory, for watchers that are nearly up to date."""
 
 _HEADER: Final = Struct(">QQI")
 _NUMBER: Final = Struct(">Q")
@@ -67,10 +67,10 @@ _BLOCK: Final = Struct(">QQQQ")
 class History:
     """Numbered records; the oldest are forgotten first.
 
-    At least as much is kept as the settings say, and at most one block more.
+    It keeps at least as much as the settings ask for, and at most one block more.
 
     Args:
-        prefix: Of its keys in the machine's state; no other key may start with it.
+        prefix: The prefix of its keys in the machine's state; no other key may start with it.
 
     Attributes:
         first: Records with lower numbers are forgotten.
@@ -100,10 +100,10 @@ class History:
         self._gaps = list(_GAP.iter_unpack(reader.get(self._gaps_key) or b""))
 
     def _load(self, state: tuple[int, ...], blocks: Iterator[_Block] | tuple[()]) -> None:
-        # The block that records are added to: how many it has, their bytes, the newest one's entry.
+        # For the open block: its number of records, their bytes, and the index of the newest one.
         self.first, self.last, self._open_count, self._open_bytes, self._entry_index = state
         self._blocks = deque(blocks)
-        # Of the blocks that have ended.
+        # Totals of the closed blocks.
         self._closed_count = sum(block.records for block in self._blocks)
         self._closed_bytes = sum(block.size for block in self._blocks)
         # The records that are not stored yet, each with its header.
@@ -130,9 +130,9 @@ class History:
                 self.trim(context)
 
     def skip(self, context: ApplyContext, known: int) -> None:
-        """Leave out the numbers after ``known``: they may have been given to changes now lost.
+        """Skip the numbers after ``known``: lost changes may have used them.
 
-        They continue at the log index, which is beyond every one of those.
+        Numbering continues at the log index, which is above all of them.
         """
         self._store_chunk(context)
         self.last = max(known + 1, context.index)
@@ -143,7 +143,7 @@ class History:
         self._recent_bytes = 0
 
     def trim(self, context: ApplyContext) -> None:
-        """Forget what the settings no longer ask for; also called when they or the time change."""
+        """Forget the blocks that exceed the limits of count, size or age."""
         settings = context.settings
         count, size, age = settings.history_count, settings.history_bytes, settings.history_age_ms
         too_old = context.index_older_than(age) if age else 0
@@ -192,7 +192,7 @@ class History:
         if not self._pending:
             return
         chunk = b"".join(self._pending)
-        # By its last number, so that the chunk of any record is the next one from its number on.
+        # Keyed by its last number, so that a scan from a record's number starts at its chunk.
         context.put(self._chunk_prefix + _NUMBER.pack(self.last), chunk)
         self._recent.append((self.last, chunk))
         self._recent_bytes += len(chunk)
@@ -255,7 +255,7 @@ class History:
         pending = self._pending[bisect_left(self._pending, _NUMBER.pack(start)) :]
         chunks: Iterable[bytes]
         if start >= self._recent_first:
-            # From the newest on: nearly every reader wants the last few of thousands.
+            # Search from the newest: nearly every reader wants only the last few.
             newest = takewhile(lambda recent: recent[0] >= start, reversed(self._recent))
             chunks = [chunk for _, chunk in newest][::-1]
         else:

@@ -1,4 +1,4 @@
-"""One state machine with its records: how its methods are called, and what a failure comes to."""
+"""One state machine with its records: calls its methods and handles their failures."""
 
 import enum
 import inspect
@@ -20,7 +20,7 @@ from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.kvstore import StoreError
 
 _STACK_FRAMES: Final = 10_000
-"""Frames of the stack for a command that needs more than are usually left."""
+"""Stack frames for the second attempt at a command that raised RecursionError."""
 
 _MARK: Final = b"\xff"
 """Encloses the reason code at the start of a refusal; UTF-8 text never contains this byte."""
@@ -32,7 +32,7 @@ Step = Callable[[ApplyContext, bytes], bytes]
 
 
 class ApplyOutcome(enum.IntEnum):
-    """What applying came to. Both are final and the same on every member."""
+    """The outcome of an applied entry. Both are final and the same on every member."""
 
     APPLIED = 1
     REFUSED = 2
@@ -151,7 +151,7 @@ class HostedMachine:
                 f"the state machine {self.machine.name!r} failed at entry {context.index}:"
                 f" {read_refusal(outcome[1])[0]}; this is a fault of raftd; report it"
             )
-        # What the machine keeps in memory may be half changed.
+        # The machine's in-memory state may be half changed.
         self.machine.open(context)
         return outcome
 
@@ -181,7 +181,7 @@ def deep_stack() -> Iterator[None]:
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:
     """Return the machine's own ``finish``; None if it has none, or one that is not the hook."""
     found = getattr(type(machine), "finish", StateMachine.finish)
-    # One release had no such hook, so a machine may use the name for a method of its own.
+    # An earlier release had no such hook, so a machine may use the name for a method of its own.
     if found is StateMachine.finish or hasattr(found, "__wrapped__"):
         return None
     try:

@@ -2,7 +2,7 @@
 
 A state machine applies committed commands in log order, on every member, and must produce the same
 result everywhere: it reads no clock (``ApplyContext.log_time_ms`` is the cluster's), draws no
-random numbers, and depends on nothing but what it wrote before. Its records live in the node's
+random numbers, and depends only on its own earlier writes. Its records live in the node's
 store under keys of its own choosing; snapshots, restarts and deduplication are raftd's work.
 
 ``StateMachine`` is a protocol with default methods: a subclass has to write ``apply`` and ``query``
@@ -17,12 +17,12 @@ from typing import Final, Protocol
 from raftd.storage.cluster_settings import ClusterSettings
 
 POSITIONS_SKIPPED: Final = 10**12
-"""Indexes and revisions that are left out when data was restored or lost: more than can have been
-given since. 9,000 times as many fit into the numbers that JSON can carry."""
+"""Only data that was restored or recovered has log indexes above this one: a new timeline continues
+at the clock in microseconds, and release 5dae991 skipped this many indexes."""
 
 
 class CommandRefused(Exception):
-    """A command or query that the machine does not take; the text is the client's answer.
+    """A command or query that the machine refuses; the client receives the text.
 
     For commands this is a result like any other: it must follow from the command and the state
     alone, and be raised before the first write of that command.
@@ -49,7 +49,7 @@ class CannotApply(Exception):
 class HistoryCompacted(Exception):
     """Changes from ``wanted`` on are not kept; ``first`` is the oldest number from which all are.
 
-    Also raised for a number that was given to a change which a restored backup does not have.
+    Also raised for the number of a change that was lost when a backup was restored.
     """
 
     def __init__(self, wanted: int, first: int, *, replaced: bool = False) -> None:
@@ -91,14 +91,11 @@ class Reader(Protocol):
 
 
 class ApplyContext(Reader, Protocol):
-    """Where a command is applied: its place in the log, and the machine's records.
+    """The machine's records, and the position in the log of the entry being applied.
 
     Attributes:
-        index, term: Of the entry.
+        index, term: The index and term of the entry.
         restored_index: In ``restored``: the index at which the restored data ends.
-        log_time_ms: The cluster's clock in milliseconds; the same on every member. Rely on
-            differences only: it starts near Unix time or at 0, and does not count the time without
-            a leader. It advances about once a minute, and never decreases.
         settings: The cluster's settings as of this entry.
     """
 
@@ -109,7 +106,11 @@ class ApplyContext(Reader, Protocol):
 
     @property
     def log_time_ms(self) -> int:
-        """See above."""
+        """The cluster's clock in milliseconds; the same on every member.
+
+        Rely on differences only: it starts near Unix time or at 0, and does not count the time
+        without a leader. It advances about once a minute, and never decreases.
+        """
 
     def index_older_than(self, age_ms: int) -> int:
         """Return an index up to which all entries are older than ``age_ms``; 0: none surely is."""
@@ -118,7 +119,7 @@ class ApplyContext(Reader, Protocol):
         """Set ``key`` to ``value``."""
 
     def put_once(self, key: bytes, value: bytes) -> None:
-        """The same as `put`."""
+        """A former name of `put`."""
 
     def delete(self, key: bytes) -> None:
         """Remove ``key``; nothing happens if it is absent."""
@@ -129,13 +130,13 @@ class ApplyContext(Reader, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ChangePage:
-    """A piece of a machine's history, ready for the client that follows.
+    """A page of a machine's history, encoded for a watcher.
 
     Attributes:
-        data: The changes, in the machine's own encoding, which also tells how far they reach.
-        next: Where to continue.
-        more: More changes are there already.
-        empty: None of these changes concerned the client.
+        data: The changes, in the machine's own encoding, with the position that they reach.
+        next: The number at which the next page starts.
+        more: More changes are available.
+        empty: No change in this page matches the watcher's request.
     """
 
     data: bytes
@@ -147,36 +148,36 @@ class ChangePage:
 class StateMachine(Protocol):
     """A deterministic state machine. All methods run on the node's one thread.
 
-    Subclasses have to write ``apply`` and ``query``; the other methods do what suits a machine that
-    keeps nothing in memory, holds nothing back and has no history.
+    Subclasses have to write ``apply`` and ``query``; the defaults of the other methods suit a
+    machine that keeps nothing in memory, buffers no writes and has no history.
     """
 
     name: str
 
     def open(self, reader: Reader) -> None:
-        """Load what the machine keeps in memory, at start and after a snapshot was installed."""
+        """Load the machine's in-memory state, at start and after a snapshot was installed."""
         return
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Carry out one command and return the client's result.
 
         Raises:
-            CommandRefused: The command is not taken; before the first write.
+            CommandRefused: The command is refused. Raise it before the first write.
         """
 
     def finish(self, context: ApplyContext) -> None:
-        """Write what was held back in memory; called after one command, or after several.
+        """Write any buffered changes; called after one command, or after several.
 
         Nothing that a later command can observe may depend on when it is called.
         """
         return
 
     def features(self) -> Iterable[str]:
-        """Return names for what this version of the code can apply, such as its commands."""
+        """Return the names of the features that this code supports, such as its commands."""
         return ()
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
-        """Return what a member with these `features` lacks to apply ``command``; empty: nothing.
+        """Return the feature that ``command`` needs and ``features`` lacks; empty if none.
 
         A command that some member could not apply is refused before it is proposed.
         """
@@ -187,7 +188,7 @@ class StateMachine(Protocol):
         return 1
 
     def advance(self, context: ApplyContext) -> None:
-        """Note that log time or settings have changed: forget what is too old."""
+        """Remove expired data; called when the cluster's clock or settings have changed."""
         return
 
     def frees_space(self, command: bytes) -> bool:
@@ -195,21 +196,21 @@ class StateMachine(Protocol):
         return False
 
     def recorded(self, command: bytes) -> str:
-        """Return by which name to log who gave ``command``; empty: it is not logged."""
+        """Return the name under which ``command`` and its client are logged; empty: no log line."""
         return ""
 
     def make_room(self, context: ApplyContext) -> None:
-        """Remove what can be done without, such as changes kept for clients that follow them.
+        """Free disk space by removing expendable data, such as the history kept for watchers.
 
         Called on every member at the same entry, while the disks of the cluster are full.
         """
         return
 
     def restored(self, context: ApplyContext) -> None:
-        """Note that newer data was replaced by a backup, or lost.
+        """Skip the numbers of lost changes; called after a restore or a recovery.
 
-        Numbers that clients may have kept, of changes since, must not be given again. For log
-        indexes that is so already: ``context.index`` is beyond all that were ever given.
+        Clients may remember such numbers, revisions for example, so they must not be reused. Log
+        indexes are safe already: ``context.index`` is above every earlier one.
         """
         return
 
@@ -221,11 +222,11 @@ class StateMachine(Protocol):
         """
 
     def changes(self, reader: Reader, request: bytes, start: int) -> ChangePage:
-        """Return changes that ``request`` asks to follow, from number ``start`` on.
+        """Return the changes that ``request`` watches, from number ``start`` on.
 
         Args:
             reader: The machine's records.
-            request: What the client wants, in the machine's own encoding.
+            request: The watcher's request, in the machine's own encoding.
             start: ``next`` of the page before; -1 for the first.
 
         Raises:
@@ -247,13 +248,12 @@ class StateMachine(Protocol):
 
 
 class LeaseHolder(StateMachine):
-    """A state machine with leases: what they hold ends with them, unless a client renews them.
+    """A state machine with leases, which expire with their keys unless a client renews them.
 
     Attributes:
-        leases: Seconds that each lease lasts when it is renewed, by its id. The leader keeps the
-            time.
-        changed_leases: Those that were granted or have ended. The applier looks at them after
-            each command, and clears the set.
+        leases: The TTL of each lease in seconds, by id. Only the leader tracks the time left.
+        changed_leases: Leases that were granted or have ended. The applier reads and clears the
+            set after each command.
     """
 
     leases: Mapping[int, int]
@@ -272,7 +272,7 @@ class LeaseHolder(StateMachine):
 
 
 class BufferedStateMachine(StateMachine):
-    """A built-in state machine, whose `finish` is called only once for a batch of entries.
+    """A built-in state machine, whose `finish` is called only when the state is saved.
 
-    What it holds back would be lost if it were opened again, so a failure in it stops the node.
+    Its buffered changes would be lost if it were opened again, so a failure in it stops the node.
     """

@@ -1,7 +1,7 @@
 """Replicated deadlines of leases, by which their remaining time survives an election.
 
 Deadlines are in the time of the *lease clock*. Each leader continues that clock from the last
-reading in the log, so it stands still while there is no leader and never runs ahead of real time.
+reading in the log, so it stops while there is no leader and never runs ahead of real time.
 A lease without a deadline gets its full time from a new leader. See `consensus/lease_expiry.py`.
 """
 
@@ -37,7 +37,7 @@ class LeaseDeadlines(Records):
         self.changed: set[int] = set()
 
     def note_changes(self, index: int, cluster_version: int) -> None:
-        """Take the leases that the entry at ``index`` has granted or ended."""
+        """Record the leases that the entry at ``index`` has granted or ended."""
         changed = self._holder.changed_leases
         self.changed |= changed
         for lease in changed if cluster_version >= 2 else ():

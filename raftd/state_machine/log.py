@@ -1,7 +1,7 @@
 """The default state machine: the ordered log itself, for clients that read or follow it.
 
-Every proposal is kept as it was applied, under the index of its entry, until ``Settings`` says that
-it is too old or too much. Unlike Raft's own log it survives compaction and travels in snapshots.
+Every proposal is kept as it was applied, under the index of its entry, within the history's limits
+of count, size and age. Unlike Raft's own log it survives compaction and is part of snapshots.
 """
 
 import json
@@ -23,7 +23,7 @@ _pack_term = _TERM.pack
 
 
 class LogMachine(BufferedStateMachine):
-    """Keeps what was proposed, in order. Takes any bytes, answers nothing."""
+    """Keeps the proposals in order. It accepts any bytes, and its results are empty."""
 
     name = "log"
 
@@ -35,12 +35,12 @@ class LogMachine(BufferedStateMachine):
         self.history.open(reader)
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
-        """Keep ``command``; the answer is empty, its index says all."""
+        """Keep ``command``; the result is empty, and the client gets the index."""
         self.history.append(context, context.index, _pack_term(context.term) + command)
         return b""
 
     def advance(self, context: ApplyContext) -> None:
-        """Forget what has become too old."""
+        """Forget the entries that have become too old."""
         self.history.trim(context)
 
     def restored(self, context: ApplyContext) -> None:
@@ -48,7 +48,7 @@ class LogMachine(BufferedStateMachine):
         self.history.skip(context, context.restored_index)
 
     def finish(self, context: ApplyContext) -> None:
-        """Store the entries applied together as one chunk."""
+        """Store the entries applied since the last save."""
         self.history.flush(context)
 
     def read(
@@ -68,7 +68,7 @@ class LogMachine(BufferedStateMachine):
         return entries, page.next, page.more
 
     def query(self, reader: Reader, request: bytes) -> bytes:
-        """Answer the empty request with JSON: first, last, count and bytes of what is kept."""
+        """Answer the empty request with JSON: first, last, count and bytes of the history."""
         if request:
             raise CommandRefused(
                 "the state machine 'log' answers only the empty query; read entries with `raftctl"

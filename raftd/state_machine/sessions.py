@@ -21,7 +21,7 @@ from raftd.storage import keys
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore
 
 KEPT_MS: Final = 5 * 60 * 1000
-"""For so long a key is remembered however many others are used, milliseconds."""
+"""The least time for which a key is remembered, however many others are used."""
 
 SWEEP_KEYS: Final = 1024
 """Old keys removed by one control entry."""
@@ -42,9 +42,9 @@ _new_named_hasher = blake2b(digest_size=16, person=b"named").copy
 
 @dataclass(slots=True)
 class SessionRecord:
-    """What became of the first proposal with a key."""
+    """The outcome of the first proposal with an idempotency key."""
 
-    # Of its entry.
+    # The position of its entry.
     index: int
     term: int
     outcome: int  # ``applier.ApplyOutcome`` as an int.
@@ -81,11 +81,11 @@ class Sessions(Records):
 
     @property
     def counters(self) -> tuple[int, int, int]:
-        """Numbers of the next and of the oldest key, and the index up to which they are unknown."""
+        """The numbers of the next and the oldest key, and the index up to which keys expired."""
         return self._next, self._oldest, self._floor
 
     def lookup(self, key: bytes) -> SessionRecord | None:
-        """Return what became of the first proposal with ``key``; None if it is not remembered."""
+        """Return the outcome of the first proposal with ``key``; None if it is not remembered."""
         data = self.get(keys.SESSION_BY_KEY + key)
         if data is None:
             return None
@@ -118,11 +118,11 @@ class Sessions(Records):
         self.sweep(sessions_max, 2)
 
     def expire_up_to(self, index: int) -> None:
-        """Let keys first used at or below ``index`` count as unknown."""
+        """Expire the keys that were first used at or below ``index``."""
         self._floor = max(self._floor, index)
 
     def sweep(self, sessions_max: int, limit: int = SWEEP_KEYS) -> None:
-        """Remove up to ``limit`` of the keys that count as unknown, or are too many."""
+        """Remove up to ``limit`` keys that have expired or exceed ``sessions_max``."""
         while limit and self._oldest < self._next:
             limit -= 1
             self._oldest_key = self._oldest_key or self._aged(self._oldest)
@@ -139,7 +139,7 @@ class Sessions(Records):
             self._oldest_key = None
 
     def _aged(self, number: int) -> tuple[int, bytes]:
-        """Return where key ``number`` was first used, and the key."""
+        """Return the index at which key ``number`` was first used, and the key."""
         data = self.get(keys.SESSION_BY_AGE + _pack_u64(number))
         if data is None or len(data) < 8:
             raise CorruptionError(f"client key number {number} is missing from the store")

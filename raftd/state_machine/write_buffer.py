@@ -1,4 +1,4 @@
-"""What applied entries have changed in the stored records, until it is saved."""
+"""Buffers the writes of applied entries in memory until they are saved."""
 
 import enum
 import heapq
@@ -15,12 +15,12 @@ from raftd.storage.kvstore import Batch, ColumnFamily, KeyValueStore
 
 _CACHED_RECORDS: Final = 16_384
 _CACHED_BYTES: Final = 512
-"""Saved records that are kept in memory, and their greatest length, with the key: RocksDB takes
-2 us for each."""
+"""Limits of the read cache: its records, and the size of one with its key. A read from RocksDB
+takes several microseconds."""
 
 
 class _Absent(enum.Enum):
-    """What is no value: nothing was there, or the write was that of a range."""
+    """Markers in the undo log: the key had no unsaved write, or the write deleted a range."""
 
     ABSENT = 0
     RANGE = 1
@@ -31,14 +31,14 @@ _RANGE: Final = _Absent.RANGE
 
 
 class Records:
-    """The stored records of one family and epoch, with the writes that are not saved yet on top."""
+    """The stored records of one family and epoch, overlaid with the unsaved writes."""
 
     def __init__(self, kv: KeyValueStore, family: ColumnFamily, epoch: int) -> None:
         self._kv = kv
         self._family = family
         self.epoch = epoch
         self._prefix = keys.epoch_prefix(epoch)
-        self.unsaved: dict[bytes, bytes | None] = {}  # Those writes; None: the record is deleted.
+        self.unsaved: dict[bytes, bytes | None] = {}  # None: the record is deleted.
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None."""
@@ -61,11 +61,11 @@ class Records:
                 batch.delete(self._family, prefix + key)
             else:
                 puts.append((prefix + key, value))
-        # Each key is there once, so that deletes before puts come to the same.
+        # Each key occurs once, so the order of deletes and puts does not matter.
         batch.put_all(self._family, puts)
 
     def settle(self) -> None:
-        """Forget what ``flush`` put, because it has been written."""
+        """Drop the buffered writes: the batch of ``flush`` has been written."""
         self.unsaved.clear()
 
 
@@ -73,7 +73,7 @@ class WriteBuffer(Records):
     """The state machine's records: the applier's ``ApplyContext``.
 
     Args:
-        name: Of a named state machine; empty for the default one.
+        name: The name of the state machine; empty for the default one.
     """
 
     def __init__(
@@ -97,14 +97,14 @@ class WriteBuffer(Records):
         self.index_older_than = clock.index_older_than
         #: Keys and ranges deleted since the last `flush`.
         self.deletes = 0
-        # What each write since `begin` replaced: key and value before, or a range that was added.
+        # The undo log: for each write since `begin`, its key and the previous unsaved value.
         self._undo: list[tuple[bytes, bytes | _Absent | None]] = []
         self.begin = self._undo.clear
-        """Begin a command: ``undo`` takes back what is written from now on."""
+        """Begin a command: ``undo`` reverts the writes from now on."""
         self._ranges: list[tuple[bytes, bytes]] = []
         # The keys of `unsaved` in order, once a scan has needed that.
         self._order: list[bytes] = []
-        # Saved records that were read: as they are in the store, so `unsaved` comes first.
+        # The read cache has records as they are in the store, so `unsaved` takes precedence.
         self._cache: dict[bytes, bytes | None] = {}
         self._lowest_cached = b""
 
@@ -155,7 +155,7 @@ class WriteBuffer(Records):
             changed.append((order[at], value := unsaved[order[at]]))
             present += value is not None
             if present == limit > 0:
-                break  # No further: a transaction may hold a thousand scans.
+                break  # Stop early: a transaction may hold a thousand scans.
         return islice(_merged(changed, kept, reverse), limit or None)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -169,7 +169,7 @@ class WriteBuffer(Records):
             insort(self._order, key)
 
     def put_once(self, key: bytes, value: bytes) -> None:
-        """The same as `put`."""
+        """A former name of `put`."""
         self.put(key, value)
 
     def delete(self, key: bytes) -> None:
@@ -189,11 +189,13 @@ class WriteBuffer(Records):
         self._undo.append((b"", _RANGE))
         self.deletes += 1
         self._ranges.append((start, end))
-        if end > self._lowest_cached:  # A full history drops ranges all the time, below that.
+        if (
+            end > self._lowest_cached
+        ):  # The history often deletes ranges, but below all cached keys.
             self._cache.clear()
 
     def undo(self) -> bool:
-        """Take back what was written since ``begin``; return whether there was anything."""
+        """Revert the writes since ``begin``; return whether there were any."""
         written = bool(self._undo)
         self._order = []
         while self._undo:
@@ -207,14 +209,14 @@ class WriteBuffer(Records):
         return written
 
     def flush(self, batch: Batch) -> None:
-        """Put all changes into ``batch``: ranges first, as later puts into them replaced them."""
+        """Put all changes into ``batch``: ranges first, because any put inside one came later."""
         self.deletes = 0
         for start, end in self._ranges:
             batch.delete_range(self._family, self._prefix + start, self._prefix + end)
         super().flush(batch)
 
     def settle(self) -> None:
-        """Forget what ``flush`` put, because it has been written."""
+        """Drop the buffered writes: the batch of ``flush`` has been written."""
         unsaved, cache = self.unsaved, self._cache
         for key in unsaved.keys() & cache.keys():
             value = unsaved[key]
@@ -250,7 +252,7 @@ def _merged(
     stored: Iterable[tuple[bytes, bytes]],
     reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield pairs in order; what has changed comes before what is stored under the same key."""
+    """Yield pairs in order; a changed pair replaces the stored one with the same key."""
     last: bytes | None = None
     for key, value in heapq.merge(changed, stored, key=itemgetter(0), reverse=reverse):
         if key != last and value is not None:
@@ -259,7 +261,7 @@ def _merged(
 
 
 def _require_bytes(*given: object) -> None:
-    """Refuse now, while it costs only one command, what the store would refuse when it is saved."""
+    """Fail the command now; a wrong type that reached the store would stop the node."""
     for each in given:
         if not isinstance(each, bytes):
             raise TypeError(f"keys and values are bytes, not {type(each).__name__}")

@@ -1,7 +1,7 @@
 """Reads commands in the encodings of all releases, and classifies them.
 
 The first release numbered its commands differently. They are recognized only where no valid
-command of today has the same bytes; what remains ambiguous is read as today's, and refused.
+current command has the same bytes; ambiguous bytes are read as a current command, and refused.
 """
 
 from typing import Final, cast
@@ -99,7 +99,7 @@ def _delete(wanted: pb.KvDelete, scope: bytes) -> pb.KvCommand:
 
 
 def _delete_range(wanted: pb.KvDeleteRange, scope: bytes = b"") -> pb.KvCommand:
-    if wanted.range_end == b"\x00":  # It meant no key, and means all keys today.
+    if wanted.range_end == b"\x00":  # It meant no key, and now means all keys.
         raise refused(Reason.INVALID, "the end of a range to delete must come after its start")
     delete = pb.KvDeleteRange(key=wanted.key, range_end=wanted.range_end, prefix=wanted.prefix)
     return pb.KvCommand(delete_range=delete, scope=scope)

@@ -1,10 +1,10 @@
 """The key-value store ``kv``: revisions, transactions, leases and watches as in etcd 3.
 
-The store has one revision, raised by each command that changes anything, however much that is.
+The store has one revision, raised by each command that changes any keys, however many.
 A pair knows the revision that created it, the one that changed it last, how often it was changed
 since it was created, and the lease with which it ends.
 
-A command that is refused changes nothing: all that can be refused comes before the first write.
+A command that is refused changes nothing: all checks come before the first write.
 At cluster version 1, results and the texts of refusals are exactly those of the release before.
 """
 
@@ -72,7 +72,7 @@ REWIND_STEPS_MAX: Final = 4
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
 TTL_MAX: Final = 365 * 24 * 3600
-"""Longest time of a lease, seconds."""
+"""The longest TTL of a lease, in seconds."""
 
 _parse_query = pb.KvQuery.FromString
 
@@ -281,7 +281,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         return 2 if commands.needs_version_2(command) else 1
 
     def make_room(self, context: ApplyContext) -> None:
-        """Forget the history; watchers that have not read it are told where to start again."""
+        """Forget the history; lagging watchers get an error that says where to resume."""
         self.history.clear(context)
         context.put(FULL, U64.pack(self.revision))
 
@@ -295,7 +295,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.history.trim(context)
 
     def finish(self, context: ApplyContext) -> None:
-        """Store the revision and the history of the commands applied together."""
+        """Store the revision and the history of the commands since the last save."""
         if self.revision != self._stored_revision:
             self._stored_revision = self.revision
             context.put(REVISION, U64.pack(self.revision))
@@ -375,7 +375,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         return result
 
     def changes(self, reader: Reader, request: bytes, start: int) -> ChangePage:
-        """Return what a ``KvWatch`` asks for from revision ``start`` on, as ``KvWatchEvents``.
+        """Return the changes that match a ``KvWatch`` from ``start`` on, as ``KvWatchEvents``.
 
         A revision that does not exist yet has no changes so far.
         """

@@ -1,7 +1,7 @@
-"""Reads ranges outside transactions, at any revision, so that a page costs what it returns.
+"""Reads ranges outside transactions, at any revision, at a cost proportional to the page.
 
 Two things would otherwise be done again for each page: reading the history since its revision, and
-counting the rest of its range. Both are remembered here. Nothing that is applied depends on them.
+counting the rest of its range. Both are remembered here. Applying entries never depends on them.
 """
 
 from collections.abc import Generator, Iterator
@@ -36,7 +36,7 @@ class Pager:
 
     def __init__(self, history: History) -> None:
         self._history = history
-        # In both, the one used last is the last.
+        # Both are ordered from least to most recently used.
         self._rewinds: list[Rewind] = []
         self._counts: dict[_Span, tuple[int, int]] = {}  # A revision, and the keys at it.
 
@@ -65,7 +65,7 @@ class Pager:
     ) -> Generator[None, None, Selection]:
         """Return the steps that read a range and count all of its keys; see `select`.
 
-        The answer is of the moment of this call, whatever is applied between the steps. Do not
+        The answer reflects the state at this call, whatever is applied between the steps. Do not
         continue them after a snapshot has replaced ``reader``.
         """
         span, revision, reverse = span_of(wanted), wanted.revision or newest, is_reversed(wanted)
@@ -104,7 +104,7 @@ class Pager:
         start, end = span
         if end != start + b"\x00":
             self._remember(span, revision, count)
-        # With bounds for revisions, keys may have been passed over after the last pair.
+        # With bounds for revisions, keys may have been skipped after the last pair.
         if selection.pairs and read == len(selection.pairs) + 1:
             last, left = selection.pairs[-1][0], count - len(selection.pairs)
             after = last + b"\x00"

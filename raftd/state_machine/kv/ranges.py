@@ -29,7 +29,7 @@ TO_THE_END: Final = b"\x00"
 _PAIR_COST: Final = 1 * KIB
 _COUNTED_COST: Final = 256
 _STEP_COST: Final = 256 * KIB
-"""The work of one step, in bytes read: a pair that is looked at, or only counted, adds so many."""
+"""Work is measured in bytes read: the overhead of a selected and a counted pair, and one step."""
 
 _RUN_PAIRS: Final = 500
 """Pairs that are sorted in one step."""
@@ -95,7 +95,7 @@ def read_page(
 ) -> pb.KvQueryResult:
     """Return a page of pairs, or the number of keys.
 
-    Transactions of cluster version 1 return what this does, so it must not change.
+    Transactions of cluster version 1 return this result, so it must not change.
     """
     start, end = span_of(wanted)
     result = pb.KvQueryResult()
@@ -131,10 +131,10 @@ def read_page(
 
 @dataclass(slots=True)
 class Selection:
-    """What a range returns.
+    """The pairs selected from a range.
 
     Attributes:
-        pairs: In the order that was asked for; their records may have values that were not.
+        pairs: In the requested order. Their records may include values despite ``keys_only``.
         more: Other pairs would follow.
         count: Keys of the range that were read, whether they are within its bounds or not.
     """
@@ -157,7 +157,7 @@ def select(
     Args:
         found: The pairs of the range, by key; see `is_reversed`.
         wanted: The range.
-        bytes_max: Of the keys and values selected. More are refused.
+        bytes_max: The limit on the selected keys and values; a larger selection is refused.
         load: Returns a record that ``found`` has left out.
         may_cut: If the range has a limit and is in the order of its keys, return fewer pairs and
             ``more`` instead of refusing: its client can continue after the last one.

@@ -1,7 +1,7 @@
-"""Reads at an earlier revision: the present pairs, with the changes since then taken back.
+"""Reads at an earlier revision: the present pairs, with the changes since then undone.
 
 Only the newest pair of a key is stored. Each change in the history has the pair that it replaced,
-so the first change of a key after a revision tells what the key was at that revision.
+so the first change of a key after a revision has the key's value at that revision.
 """
 
 from bisect import bisect_left
@@ -26,7 +26,7 @@ _KEPT_BYTES: Final = 128
 
 _STEP_REVISIONS: Final = 500
 _STEP_BYTES: Final = 128 * KIB
-"""Of the history in one step; a single revision may be larger."""
+"""Limits on the history read in one step; a single revision may be larger."""
 
 
 def check_revision(history: History, revision: int, newest: int) -> None:
@@ -61,7 +61,7 @@ class Rewind:
         keys: The stored keys that have changed, in order.
         first_changes: For each of them the revision of that change, and the record before it:
             None if there was none, or `NOT_LOADED`.
-        changes_read, bytes_read: Of the history, for all keys.
+        changes_read, bytes_read: The amount of history read, for all keys.
     """
 
     def __init__(self, revision: int, start: bytes, end: bytes) -> None:
@@ -122,9 +122,9 @@ class PastReader:
     def scan_lazily(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range, of which some are `NOT_LOADED`."""
         present = scan(self._reader, start, end, reverse=reverse)
-        return overlay(present, self._taken_back(start, end, reverse), reverse=reverse)
+        return overlay(present, self._earlier_pairs(start, end, reverse), reverse=reverse)
 
-    def _taken_back(
+    def _earlier_pairs(
         self, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, bytes | None]]:
         keys, first_changes = self._rewind.keys, self._rewind.first_changes

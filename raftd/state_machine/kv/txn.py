@@ -1,4 +1,4 @@
-"""Transactions: what their commands read and change, and how that becomes one revision.
+"""Transactions: their commands run in memory, and their changes become one revision.
 
 A transaction collects its changes in memory and writes them at its end, so one that is refused at
 any step has changed nothing. A put or a delete by itself is a transaction of one command.
@@ -58,7 +58,7 @@ READ_KEYS_MAX: Final = 50_000
 """Keys that the ranges of one transaction may return, sort or count."""
 
 REWIND_CHANGES_MAX: Final = 20_000
-"""Changes that the ranges of one transaction may take back to read at earlier revisions."""
+"""Changes that the ranges of one transaction may undo to read at earlier revisions."""
 
 TXN_COMMANDS_MAX: Final = 1000
 """Commands and comparisons in a transaction, with those of the transactions inside."""
@@ -74,7 +74,7 @@ PREVIOUS_BYTES_MAX: Final = 4 * MIB
 together: deleting must free space, also on a full disk."""
 
 _ENCODING_BYTES: Final = 16
-"""What a pair takes in an answer beyond its key and record, at most."""
+"""An upper bound on the encoding overhead of one pair in an answer."""
 
 _RELATIONS: Final = {
     pb.KvCompare.EQUAL: operator.eq,
@@ -87,7 +87,7 @@ _TARGETS: Final = ("create_revision", "mod_revision", "version", "lease")
 
 
 class Store(Protocol):
-    """What a transaction needs of the state machine."""
+    """The parts of the state machine that a transaction uses."""
 
     revision: int
     history: History
@@ -110,7 +110,7 @@ def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
 
 
 class Transaction:
-    """One command, with all that is inside it; `run` it, then `commit`."""
+    """One command, with its nested commands; `run` it, then `commit`."""
 
     def __init__(self, store: Store, context: ApplyContext, scope: bytes = b"") -> None:
         self._store, self._context, self._scope = store, context, scope
@@ -122,7 +122,7 @@ class Transaction:
         self._puts: list[bytes] = []
         self._deleted_spans: list[tuple[bytes, bytes]] = []
         self._rewinds: dict[int, Rewind] = {}
-        # What has been used of the limits.
+        # Usage of the limits.
         self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
         self._counts_left = DELETE_KEYS_MAX
 
@@ -239,7 +239,7 @@ class Transaction:
         found = self._charged(
             reader.scan(*span_of(wanted), limit=most, reverse=is_reversed(wanted))
         )
-        selection = _at_once(select(found, wanted, TXN_ANSWER_BYTES_MAX))
+        selection = _run_to_end(select(found, wanted, TXN_ANSWER_BYTES_MAX))
         page.more, page.read_revision = selection.more, wanted.revision
         for stored, record in selection.pairs:
             shown = record[:META_BYTES] if wanted.keys_only else record
@@ -249,14 +249,14 @@ class Transaction:
             page.next = page.kvs[-1].key
         page.count = selection.count if page.more or wanted.exact_count else 0
         if wanted.exact_count:
-            page.count += _at_once(count_rest(found))
+            page.count += _run_to_end(count_rest(found))
         elif page.more or wanted.count_only:
             self._count_some(found, page, count_only=wanted.count_only)
 
     def _count_some(
         self, rest: Iterator[Pair], page: pb.KvQueryResult, *, count_only: bool
     ) -> None:
-        """Count as many of the remaining keys as the ranges before have left room for."""
+        """Count the remaining keys, within the limit that the transaction's ranges share."""
         last = b""
         for stored, _ in islice(rest, self._counts_left):
             last = stored
@@ -318,7 +318,7 @@ class Transaction:
         """Return the record of a key as it was before the transaction; empty: none."""
         return self._charge_read(self._context.get(stored) or b"")
 
-    def _scan_stored(self, start: bytes, end: bytes, what: str) -> Iterator[Pair]:
+    def _scan_stored(self, start: bytes, end: bytes, verb: str) -> Iterator[Pair]:
         """Yield the pairs of a range as they were before the transaction."""
         if end == start + b"\x00":
             if record := self._get_stored(start):
@@ -327,7 +327,7 @@ class Transaction:
         for key, record in self._context.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
             self._keys += 1
             if self._keys > DELETE_KEYS_MAX:
-                raise _too_many_keys(DELETE_KEYS_MAX, what)
+                raise _too_many_keys(DELETE_KEYS_MAX, verb)
             yield key, self._charge_read(record)
 
     def _charged(self, found: Iterator[Pair]) -> Iterator[Pair]:
@@ -353,7 +353,7 @@ class Transaction:
         return record
 
     def _charge_copy(self, stored: bytes, record: bytes) -> None:
-        """Note a pair that is returned, or whose value is stored again."""
+        """Count a pair that is returned, or whose value is stored again."""
         self._answer_bytes += len(stored) + len(record) + _ENCODING_BYTES
         if self._answer_bytes > TXN_ANSWER_BYTES_MAX:
             raise answer_too_large()
@@ -442,10 +442,10 @@ def too_many_operations() -> CommandRefused:
     )
 
 
-def _too_many_keys(most: int, what: str) -> CommandRefused:
+def _too_many_keys(most: int, verb: str) -> CommandRefused:
     return refused(
         Reason.TOO_MANY_KEYS,
-        f"the range holds more than {most} keys, so that nothing was {what}; use smaller ranges",
+        f"the range holds more than {most} keys, so that nothing was {verb}; use smaller ranges",
     )
 
 
@@ -456,8 +456,8 @@ def _changed_twice(stored: bytes) -> CommandRefused:
     )
 
 
-def _at_once(steps: Generator[None, None, T]) -> T:
-    """Return the result of all steps."""
+def _run_to_end(steps: Generator[None, None, T]) -> T:
+    """Run all steps, and return their result."""
     try:
         while True:
             next(steps)

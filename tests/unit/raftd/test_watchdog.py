@@ -53,7 +53,7 @@ class Setup:
         self.node = self.member.consensus
         self.node.counters.ticks = 10
         self.node.cluster.summary.return_value = "leader"
-        self.node.raft.prs.is_in_membership_change.return_value = False
+        self.node.cluster.members.to_conf_state().voters_outgoing = []
         self.node.flush_times, self.member.apply_times = FlushTimes(), Durations()
         self.member.conditions.disk_hangs = False
         self.member.peers.changed_at = 0.0
@@ -66,15 +66,15 @@ def test_systemd_is_notified_only_while_the_node_makes_progress(manager: socket.
     setup = Setup({"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "1000000"})
     watchdog = setup.watchdog
     assert watchdog.interval == 0.5
-    watchdog.look(0)
+    watchdog.check(0)
     assert received(manager) == ["WATCHDOG=1", "STATUS=leader"]
-    watchdog.look(1)  # It has not ticked.
+    watchdog.check(1)  # It has not ticked.
     assert (received(manager), watchdog.withheld, watchdog.moving) == ([], 1, False)
     setup.node.counters.ticks, setup.member.conditions.disk_hangs = 11, True
-    watchdog.look(2)
+    watchdog.check(2)
     assert (received(manager), watchdog.withheld) == ([], 2)
     setup.node.counters.ticks, setup.member.conditions.disk_hangs = 12, False
-    watchdog.look(3)
+    watchdog.check(3)
     assert (received(manager), watchdog.moving) == (["WATCHDOG=1"], True)
 
 
@@ -82,21 +82,21 @@ def test_warnings_are_logged_at_a_limited_rate() -> None:
     setup = Setup(slow_fsync="100ms", slow_apply="100ms", joint_warn_after="1m")
     times, lines = setup.node.flush_times, setup.log.lines
     times.note(0.05)
-    setup.watchdog.look(0)
+    setup.watchdog.check(0)
     assert lines == []
     for now in (1.0, 2.0, 3.0):
         times.note(0.3)
-        setup.watchdog.look(now)
+        setup.watchdog.check(now)
     ((event, values),) = lines
     assert (event, values["worst_ms"], values["p99_ms"]) == ("slow disk", 300, 300)
     times.note(0.3)
     setup.member.apply_times.note(0.2)
-    setup.node.raft.prs.is_in_membership_change.return_value = True
-    setup.watchdog.look(61 + WARN_SECONDS)
+    setup.node.cluster.members.to_conf_state().voters_outgoing = [1]
+    setup.watchdog.check(61 + WARN_SECONDS)
     assert [event for event, _ in lines[1:]] == ["slow disk", "slow apply", "still joint"]
     # A warning ends with its cause.
-    setup.node.raft.prs.is_in_membership_change.return_value = False
-    setup.watchdog.look(200 + WARN_SECONDS)
+    setup.node.cluster.members.to_conf_state().voters_outgoing = []
+    setup.watchdog.check(200 + WARN_SECONDS)
     assert len(lines) == 4
 
 
