@@ -72,9 +72,8 @@ _SHARED: Final = {
     "config": ("loglevel", "reload"),
     "events": ("metrics",),
     "leadership": ("campaign", "transfer-leader", "step-down"),
-    "lock": ("elect", "lease"),
-    "log": ("compact", "verify"),
-    "offline": ("recover",),
+    "lock": ("elect",),
+    "log": ("compact",),
     "propose": ("query", "outcome", "read-index"),
     "status": ("progress", "health"),
 }

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from raftctl.commands.doctor_versions import cluster_version_advice, cluster_version_text
+from raftctl.commands.cluster_version import cluster_version_advice, cluster_version_text
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
 from raftctl.text import time_left

@@ -1,4 +1,4 @@
-"""``raftctl log``, ``compact`` and ``verify``."""
+"""``raftctl log`` and ``compact``: read and compact the replicated log."""
 
 from __future__ import annotations
 
@@ -9,17 +9,15 @@ from typing import Final
 import click
 
 from raftctl.command import Group, argument, command, option
-from raftctl.errors import CtlError
 from raftctl.options import FROM_ONE, FROM_ZERO, Parsed
-from raftctl.output import Output, Rows, Styled, format_bytes, format_ids, printable
+from raftctl.output import Output, Rows, format_bytes, printable
 from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import admin
 from raftwire.admin import Call
-from raftwire.errors import Code
 from raftwire.limits import NUMBER_MAX
 from raftwire.message_json import to_dict
-from raftwire.proto.admin_pb2 import LogEntry, LogReadReply, VerifyReply
+from raftwire.proto.admin_pb2 import LogEntry, LogReadReply
 
 TYPES: Final = ("normal", "noop", "control", "conf")
 DECODERS: Final = ("auto", "utf8", "hex", "base64")
@@ -237,7 +235,7 @@ def entry_text(out: Output, entry: LogEntry, decode: str) -> str:
 
 def _decoded(data: bytes, decode: str) -> str:
     if decode == "auto" and not data.decode("latin-1").isprintable():
-        from raftctl.commands.kv import command_text
+        from raftctl.commands.kv_text import command_text
 
         return command_text(data) or printable(data)
     if decode == "hex":
@@ -269,47 +267,3 @@ def compact(
     )
     human = f"deleted {reply.dropped} entries; the log begins at {reply.first_index}"
     session.out.result(reply, human)
-
-
-@command("verify")
-def verify(session: Session) -> None:
-    """Compare a hash of everything that each member has applied, including the results.
-
-    The command appends an entry, and each member reports its hash at that entry. Exit code 9: a
-    member differs and must be replaced. 7: a member did not answer.
-    """
-    reply = session.call(admin.verify(), timeout=30.0)
-    differing = [row.id for row in reply.rows if row.hash and not row.agrees]
-    unanswered = [row for row in reply.rows if not row.hash]
-    if differing:
-        raise _failed(
-            reply,
-            Code.CORRUPT,
-            f"the state of node {format_ids(differing)} differs from that of the other members at"
-            f" entry {reply.index}.",
-            f"stop it and replace it: raftctl member replace {differing[0]} NEW=HOST:PORT; keep"
-            " its data for analysis",
-        )
-    if unanswered:
-        reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)
-        raise _failed(
-            reply,
-            "CHECK_FAILED",
-            f"not all members could be compared: {reasons}.",
-            "the others agree; repeat the command when all members answer",
-        )
-    out = session.out
-
-    def human() -> None:
-        by_id = sorted(reply.rows, key=lambda row: row.id)
-        rows = [[str(row.id), row.hash, Styled("same", "green")] for row in by_id]
-        out.table(["ID", "HASH", ""], rows)
-        out.line(f"all members agree as of entry {reply.index}")
-
-    out.result(reply, human, rows="rows")
-
-
-def _failed(reply: VerifyReply, code: str, message: str, hint: str) -> CtlError:
-    error = CtlError(code, message, hint=hint)
-    error.data = to_dict(reply)
-    return error

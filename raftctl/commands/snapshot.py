@@ -194,7 +194,7 @@ def _compare(stream: BufferedRandom, info: SnapshotInfo, folder: Path) -> None:
 @command("inspect", snapshot, "With files")
 def inspect(session: Session, file: Path = argument("FILE", PRESENT_FILE)) -> None:
     """Read a snapshot file, verify it and show its contents; exit 9 if it is damaged."""
-    from raftctl.commands.tool import run_offline
+    from raftctl.commands.offline_tool import run_offline
 
     found = run_offline(session, "inspect", {"file": _regular(file)})
     session.out.result(found, lambda: session.out.pairs(_described(found)))
@@ -259,7 +259,7 @@ def restore(
     and terms continue above all earlier ones, and nodes of other timelines are refused. When root
     runs it, the data belongs to the owner of the directory.
     """
-    from raftctl.commands.tool import run_offline
+    from raftctl.commands.offline_tool import run_offline
     from raftctl.launch import start_line
 
     settings = session.settings

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from raftctl.command import command, option
-from raftctl.commands.doctor_versions import cluster_version_text
+from raftctl.commands.cluster_version import cluster_version_text
 from raftctl.errors import CtlError, ExitCode
 from raftctl.options import FROM_ZERO, WATCH, Settings
 from raftctl.output import Styled, format_bytes, format_ms

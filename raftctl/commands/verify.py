@@ -1,0 +1,56 @@
+"""``raftctl verify``: compares the state of all members."""
+
+from __future__ import annotations
+
+from raftctl.command import command
+from raftctl.errors import CtlError
+from raftctl.output import Styled, format_ids
+from raftctl.session import Session
+from raftwire import admin
+from raftwire.errors import Code
+from raftwire.message_json import to_dict
+from raftwire.proto.admin_pb2 import VerifyReply
+
+
+@command("verify")
+def verify(session: Session) -> None:
+    """Compare a hash of everything that each member has applied, including the results.
+
+    The command appends an entry, and each member reports its hash at that entry. Exit code 9: a
+    member differs and must be replaced. 7: a member did not answer.
+    """
+    reply = session.call(admin.verify(), timeout=30.0)
+    differing = [row.id for row in reply.rows if row.hash and not row.agrees]
+    unanswered = [row for row in reply.rows if not row.hash]
+    if differing:
+        raise _failed(
+            reply,
+            Code.CORRUPT,
+            f"the state of node {format_ids(differing)} differs from that of the other members at"
+            f" entry {reply.index}.",
+            f"stop it and replace it: raftctl member replace {differing[0]} NEW=HOST:PORT; keep"
+            " its data for analysis",
+        )
+    if unanswered:
+        reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)
+        raise _failed(
+            reply,
+            "CHECK_FAILED",
+            f"not all members could be compared: {reasons}.",
+            "the others agree; repeat the command when all members answer",
+        )
+    out = session.out
+
+    def human() -> None:
+        by_id = sorted(reply.rows, key=lambda row: row.id)
+        rows = [[str(row.id), row.hash, Styled("same", "green")] for row in by_id]
+        out.table(["ID", "HASH", ""], rows)
+        out.line(f"all members agree as of entry {reply.index}")
+
+    out.result(reply, human, rows="rows")
+
+
+def _failed(reply: VerifyReply, code: str, message: str, hint: str) -> CtlError:
+    error = CtlError(code, message, hint=hint)
+    error.data = to_dict(reply)
+    return error
