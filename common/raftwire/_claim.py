@@ -329,8 +329,13 @@ class Claim:
             yield from self._revoke(_REQUEST_MIN_S, otherwise=False)
 
     def _revoke(self, timeout: float, *, otherwise: bool) -> Steps[bool]:
+        revoke = write(kv.lease_revoke(self.lease.id), admin.new_key(), timeout)
+        if self._grant is not None and not self.token:
+            # The grant and the claim may still be in flight. Once the grant's idempotency key is
+            # used up here, they cannot create a claim after the revocation.
+            revoke = revoke._replace(preceded_by=self._grant.request)
         try:
-            result: KvResult = yield write(kv.lease_revoke(self.lease.id), admin.new_key(), timeout)
+            result: KvResult = yield revoke
         except AdminError as error:
             # If the cluster does not answer, the lease expires.
             return otherwise and error.code != Code.REFUSED

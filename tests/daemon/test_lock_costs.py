@@ -118,3 +118,14 @@ def test_the_queue_of_a_lagging_node_is_not_believed():
     holder = kv.KeyValue(key=b"lock/1", create_revision=5, lease=1)
     assert isinstance(steps.send(kv.KvQueryResult(revision=7, kvs=[mine, holder])), admin.Poll)
     assert claim.token == 7
+
+
+def test_a_claim_that_arrives_after_its_withdrawal_has_no_effect(cluster, monkeypatch):
+    monkeypatch.setattr(_claim, "_REQUEST_MIN_S", DEADLINE)
+    claim = _claim.Claim("withdrawn", b"", TTL, DEADLINE, _claim.RENEWALS)
+    delayed = next(claim.acquire(None, reached=True))
+    with cluster.client() as client:
+        client.call(claim.withdraw())
+        with pytest.raises(AdminError, match="there is no lease"):
+            client.call(delayed)
+        assert client.holder("withdrawn") is None
