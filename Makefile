@@ -1,4 +1,4 @@
-# What a developer does with this project, one word each. `make` alone lists them.
+# Development tasks. `make` alone lists them.
 #
 # Everything runs in .venv, made from requirements.lock with the hashes checked. Tools that are pinned
 # there are called from there, so two machines agree on what "formatted" and "generated" mean.
@@ -21,17 +21,17 @@ UV := $(or $(wildcard $(BIN)/uv),uv)
 define HELP
 make setup     create .venv from requirements.lock, with this project in it
 make demo      set up, then run three nodes and show a membership change on them
-make test      everything a change must pass: format, lint, types, tests
-make coverage  run the library's tests and show what they cover; less than 95 % fails
+make test      all checks that a change must pass: format, lint, types, tests
+make coverage  run the library's tests with coverage; less than 95 % fails
 make lint      format, lint and types only
 make format    format the code
 make proto     regenerate the code of the .proto files
-make manual    write what is made from the code: manual pages, completions, schemas
+make manual    regenerate the manual pages, completions and schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
 make html      write the manual as web pages: dist/html/index.html
-make wheel     build dist/*.whl, with the versions of what it needs in dist/requirements.txt
-make release   build what is published, install it in clean environments, run the demo there
-make clean     remove what the above leave behind, .venv excepted
+make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
+make release   build the distributions, install them in clean environments, run the demo there
+make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
 
@@ -104,10 +104,10 @@ format: setup
 	$(BIN)/ruff format --quiet .
 	$(BIN)/ruff check --quiet --fix-only .
 
-# ---- what takes long -----------------------------------------------------------------------------
+# ---- long runs -----------------------------------------------------------------------------------
 #
-# Offered only where it exists. ARGS goes to the program: `make sim ARGS="--seeds 1000"`. How long
-# it takes has a word of its own: `make torture MINUTES=5`, `make fuzz SECONDS=30`.
+# A target exists only if its program does. ARGS goes to the program: `make sim ARGS="--seeds 1000"`.
+# The duration has its own variable: `make torture MINUTES=5`, `make fuzz SECONDS=30`.
 
 define NEWLINE
 
@@ -125,13 +125,13 @@ endif
 endef
 
 $(eval $(call long,bench,tests.bench,measure throughput and latency$(comma) beside etcd where it is installed))
-$(eval $(call long,bench-quick,tests.bench,the same in two minutes,--quick))
-$(eval $(call long,volume,tests.bench.volume,send much data through a group and see that memory and disk stay small))
+$(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(comma)000 keys and no TLS,--quick))
+$(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
-$(eval $(call long,torture,tests.torture,kill$(comma) pause and cut real daemons and check what they promised,$$(MINUTES:%=--minutes %)))
-$(eval $(call long,matrix,tests.daemon.matrix,kill each role at each step of a change of membership (5 min)))
-$(eval $(call long,search,tests.search,take a change of membership through every order of events (15 min)))
-$(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and search for the harm))
+$(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
+$(eval $(call long,matrix,tests.daemon.matrix,kill each role at each step of a membership change (5 min)))
+$(eval $(call long,search,tests.search,take a membership change through every order of events (15 min)))
+$(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and check that the search notices))
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
 $(eval $(call long,kubernetes,tests.etcd.kubernetes,run a real kube-apiserver over three nodes (needs micromamba)))
@@ -150,14 +150,14 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from
 .PHONY: siege
 siege: setup
 	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py tests/etcd/test_siege_grpc.py $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege') let everyone who may connect attack at once: writes keep their rate (5 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege') flood every port with hostile clients and check that writes keep their rate (5 min)
 
 .PHONY: patroni
 patroni: setup
 	@test -x $(VENV)/patroni/bin/patroni || $(PYTHON) -m venv $(VENV)/patroni
 	@$(VENV)/patroni/bin/pip install -qq --disable-pip-version-check --require-hashes -r tests/patroni/requirements.lock
 	@$(BIN)/python -m tests.patroni $(VENV)/patroni/bin/patroni
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') have Patroni lead two PostgreSQL servers by three raftd, and kill them (2 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') run Patroni with two PostgreSQL servers on three raftd, and kill them (2 min)
 
 # ---- generated and built -------------------------------------------------------------------------
 
