@@ -1,7 +1,7 @@
-"""Raft for Python, sans I/O: you bring clock, disk and network, this decides.
+"""Raft for Python, without I/O: your program supplies the clock, the disk and the network.
 
 **Creating a node.** A `RawNode` needs a `Config` and a `Storage`. `MemStorage` is one in memory,
-for tests and for looking around; a node whose answers count needs one on disk.
+for tests and experiments; a real node needs one on disk.
 
 >>> from raft import Config, MemStorage, RawNode
 >>> config = Config(id=1)                # Defaults, and what we change.
@@ -11,7 +11,7 @@ for tests and for looking around; a node whose answers count needs one on disk.
 >>> node.raft.become_candidate()         # Make it lead its cluster of one.
 >>> node.raft.become_leader()
 
-**Ticking.** Time is what you call `tick` for, at regular intervals (100 ms, say). Here a queue
+**Ticking.** Call `tick` at regular intervals, such as 100 ms, to advance time. Here a queue
 stands for whatever else wakes your program.
 
 >>> import queue, time
@@ -28,7 +28,7 @@ stands for whatever else wakes your program.
 ...         _ = node.tick()
 ...         ticks += 1
 
-**Proposing and stepping.** `propose` asks to append data; `step` takes in a peer's message. A
+**Proposing and stepping.** `propose` asks to append data; `step` handles a peer's message. A
 client gets its answer when the entry is applied, so store it under an id that travels in the
 proposal. What happens in between is the next section.
 

@@ -1,4 +1,4 @@
-"""Names of the Rust crate `raft` for things that this library calls otherwise.
+"""Names from the Rust crate `raft`, as aliases of this library's own.
 
 Programs that were ported from the crate use them; new ones need none.
 """
@@ -75,7 +75,7 @@ class RaftNames(MembershipPart[StorageT]):
 
     @property
     def lead_transferee(self) -> int:
-        """The node that this leader hands over to; 0: none."""
+        """The target of this leader's transfer; 0 if none."""
         return self.transfer.target
 
     @lead_transferee.setter
@@ -89,7 +89,7 @@ class RaftNames(MembershipPart[StorageT]):
 
     @property
     def pending_request_snapshot(self) -> int:
-        """The least index of the snapshot that this follower asked for; 0: none."""
+        """The minimum index of the snapshot that this follower requested; 0 if none."""
         return self.snapshot_request.index
 
     # -- Getters -----------------------------------------------------------------------------
@@ -143,11 +143,11 @@ class RaftNames(MembershipPart[StorageT]):
         self.config.priority = priority
 
     def set_batch_append(self, batch_append: bool) -> None:
-        """Set `Config.batch_append`. What is held back leaves with the next messages."""
+        """Set `Config.batch_append`. Pending appends are sent with the next messages."""
         self.config.batch_append = batch_append
 
     def set_check_quorum(self, check_quorum: bool) -> None:
-        """Set `Config.check_quorum`; read leases need it and end without."""
+        """Set `Config.check_quorum`. Turning it off also disables read leases."""
         self.config.check_quorum = check_quorum
 
     def adjust_max_inflight_msgs(self, target: int, cap: int) -> None:
@@ -173,11 +173,11 @@ class RaftNames(MembershipPart[StorageT]):
         _replication.append_own(self, entries)
 
     def handle_append_entries(self, m: pb.Message) -> None:
-        """As follower, take in an append without checking its term."""
+        """As follower, handle an append without checking its term."""
         _replication.accept_append(self, m, list(m.entries))
 
     def handle_heartbeat(self, m: pb.Message) -> None:
-        """As follower, take in a heartbeat without checking its term."""
+        """As follower, handle a heartbeat without checking its term."""
         _replication.accept_heartbeat(self, m)
 
     def restore(self, snapshot: pb.Snapshot) -> bool:
@@ -197,7 +197,7 @@ class RaftNames(MembershipPart[StorageT]):
         insert(node_id, progress)
 
     def take_prs(self) -> ProgressSet:
-        """Return `prs`; Python needs no loan, so the node keeps it."""
+        """Return `prs`. Unlike in the crate, the node keeps it too."""
         return self.prs
 
     def set_prs(self, prs: ProgressSet) -> None:

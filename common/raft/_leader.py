@@ -1,4 +1,4 @@
-"""What a leader does: proposals, replication, commits, heartbeats, transfers of leadership."""
+"""The leader's role: proposals, replication, commits, heartbeats and leadership transfer."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FINALIZE_CONTEXT = b"Finalize"
 
 
 class LeaderPart(State[StorageT]):
-    """The part of `core.Raft` that leads."""
+    """The leader's methods of `core.Raft`."""
 
     # -- Proposals (§5.3) --------------------------------------------------------------------
 
@@ -58,7 +58,7 @@ class LeaderPart(State[StorageT]):
         self.bcast_append()
 
     def append_change(self, change: pb.ConfChange | pb.ConfChangeV2, context: bytes = b"") -> None:
-        """Append a membership change that this leader makes by itself, or that was checked."""
+        """Append a membership change that this leader initiated or has already validated."""
         entry = _membership.entry_of(change, context)
         self._prepare_change(entry, self.raft_log.last_index() + 1)
         self.uncommitted.size += len(entry.data)
@@ -74,7 +74,7 @@ class LeaderPart(State[StorageT]):
     # -- Replication -------------------------------------------------------------------------
 
     def handle_append_response(self, m: pb.Message) -> None:
-        """Take in that a follower has appended, or could not (§5.3)."""
+        """Handle a follower's acknowledgement or rejection of an append (§5.3)."""
         progress = self.prs.progress.get(m.from_)
         if progress is None:
             return
@@ -105,12 +105,12 @@ class LeaderPart(State[StorageT]):
             self._send_timeout_now(m.from_)
 
     def _start_replicating(self, m: pb.Message, progress: Progress, advanced: bool) -> bool:
-        """End probing, or the wait for a snapshot, if the answer `m` allows it; return whether."""
+        """Switch from Probe or Snapshot to Replicate if `m` allows it; return whether it did."""
         if progress.state is ProgressState.Probe:
             if not advanced and not self._proves_match(m, progress):
                 return False
         elif progress.maybe_snapshot_abort(self.raft_log.first_index()):
-            # Any snapshot that reaches this log is enough; if another is needed, it asks again.
+            # Any snapshot that reaches this log will do. The follower can request another.
             progress.pending_request_snapshot = 0
         else:
             return False
@@ -118,7 +118,7 @@ class LeaderPart(State[StorageT]):
         return True
 
     def _proves_match(self, m: pb.Message, progress: Progress) -> bool:
-        """Return whether an answer that advances nothing shows that entries may be streamed."""
+        """Return whether a response that advances nothing still proves that the logs match."""
         if not m.index:
             # Index 0 is also the answer to a message of an earlier term.
             return progress.next_idx == 1
@@ -128,7 +128,7 @@ class LeaderPart(State[StorageT]):
     def _handle_rejection(self, m: pb.Message, progress: Progress) -> None:
         hint = m.reject_hint
         if m.log_term:
-            # The follower's log up to the hint is of at most this term: skip all later ones.
+            # The follower's entries up to the hint have at most this term, so skip later terms.
             hint, _ = self.raft_log.find_conflict_by_term(hint, m.log_term)
         if progress.maybe_decr_to(m.index, hint, m.request_snapshot):
             if progress.state is ProgressState.Replicate:
@@ -136,7 +136,7 @@ class LeaderPart(State[StorageT]):
             _replication.send_append(self, m.from_, progress)
 
     def handle_heartbeat_response(self, m: pb.Message) -> None:
-        """Take in that a follower is alive; it may confirm reads, or need entries again."""
+        """Handle a heartbeat response: confirm reads, and resend entries if needed."""
         progress = self.prs.progress.get(m.from_)
         if progress is None:
             return
@@ -146,10 +146,10 @@ class LeaderPart(State[StorageT]):
         # A follower that waits for a snapshot would have repeated its request.
         progress.pending_request_snapshot = 0
         if progress.state is ProgressState.Replicate and progress.ins.full():
-            # All of the window may have been lost; the answer to one more message shows it.
+            # The whole window may have been lost. One more append will reveal that.
             progress.ins.free_first_one()
         if (
-            # The answer to a probe ends this state, also when nothing is proposed.
+            # Probe even if there is nothing to send, so that the follower leaves that state.
             progress.state is ProgressState.Probe
             or progress.matched < self.raft_log.last_index()
             or progress.committed_index < self.raft_log.committed
@@ -159,29 +159,29 @@ class LeaderPart(State[StorageT]):
             _reads.handle_ack(self, m.from_, m.context)
 
     def maybe_commit(self) -> bool:
-        """Advance the commit index to what every majority has, if that is of this term (§5.4.2)."""
+        """Commit the highest index that every majority has, if it is of this term (§5.4.2)."""
         index, _ = self.prs.maximal_committed_index()
         if index <= self.raft_log.committed:
             return False
-        unreadable = self.read_only.postponed and not self.committed_in_own_term()
+        reads_postponed = self.read_only.postponed and not self.committed_in_own_term()
         if not self.raft_log.maybe_commit(index, self.term):
             return False
         own = self.prs.progress.get(self.id)
         if own is not None:
             own.committed_index = index
-        if unreadable:
+        if reads_postponed:
             _reads.release_postponed(self)
         return True
 
     def bcast_append(self) -> None:
-        """Send each follower what it lacks; with `batch_append`, when messages are taken out."""
+        """Send each follower the entries it lacks; with `batch_append`, in `take_messages`."""
         if self.config.batch_append:
             self.appends_due = True
         else:
             _replication.broadcast_append(self)
 
     def send_append(self, to: int, progress: Progress | None = None) -> None:
-        """Send `to` what it needs next, by its own `progress` unless another is given."""
+        """Send `to` its next entries, according to `progress` if one is given."""
         progress = progress or self.prs.get(to)
         if progress is not None and to != self.id:
             _replication.send_append(self, to, progress)
@@ -196,7 +196,7 @@ class LeaderPart(State[StorageT]):
             _replication.send_while_possible(self, context.to, progress)
 
     def on_persist_entries(self, index: int, term: int) -> None:
-        """Note that entries up to `index`, the last of `term`, are on disk."""
+        """Record that the entries up to `index`, whose term is `term`, are on disk."""
         if not self.raft_log.maybe_persist(index, term) or self.state is not _LEADER:
             return
         own = self.prs.progress.get(self.id)
@@ -210,7 +210,7 @@ class LeaderPart(State[StorageT]):
     def bcast_heartbeat(self) -> None:
         """Send heartbeats that carry the newest unconfirmed read round, if there is one."""
         if self.read_only.option is ReadOnlyOption.LeaseBased and self.config.check_quorum:
-            # A leader whose rounds nobody answers steps down, so that they stay few.
+            # Unanswered rounds cannot pile up, because the leader then steps down.
             number, _ = self.read_only.join_round(None, self.ticks)
             _replication.broadcast_heartbeat(self, context_of(number))
             _reads.confirm(self, number, {self.id})
@@ -230,7 +230,7 @@ class LeaderPart(State[StorageT]):
     # -- Transfer of leadership (thesis §3.10) -----------------------------------------------
 
     def _start_transfer(self, target: int, timeout: int) -> None:
-        """Begin to hand over to `target`, a voter other than this leader.
+        """Start a transfer of leadership to `target`, another voter.
 
         Proposals are dropped from here until another leader is known or `timeout` ticks have
         passed. Lease reads end for the rest of the term: the target's campaign ignores leases.
@@ -252,7 +252,7 @@ class LeaderPart(State[StorageT]):
     # -- Commit groups -----------------------------------------------------------------------
 
     def enable_group_commit(self, enable: bool) -> None:
-        """As leader, require that an entry is in two commit groups to commit it, or no longer."""
+        """Turn group commit on or off. It commits an entry only once two groups have it."""
         self.prs.group_commit = enable
         if self.is_leader() and self.maybe_commit():
             self.bcast_append()
@@ -281,7 +281,7 @@ class LeaderPart(State[StorageT]):
             progress.commit_group_id = 0
 
     def check_group_commit_consistent(self) -> bool | None:
-        """Return whether what is committed is in two groups; None: not known on this node."""
+        """Return whether all committed entries are in two groups; None if this node cannot tell."""
         log = self.raft_log
         if not self.is_leader() or not log.match_term(log.applied, self.term):
             return None
@@ -291,7 +291,7 @@ class LeaderPart(State[StorageT]):
     # -- Output ------------------------------------------------------------------------------
 
     def take_messages(self) -> list[pb.Message]:
-        """Take out all messages to send, in order."""
+        """Remove and return all outgoing messages, in order."""
         if self.appends_due:
             self.appends_due = False
             if self.state is _LEADER:

@@ -1,4 +1,4 @@
-"""Changes of membership (§6) and transfers of leadership: what a node does in its role."""
+"""Membership changes (§6) and leadership transfers, as they depend on a node's role."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _LEADER = StateRole.Leader
 
 
 class MembershipPart(LeaderPart[StorageT]):
-    """The part of `core.Raft` that changes members and hands leadership over."""
+    """The methods of `core.Raft` that change members and transfer leadership."""
 
     # -- Proposing ---------------------------------------------------------------------------
 
@@ -59,7 +59,7 @@ class MembershipPart(LeaderPart[StorageT]):
         change = pb.ConfChange(change_type=pb.RollbackMembershipChange)
         _membership.check_proposal(self, change)
         self.append_change(change, context)
-        self.maybe_commit()  # C_old alone may have everything before it already.
+        self.maybe_commit()  # Under C_old alone, earlier entries may now be committed.
         self.bcast_append()
 
     def _require_leader(self) -> None:
@@ -75,7 +75,7 @@ class MembershipPart(LeaderPart[StorageT]):
         if any(map(self.in_log_after_begin, (ChangeKind.FINALIZE, ChangeKind.ROLLBACK))):
             return
         if self.adopted_uncommitted and self.raft_log.applied < self.prs.begin_index:
-            return  # The Begin was passed in before its commit, which rule 5 waits for.
+            return  # The Begin was applied before its commit; rule 5 waits for that.
         new = self.prs.next_configuration
         assert new is not None
         if self.id not in new.voters and not self.leave_joint.transfer_tried:
@@ -84,7 +84,7 @@ class MembershipPart(LeaderPart[StorageT]):
             if target:
                 self._start_transfer(target, self.config.effective_transfer_ticks())
                 return
-        # A joint state ends in the form in which it began: etcd and raft-rs know only theirs.
+        # Leave in the message format used to enter, since etcd and raft-rs know only their own.
         self.append_change(
             pb.ConfChangeV2()
             if self.prs.by_v2
@@ -98,13 +98,13 @@ class MembershipPart(LeaderPart[StorageT]):
     def apply_conf_change(
         self, change: pb.ConfChange | pb.ConfChangeV2, index: int = 0
     ) -> pb.ConfState:
-        """Apply a committed change of membership; see `RawNode`.
+        """Apply a committed membership change; see `RawNode`.
 
-        All nodes get the same entries, so a change that one of them cannot apply has no effect on
-        any. Applying an entry again has none either: a restart replays it.
+        All nodes get the same entries, so an invalid change has no effect on any of them. Applying
+        an entry again, as after a restart, has no effect either.
         """
         index = index or _membership.index_of_next(self, change)
-        self._note_passed_in(index)
+        self._mark_applied(index)
         if index > self.prs.config_index:
             try:
                 self._apply_change(change, index)
@@ -114,7 +114,7 @@ class MembershipPart(LeaderPart[StorageT]):
                 )
         return self.prs.to_conf_state()
 
-    def _note_passed_in(self, index: int) -> None:
+    def _mark_applied(self, index: int) -> None:
         if any(logged.index == index for logged in self.membership_log):
             self.changes_applied.add(index)
 
@@ -123,7 +123,7 @@ class MembershipPart(LeaderPart[StorageT]):
             return
         remaining = _membership.remaining_after(self, change)
         if self.state is _LEADER and remaining is not None:
-            # Members that leave must be told now: their progress is deleted below.
+            # Notify the leaving members now, because their progress is deleted below.
             if self.id not in remaining.voters and self.config.step_down_on_removal:
                 self._hand_over_on_removal(remaining.voters)
             _replication.send_commit_to_leaving(self, frozenset(self.prs.ids()) - remaining.ids())
@@ -131,7 +131,7 @@ class MembershipPart(LeaderPart[StorageT]):
         self._configuration_changed()
 
     def _configuration_changed(self) -> None:
-        """Act on a new configuration, in the role that this node has."""
+        """React to a new configuration, according to this node's role."""
         prs = self.prs
         if self.state is not _LEADER:
             if self.leader_id and self.leader_id not in prs.progress:
@@ -156,7 +156,7 @@ class MembershipPart(LeaderPart[StorageT]):
     # -- Transfer of leadership --------------------------------------------------------------
 
     def handle_transfer_leader(self, target: int) -> None:
-        """As leader, begin to hand over to `target`, unless it is no other voter."""
+        """As leader, start a transfer to `target`; ignored unless it is another voter."""
         if target not in self.prs.voter_ids() or target == self.id:
             self.logger.debug("transfer ignored", target=target)
             return
@@ -169,14 +169,14 @@ class MembershipPart(LeaderPart[StorageT]):
         self._start_transfer(target, self.config.election_tick)
 
     def abort_leader_transfer(self) -> None:
-        """Give up handing over; proposals are taken again."""
+        """Cancel the transfer, and accept proposals again."""
         self.transfer.target = INVALID_ID
         self._leave_joint_if_due()
 
     def _best_voter(self, voters: Iterable[int], *, may_lag: bool) -> int:
-        """Return which of `voters` should lead next; 0 if no other node is active.
+        """Return the best next leader among `voters`; 0 if no other one is active.
 
-        With `may_lag` the successor is chosen even if others have more of the log.
+        With `may_lag`, the named successor is chosen even if others have a longer log.
         """
         progress, successor = self.prs.progress, self.prs.successor
         candidates = [
@@ -223,12 +223,12 @@ class MembershipPart(LeaderPart[StorageT]):
         index = index or _membership.index_of_next(self, change)
         ends = [one.index for one in self.membership_log if one.kind is ChangeKind.FINALIZE]
         if ends and index not in ends and ends[0] < self.prs.begin_index:
-            return  # The previous change's Finalize, passed in again: it must not end this one.
+            return  # A repeat of the previous change's Finalize must not end this change.
         self._adopt(change, index)
 
     def _adopt(self, change: pb.ConfChange, index: int) -> None:
-        """Apply `change`; if its entry is not committed, so that a truncation can undo it."""
-        self._note_passed_in(index)
+        """Apply `change`. If its entry is uncommitted, remember how to undo it on truncation."""
+        self._mark_applied(index)
         is_logged = index in self.changes_applied
         if is_logged and index <= self.prs.config_index:
             return

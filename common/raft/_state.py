@@ -1,4 +1,4 @@
-"""The state of one node, and simple questions about it; the classes above act on it."""
+"""The state of one node and simple queries on it; the base class of `core.Raft`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _DATA = attrgetter("data")
 
 @dataclass(slots=True, unsafe_hash=True)
 class SoftState:
-    """What is worth logging and need not be stored: who leads, and this node's role.
+    """Volatile state that is worth logging: the leader, and this node's role.
 
     Source: raft-rs ``SoftState``.
     """
@@ -47,16 +47,16 @@ class SoftState:
 
 
 class ChangeKind(Enum):
-    """What a membership entry does to the quorums."""
+    """The effect of a membership entry on the quorums."""
 
     SIMPLE = auto()
-    """At most one voter more or less: old and new majorities overlap by themselves."""
+    """Adds or removes at most one voter, so the old and new majorities overlap."""
     BEGIN = auto()
-    """Into the joint state."""
+    """Enters the joint state."""
     FINALIZE = auto()
-    """Out of it, into C_new."""
+    """Leaves the joint state for C_new."""
     ROLLBACK = auto()
-    """Out of it, back into C_old."""
+    """Leaves the joint state for C_old."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -82,7 +82,7 @@ class Transfer:
 
 @dataclass(slots=True)
 class LeaveJoint:
-    """The Finalize that this leader is to propose."""
+    """A pending Finalize that this leader will propose."""
 
     requested: bool = False
     """A change with `auto_leave` needs no request."""
@@ -93,10 +93,10 @@ class LeaveJoint:
 
 @dataclass(slots=True)
 class DelayedCampaign:
-    """A leader's request to campaign (TimeoutNow) that arrived before the node may follow it.
+    """A TimeoutNow that arrived before this node was allowed to campaign.
 
-    A leader that is removed hands over as soon as it has applied the change, to a node that may
-    become a voter only by applying it too.
+    A removed leader hands over as soon as it has applied the change. Its successor may become a
+    voter only by applying the same change.
     """
 
     until: int = 0
@@ -107,10 +107,10 @@ class DelayedCampaign:
 
 @dataclass(slots=True)
 class SnapshotRequest:
-    """A snapshot that this follower has asked for; nothing is appended until it comes."""
+    """A follower's pending snapshot request. Nothing is appended until it is answered."""
 
     index: int = 0
-    """The lowest index that it may have; 0: none was asked for."""
+    """The minimum index of the snapshot; 0 if there is no request."""
     until: int = 0
     """The tick at which the request ends."""
 
@@ -145,25 +145,25 @@ class UncommittedSize:
 
 
 class State(Generic[StorageT]):
-    """The state of one node. Attributes without an underscore may be read by anyone."""
+    """The state of one node. Attributes without an underscore may be read by the application."""
 
     def __init__(
         self, config: Config, store: StorageT, logger: Logger | None, rng: random.Random | None
     ) -> None:
-        """Set all fields as at a first start; `core.Raft` then loads what the storage holds."""
+        """Initialize all fields as for a first start; `core.Raft` then loads the storage."""
         config.validate()
         self.id = config.id
         self.config = replace(config)
         """This node's own copy: the `set_...` methods change it."""
         self.logger: Logger = logger or NullLogger()
-        self.rng = rng or random.Random()  # noqa: S311  # timeouts are no secrets
+        self.rng = rng or random.Random()  # noqa: S311  (timeouts are not secrets)
 
         # On every node (Raft figure 2). Term, vote and log are on disk before anything is answered.
         self.term = 0
         self.vote = INVALID_ID
         """The candidate that got this node's vote in the present term; 0: none."""
         self.hard_state_repaired = False
-        """Whether the log, at the start, proved a later term or commit index than was stored."""
+        """Whether the log proved at start that the stored term or commit index was too low."""
         self.raft_log: RaftLog[StorageT] = RaftLog(store, self.logger)
         if config.async_log_fetch and not self.raft_log.store_takes_context:
             raise ConfigInvalid(
@@ -177,13 +177,13 @@ class State(Generic[StorageT]):
 
         # Time, in ticks.
         self.ticks = 0
-        """All since the start."""
+        """Ticks since the start."""
         self.election_elapsed = 0
-        """Since a leader was heard or a vote given; on a leader, since it checked its quorum."""
+        """Ticks since a leader's message or a granted vote; on a leader, since its quorum check."""
         self.heartbeat_elapsed = 0
         self.randomized_election_timeout = config.effective_min_election_tick()
         self.lease_granted_until = 0
-        """With lease reads: until this tick the node helps no other node to be elected."""
+        """With lease reads: the tick until which this node helps no other node to be elected."""
         self.members_alone_until = 0
         """Until this tick only members may lead or be elected; see `ignores`."""
 
@@ -192,18 +192,18 @@ class State(Generic[StorageT]):
         self.read_states: list[ReadState] = []
         """Confirmed reads."""
         self.appends_due = False
-        """Whether `Config.batch_append` holds appends back."""
+        """Whether `Config.batch_append` has deferred appends."""
 
         # Members.
         self.prs = ProgressSet()
-        """The members, and how far a leader knows each to be."""
+        """The configuration, and on a leader each member's progress."""
         self.membership_log: list[LoggedChange] = []
         """The membership entries of the log that are not applied yet."""
         self.changes_applied: set[int] = set()
-        """Indexes of those that the application has passed in, with or without an effect."""
+        """Indexes of those that the application has applied, with or without an effect."""
         self.adopted_uncommitted: list[tuple[int, ConfState]] = []
-        """Changes that the application passed in before their commit: the index of each, and the
-        configuration before it."""
+        """Changes applied before their commit: the index of each, and the previous configuration.
+        """
 
         # Of a candidate.
         self.votes: dict[int, bool] = {}
@@ -274,7 +274,7 @@ class State(Generic[StorageT]):
         m.term = self.term
         self.msgs.append(m)
 
-    # -- Questions ---------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------
 
     def is_leader(self) -> bool:
         """Return whether this node leads its term."""
@@ -289,14 +289,14 @@ class State(Generic[StorageT]):
         return SoftState(self.leader_id, self.state)
 
     def hard_state(self) -> HardState:
-        """Return what must be on disk before this node's answers leave it (Raft figure 2)."""
+        """Return the state that must be on disk before responses are sent (Raft figure 2)."""
         return HardState(term=self.term, vote=self.vote, commit=self.raft_log.committed)
 
     def in_lease(self) -> bool:
-        """Return whether a leader was heard within the last election timeout, or this one leads.
+        """Return whether this node leads, or has heard from a leader within the election timeout.
 
-        Members may depose a leader that is no member. With lease reads this is a promise to the
-        leader, which holds also in a later term.
+        A leader that is not a member does not count, so that members can depose it. With lease
+        reads, this is a promise to the leader that also holds in later terms.
         """
         members = self.prs.progress
         led = self.leader_id in members if members else self.leader_id != INVALID_ID
@@ -305,9 +305,9 @@ class State(Generic[StorageT]):
         ) or self.ticks < self.lease_granted_until
 
     def let_members_alone_lead(self) -> None:
-        """Ignore other nodes for as long as members need to elect another leader.
+        """Ignore non-members for as long as the members need to elect another leader.
 
-        An election begins after up to two election timeouts. The votes of the first may be split.
+        An election starts after up to two election timeouts, and the first may end in a split vote.
         """
         self.members_alone_until = self.ticks + 5 * self.config.election_tick
 
@@ -319,7 +319,7 @@ class State(Generic[StorageT]):
         members = self.prs.progress
         if node_id in members or not self.config.check_quorum:
             return False
-        # An entry may have told it just now that the leader is a member.
+        # The leader may have become a member only with the entry that was just applied.
         led = self.leader_id in members and self.election_elapsed < self.config.election_tick
         return (
             (led or self.ticks < self.members_alone_until or self.state is _LEADER)
@@ -364,7 +364,7 @@ class State(Generic[StorageT]):
     # -- The quorum while joint --------------------------------------------------------------
 
     def refresh_quorums(self) -> None:
-        """Let C_old alone decide exactly while a rollback is in the log or campaigned for."""
+        """Let C_old decide alone exactly while a rollback is in the log or being campaigned for."""
         if self.prs.is_in_membership_change():
             self.prs.decide_by_old_alone(
                 self.campaigns_for_rollback or self.in_log_after_begin(ChangeKind.ROLLBACK)

@@ -1,4 +1,4 @@
-"""The parameters of one Raft node, and whether they can work together."""
+"""The parameters of one Raft node, and their validation."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class ReadOnlyOption(Enum):
     """How a leader makes sure that it still leads before it answers a read (Raft §8)."""
 
     Safe = 0
-    """Ask a quorum: right whatever the clocks do."""
+    """Confirm with a quorum. Correct regardless of the clocks."""
 
     LeaseBased = 1
-    """Trust the lease that CheckQuorum gives: faster, wrong if clocks drift more than allowed."""
+    """Trust the lease that CheckQuorum gives. Faster, but wrong if clocks drift too far."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,15 +33,15 @@ class Config:
         heartbeat_tick: Ticks between a leader's heartbeats; well below `election_tick`.
         applied: The last index the state machine has applied; set on a restart only.
         max_size_per_msg: Bytes of entries in one append message, 1 MiB; 0: one entry each,
-            `NO_LIMIT`: all there are.
+            `NO_LIMIT`: no limit.
         max_inflight_msgs: Append messages in flight to one follower before the leader waits for an
             answer.
         max_inflight_bytes: Bytes of entries in flight to one follower likewise; 0: no limit.
         check_quorum: Whether a leader that hears from no quorum for an election timeout steps down.
             Followers of a live leader then ignore requests for votes, too.
-        pre_vote: Whether a node asks if it could win before it raises the term (thesis §9.6).
+        pre_vote: Whether a node holds a pre-vote before it raises its term (thesis §9.6).
         min_election_tick: Lower bound of the randomized election timeout; 0: `election_tick`.
-        max_election_tick: Upper bound of it, not reached; 0: twice `election_tick`.
+        max_election_tick: Exclusive upper bound of that timeout; 0: twice `election_tick`.
         read_only_option: How a leader makes sure that it still leads before it answers a read.
             `LeaseBased` must be set on all members, with the same `election_tick`: a follower that
             answers heartbeats promises to help no other node to be elected for so many ticks. The

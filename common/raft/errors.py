@@ -1,6 +1,6 @@
-"""Everything the library refuses: `Error` and its subclasses, which explain themselves.
+"""The library's exceptions: `Error` and its subclasses, and `InvariantViolation`.
 
-`InvariantViolation`, at the end, is not one of them: after it the node can no longer trust itself.
+`InvariantViolation` is not an `Error`, because the node must stop after it.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Annotated, Any, Self, TypeAlias, TypeVar
 
 
 class Error(Exception):
-    """The base of all that the library raises for a caller to handle."""
+    """The base class of all errors that a caller is expected to handle."""
 
     text = ""
-    """What happened, in a sentence; attributes of the error stand in braces."""
+    """The message template; the error's attributes appear in braces."""
 
     def __str__(self) -> str:
         return self.text.format_map(vars(self)) or super().__str__()
@@ -28,7 +28,7 @@ Result: TypeAlias = Annotated[_T, Error]
 
 @dataclass(eq=False)
 class Io(Error):
-    """A storage or a transport failed underneath; `cause` is what it raised."""
+    """An underlying storage or transport failed; `cause` is the original error."""
 
     cause: BaseException | str
     text = (
@@ -39,7 +39,7 @@ class Io(Error):
 
 @dataclass(eq=False)
 class StorageError(Error):
-    """The base of what a `Storage` raises instead of returning data."""
+    """The base class of the errors that a `Storage` raises."""
 
     message: str = ""
     text = "the storage failed"
@@ -49,19 +49,19 @@ class StorageError(Error):
 
 
 class Compacted(StorageError):
-    """The wanted entry lies before the first one kept; a peer that needs it needs a snapshot."""
+    """The requested entry is before the start of the log. A peer that needs it gets a snapshot."""
 
     text = "the entry was compacted away; what it did is in the snapshot"
 
 
 class Unavailable(StorageError):
-    """The wanted entry lies after the last one stored."""
+    """The requested entry is after the end of the log."""
 
     text = "the entry is not in the log; ask again when it was appended"
 
 
 class SnapshotOutOfDate(StorageError):
-    """The snapshot is older than what the log starts with; installing it would lose entries."""
+    """The snapshot is older than the start of the log; installing it would lose entries."""
 
     text = "the snapshot is older than the start of the log; it was not installed"
 
@@ -79,7 +79,7 @@ class LogTemporarilyUnavailable(StorageError):
 
 
 class Other(StorageError):
-    """A storage failed in a way of its own; `cause` is what it raised."""
+    """Any other failure of a storage; `cause` is the original error."""
 
     def __init__(self, cause: BaseException | str) -> None:
         super().__init__(f"the storage failed: {cause}")
@@ -118,10 +118,10 @@ class StepPeerNotFound(Error):
 
 @dataclass(eq=False)
 class MessageRefused(Error):
-    """A peer's message breaks the protocol; it was refused before anything changed.
+    """A peer's message violates the protocol; it was refused before anything changed.
 
-    `reason` tells the rule. A correct peer never sends one, whatever the network does to it, unless
-    `data_lost`: this node no longer has entries that it has acknowledged, so stop it.
+    `reason` names the violated rule. A correct peer never causes this, whatever the network does,
+    unless `data_lost` is set: then this node has lost entries that it acknowledged, and must stop.
     """
 
     reason: str
@@ -130,7 +130,7 @@ class MessageRefused(Error):
 
 
 class _Reason(Enum):
-    """A reason with a sentence for people, `text`."""
+    """A reason with a human-readable `text`."""
 
     text: str
 
@@ -141,7 +141,7 @@ class _Reason(Enum):
 
 
 class DropReason(_Reason):
-    """Why a proposal, or a read, was not taken."""
+    """Why a proposal or a read was dropped."""
 
     NO_LEADER = "no_leader", "no leader is known; propose again when one is elected"
     TRANSFERRING = "transferring", "leadership is being transferred; propose again later"
@@ -158,9 +158,9 @@ class DropReason(_Reason):
 
 @dataclass(eq=False)
 class ProposalDropped(Error):
-    """A proposal was not taken: it is in no log, so proposing again cannot apply it twice.
+    """A proposal was dropped. It is in no log, so proposing again cannot apply it twice.
 
-    Or a read was not, and will not be answered. `message` says the `reason` in a sentence.
+    Also raised for a read that will not be answered. `message` describes the `reason`.
     """
 
     reason: DropReason
@@ -176,7 +176,7 @@ class ProposalDropped(Error):
 
 @dataclass(eq=False)
 class RequestSnapshotDropped(Error):
-    """A request for a snapshot was not taken; `reason` says why where that is known."""
+    """A snapshot request was dropped; `reason` says why."""
 
     reason: str = "this node leads, knows no leader, or waits for a snapshot already"
     text = "the request for a snapshot was dropped: {reason}; ask again when that has changed"
@@ -192,7 +192,7 @@ class ConfigInvalid(Error):
 
 @dataclass(eq=False)
 class CodecError(Error):
-    """Bytes that are not the message they should be."""
+    """Bytes could not be parsed as the expected message."""
 
     message: str = "they do not parse"
     text = "the bytes are not a message: {message}; they were not used"
@@ -218,7 +218,7 @@ class NotExists(Error):
 
 @dataclass(eq=False)
 class InvalidState(Error):
-    """What was asked is not possible in this `role` (a `StateRole` or its name)."""
+    """The operation is not possible in this `role` (a `StateRole` or its name)."""
 
     role: object
     text = "not possible for a node in the role {role}; ask the leader"

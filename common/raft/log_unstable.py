@@ -26,7 +26,7 @@ class Unstable:
     """
 
     def __init__(self, offset: int, logger: Logger | int | None = None, last_term: int = 0) -> None:
-        # The second argument has been both: a logger, which is not used, and `last_term`.
+        # For compatibility, the second argument may be a logger (ignored) or `last_term`.
         if isinstance(logger, int):
             last_term = logger
         self.snapshot: Snapshot | None = None
@@ -62,9 +62,10 @@ class Unstable:
         return None
 
     def stable_to(self, index: int, term: int) -> bool:
-        """Forget the entries up to `index`, which the storage has; return whether they were here.
+        """Drop the entries up to `index`, which are now stored; return whether they were here.
 
-        Another `term` at `index` is another entry: those that the storage has were replaced.
+        If the entry at `index` has another `term`, the stored ones were replaced, and nothing is
+        dropped.
         """
         if not self.offset <= index < self.next_index:
             return False
@@ -75,14 +76,15 @@ class Unstable:
         return True
 
     def hand_over(self, written: list[Entry]) -> None:
-        """Forget the entries that a Ready gave to the storage, as far as they are still here."""
+        """Drop the entries that a Ready passed to the storage, if they are still here."""
         # Lists compare their items by identity first, so this is cheap if nothing has changed.
         if written == self.entries and self.snapshot is None:
             self.entries = []
             self.offset = self.next_index
         elif self.snapshot is None:
-            # Since the Ready, more may have come, a snapshot may have replaced all, or a leader the
-            # last ones. The others must not be written again: they may be acknowledged already.
+            # Since the Ready, entries may have been added, or the last ones replaced by a new
+            # leader. The remaining ones must not be written again, as they may already be
+            # acknowledged.
             for entry in reversed(written):
                 if self.stable_to(entry.index, entry.term):
                     break
@@ -95,7 +97,7 @@ class Unstable:
         return True
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take a snapshot in place of everything here."""
+        """Replace all contents with a snapshot."""
         metadata = snapshot.metadata
         self.entries = []
         self.offset = self.next_index = metadata.index + 1
@@ -109,7 +111,7 @@ class Unstable:
         self.next_index, self.last_term = last.index + 1, last.term
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
-        """Append entries in place of all from the first one's index on; there is at least one."""
+        """Append one or more entries, replacing any from the first one's index on."""
         first, last = entries[0].index, entries[-1]
         next_index = self.next_index
         if first > next_index or last.index != first + len(entries) - 1:

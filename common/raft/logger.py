@@ -9,13 +9,13 @@ _T = TypeVar("_T")
 
 
 class Logger(Protocol):
-    """What the core needs of a logger: an event in words, its numbers as keywords.
+    """The logger interface of the core: an event name, and values as keyword arguments.
 
     The core never configures logging, adds no handler and formats nothing.
     """
 
     def debug(self, event: str, /, *args: Any, **values: Any) -> Any:
-        """Log what helps only to debug the protocol."""
+        """Log a detail for debugging the protocol."""
 
     def info(self, event: str, /, *args: Any, **values: Any) -> Any:
         """Log a change of role, term or membership."""

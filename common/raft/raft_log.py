@@ -1,4 +1,4 @@
-"""The replicated log as one node sees it: the storage's part, the unstable part, and how far."""
+"""One node's replicated log: its stored and unstable parts, and its commit and applied indexes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class RaftLog(Generic[StorageT]):
         committed: The highest index known to be on a quorum's disks.
         persisted: The highest index known to be on this node's own disk, with the entry that is
             in the log now.
-        applied: The highest index that the state machine was told of; at most `committed`.
+        applied: The highest index that the state machine has applied; at most `committed`.
         max_apply_unpersisted_log_limit: How far beyond `persisted` committed entries are handed
             out. The core sets it when it becomes leader, and 0 when it is none any more.
         store_takes_context: Whether `store.entries` has a fourth parameter, for a
@@ -143,7 +143,7 @@ class RaftLog(Generic[StorageT]):
         return term > own_term or (term == own_term and last_index >= self.last_index())
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Append entries in place of all from the first one's index on; return the last index.
+        """Append entries, replacing any from the first one's index on; return the last index.
 
         They are in sequence, and kept, not copied: never change them afterwards.
         """
@@ -156,7 +156,7 @@ class RaftLog(Generic[StorageT]):
                 )
             self.unstable.truncate_and_append(entries)
             if self.persisted >= first:
-                # What the disk has from here on is of no use any more.
+                # The stored entries from this index on are obsolete.
                 self.persisted = first - 1
         return self.unstable.next_index - 1
 
@@ -188,7 +188,7 @@ class RaftLog(Generic[StorageT]):
             return None
         conflict = 0
         if count:
-            # Mostly a leader sends what comes next, and nothing needs to be compared.
+            # Usually the entries extend the log, so nothing needs to be compared.
             if index == self.unstable.next_index - 1:
                 conflict = index + 1
             else:
@@ -226,7 +226,7 @@ class RaftLog(Generic[StorageT]):
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return where a log that ends with `(index, term)` can at most agree with this one.
+        """Return the last index at which a log ending in `(index, term)` can match this one.
 
         Terms never decrease along a log, so all entries of this log above the one found are of
         later terms than any of the other. Each side looks for this place with what the other side
@@ -241,7 +241,7 @@ class RaftLog(Generic[StorageT]):
 
         The leader asks whether the entry at 8 is of term 5. The follower's log ends at 6, with term
         3, and it answers so. The leader looks for its last entry at or below 6 that is of term 3 at
-        most, finds index 3, and sends from 4 on: one question instead of five.
+        most, finds index 3, and sends from 4 on: one round trip instead of five.
 
         Returns:
             The highest index at or below `index` whose term is at most `term`, and its term. The
@@ -290,19 +290,19 @@ class RaftLog(Generic[StorageT]):
         return self.unstable.entries.copy()
 
     def stable_to(self, index: int, term: int) -> None:
-        """Note that the store has all up to `index`, if the entry there is still of `term`."""
+        """Record that the store has the entries up to `index`, if that one still has `term`."""
         self.unstable.stable_to(index, term)
 
     stable_entries = stable_to
 
     def stable_snap_to(self, index: int) -> None:
-        """Note that the store has the snapshot at `index`, if that is the pending one."""
+        """Record that the store has the snapshot at `index`, if that is the pending one."""
         self.unstable.stable_snap_to(index)
 
     stable_snap = stable_snap_to
 
     def maybe_persist(self, index: int, term: int) -> bool:
-        """Note that the disk has all up to `index`; return whether `persisted` rose.
+        """Record that the entries up to `index` are on disk; return whether `persisted` rose.
 
         The entries must have been handed to the store before (`stable_entries`). If they were
         replaced meanwhile, the new ones are not on the disk yet (etcd#1690, rs#403).
@@ -316,7 +316,7 @@ class RaftLog(Generic[StorageT]):
         return True
 
     def maybe_persist_snap(self, index: int) -> bool:
-        """Note that the disk has the snapshot at `index`; return whether `persisted` rose."""
+        """Record that the snapshot at `index` is on disk; return whether `persisted` rose."""
         if index <= self.persisted:
             return False
         if index > self.committed or index >= self.unstable.offset:
@@ -331,7 +331,7 @@ class RaftLog(Generic[StorageT]):
         """Return a snapshot for the peer `to`, at `request_index` or above.
 
         Raises:
-            SnapshotTemporarilyUnavailable: There is none such now.
+            SnapshotTemporarilyUnavailable: No suitable snapshot is available now.
         """
         pending = self.unstable.snapshot
         if pending is not None and pending.metadata.index >= request_index:
@@ -339,21 +339,21 @@ class RaftLog(Generic[StorageT]):
         return self.store.snapshot(request_index, to)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Take a snapshot in place of the whole log (Raft §7)."""
+        """Replace the whole log with a snapshot (Raft §7)."""
         index = snapshot.metadata.index
         if index < self.committed:
             raise InvariantViolation(
                 "a snapshot below the commit index", {"index": index, "committed": self.committed}
             )
-        # Of what is on the disk only the committed part is sure to be what the snapshot covers.
+        # Only the committed entries on disk are certain to match the snapshot.
         self.persisted = min(self.persisted, self.committed)
         self.committed = index
         self.unstable.restore(snapshot)
 
     def applied_to(self, index: int) -> None:
-        """Note that the state machine has applied all up to `index`; 0 is ignored."""
-        # Not checked against what may be applied unpersisted: that bound shrinks when a leader
-        # steps down, and what it handed out before is still applied.
+        """Record that the state machine has applied the entries up to `index`; 0 is ignored."""
+        # Not checked against the limit for unpersisted entries: that limit shrinks when a leader
+        # steps down, and the entries it handed out earlier are still applied.
         if self.applied <= index <= self.committed:
             self.applied = index
         elif index:
@@ -427,7 +427,7 @@ class RaftLog(Generic[StorageT]):
         max_size: int | None = None,
         context: GetEntriesContext | None = None,
     ) -> list[Entry]:
-        """Return the entries in `[low, high)`, as a list of the caller's own.
+        """Return the entries in `[low, high)`, as a new list.
 
         Args:
             low, high: `low <= high <= last_index() + 1`.

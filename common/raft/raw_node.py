@@ -1,4 +1,4 @@
-"""RawNode: one Raft node as an application drives it, and the Ready it hands out.
+"""RawNode: the interface through which an application drives one Raft node.
 
 Call `tick`, `step` and `propose`; then, while `has_ready()`, take a `Ready`, carry it out in its
 order, and `advance`.
@@ -32,7 +32,7 @@ _LOCAL_TYPES = _validate.LOCAL_TYPES
 _IMMEDIATE_TYPES = (
     _validate.LEADER_TYPES | _validate.WITHOUT_TERM | {pb.MsgTimeoutNow, pb.MsgReadIndexResp}
 )
-"""Types that promise nothing about this node's disk. All others (votes, answers) do."""
+"""Types that may be sent before the write. All others (votes, responses) must wait for it."""
 
 
 class SnapshotStatus(Enum):
@@ -46,13 +46,13 @@ class SnapshotStatus(Enum):
 
 @dataclass(slots=True)
 class LightReady:
-    """What became ready by persisting a Ready, without a write of its own.
+    """Work that became available by persisting a Ready, and needs no write of its own.
 
     Attributes:
         commit_index: The commit index, if it rose. Store it no later than the applied index that
             needs it; the next Ready with entries has it in its `hard_state`, too.
         committed_entries: To apply, after those of the Ready.
-        messages: To send; all that they promise is on disk.
+        messages: To send; the state that they depend on is on disk.
 
     Source: raft-rs 0.7 ``LightReady``.
     """
@@ -68,7 +68,7 @@ class RawNode(Generic[StorageT]):
     Args:
         config: See `Config`; validated here.
         storage: The application's `Storage`. The node only reads it.
-        logger: Told of role changes and refusals, in the shape of a structlog logger.
+        logger: Receives role changes and refusals; has the interface of a structlog logger.
         rng: Draws election timeouts. None: seeded by the system; pass one for a run that can be
             repeated.
 
@@ -88,7 +88,7 @@ class RawNode(Generic[StorageT]):
     ) -> None:
         self.raft: Raft[StorageT] = Raft(config, storage, logger, rng)
         raft = self.raft
-        # Term, vote, role, leader and commit index as the application last got them.
+        # Term, vote, role, leader and commit index as last reported to the application.
         self._role = (raft.term, raft.vote, raft.state, raft.leader_id)
         self._commit = raft.raft_log.committed
         if raft.hard_state_repaired:
@@ -108,10 +108,10 @@ class RawNode(Generic[StorageT]):
     def __repr__(self) -> str:
         return f"RawNode({self.raft!r})"
 
-    # -- Feeding it --------------------------------------------------------------------------
+    # -- Input -------------------------------------------------------------------------------
 
     def tick(self) -> bool:
-        """Let one tick of time pass; return whether something may be ready after it."""
+        """Advance time by one tick; return whether there may be a Ready afterwards."""
         return self.raft.tick()
 
     def campaign(self) -> None:
@@ -124,7 +124,7 @@ class RawNode(Generic[StorageT]):
         A follower forwards it to the leader, and does not learn whether it arrived.
 
         Raises:
-            ProposalDropped: it was not taken; `reason` says why.
+            ProposalDropped: it was dropped; `reason` says why.
         """
         self.propose_batch(((context, data),))
 
@@ -175,7 +175,7 @@ class RawNode(Generic[StorageT]):
             promotable: The former name of `promote`.
 
         Raises:
-            ConfChangeError: not now, or not this; `reason` says why. Nothing was changed.
+            ConfChangeError: the change is refused; `reason` says why. Nothing was changed.
             Exists, ConfigInvalid: the target is no possible configuration.
             ProposalDropped: leadership is being transferred.
         """
@@ -216,7 +216,7 @@ class RawNode(Generic[StorageT]):
         return self.apply_conf_change(parse_conf_change(entry), entry.index)
 
     def step(self, m: pb.Message) -> None:
-        """Take in a message from a peer.
+        """Handle a message from a peer.
 
         Raises:
             StepLocalMsg: its type is one that only a node itself makes.
@@ -251,7 +251,7 @@ class RawNode(Generic[StorageT]):
         raft.step(pb.Message(msg_type=pb.MsgReadIndex, from_=raft.id, entries=[pb.Entry(data=ctx)]))
 
     def transfer_leader(self, transferee: int) -> None:
-        """Ask the leader to hand over to the voter `transferee`."""
+        """Ask the leader to transfer leadership to the voter `transferee`."""
         self.raft.step(pb.Message(msg_type=pb.MsgTransferLeader, from_=transferee))
 
     def report_unreachable(self, id: int) -> None:
@@ -274,7 +274,7 @@ class RawNode(Generic[StorageT]):
         """
         self.raft.on_entries_fetched(context)
 
-    # -- Taking what is ready ----------------------------------------------------------------
+    # -- Output ------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
         """Return whether `ready()` has something to do."""
@@ -293,7 +293,7 @@ class RawNode(Generic[StorageT]):
         )
 
     def ready(self) -> Ready:
-        """Take what is to be done now. Every Ready must be carried out and advanced.
+        """Return the pending work. Every Ready must be carried out and advanced.
 
         Raises:
             ViolatesContract: the last one was not advanced yet.
@@ -323,8 +323,8 @@ class RawNode(Generic[StorageT]):
         if log.unstable.entries:
             rd.entries = log.unstable.entries.copy()
             rd.must_sync = True
-        # Entries are never on disk without the commit index that they came with, which a LightReady
-        # may have given out unwritten (DESIGN.md, rule 2).
+        # Always store entries together with their commit index, which a LightReady may have
+        # reported without storing it (DESIGN.md, rule 2).
         committed = log.committed
         if committed != self._commit or (rd.must_sync and committed > self._stored_commit):
             rd.hard_state = pb.HardState(term=raft.term, vote=raft.vote, commit=committed)
@@ -349,9 +349,9 @@ class RawNode(Generic[StorageT]):
         self, messages: list[pb.Message], immediate: list[pb.Message], persisted: list[pb.Message]
     ) -> None:
         for m in messages:
-            # A leader's messages of a term that a crash could still make it forget must wait as
-            # well: it would lead that term again, with other entries. Only a single voter is
-            # elected that early; all others have stored the term before they asked for votes.
+            # A leader's messages must also wait until its term is durable. After a crash it could
+            # otherwise lead the same term again, with other entries. This affects only a single
+            # voter; all others store the term before they request votes.
             if m.msg_type in _IMMEDIATE_TYPES and m.term <= self._durable_term:
                 immediate.append(m)
             else:
@@ -472,7 +472,7 @@ class RawNode(Generic[StorageT]):
                 )
         raft.commit_apply(applied)
 
-    # -- Looking at it, and settings ---------------------------------------------------------
+    # -- Status and settings -----------------------------------------------------------------
 
     def status(self) -> Status:
         """Return the state of the node."""
@@ -494,7 +494,7 @@ class RawNode(Generic[StorageT]):
         """
         self.raft.read_only.expire_lease()
 
-    # -- The same by the crate's names -------------------------------------------------------
+    # -- Aliases from the crate --------------------------------------------------------------
 
     @classmethod
     def new(cls, config: Config, storage: StorageT, logger: Logger | None = None) -> Self:

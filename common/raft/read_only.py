@@ -37,7 +37,7 @@ class ReadState:
 
 @dataclass(slots=True)
 class ReadRequest:
-    """A read that waits for its round: who asked, with which context, at which commit index."""
+    """A read that waits for its round, with its origin, context and commit index."""
 
     origin: int
     context: bytes
@@ -46,7 +46,7 @@ class ReadRequest:
 
 @dataclass(slots=True)
 class Round:
-    """One heartbeat round: its number, when it was sent, who has answered, which reads wait."""
+    """One heartbeat round: its number, send time, acknowledgements and waiting reads."""
 
     number: int
     sent_at_tick: int
@@ -78,12 +78,13 @@ class ReadOnly:
         self.open_round: Round | None = None
         self._rounds: deque[Round] = deque()
         self._lease_from = 1
-        """The first round that may give a lease: earlier ones left before time was lost."""
+        """The first round that may grant a lease; earlier ones predate a pause of the process."""
         self.lease_until = 0
         """First tick at which the lease is over."""
         self.lease_usable = True
-        """False for the rest of a term in which a TimeoutNow was sent or time was lost: a transfer
-        elects a second leader without regard for leases (raft-rs issue 234)."""
+        """False for the rest of a term in which a TimeoutNow was sent, since a transfer elects
+        another leader regardless of leases (raft-rs issue 234).
+        """
 
     def reset(self) -> None:
         """Forget everything but the counter, so that late answers match no new round."""
@@ -94,12 +95,12 @@ class ReadOnly:
         self.lease_usable = True
 
     def renew_lease(self, one: Round, ticks: int) -> None:
-        """Let the lease last `ticks` from the heartbeats of `one`, which is confirmed."""
+        """Extend the lease to `ticks` after the heartbeats of the confirmed round `one`."""
         if one.number >= self._lease_from:
             self.lease_until = max(self.lease_until, one.sent_at_tick + ticks)
 
     def expire_lease(self) -> None:
-        """End the lease because time was lost; rounds that have begun give none."""
+        """End the lease after a pause of the process. Rounds already begun cannot renew it."""
         self.lease_until = 0
         self._lease_from = self._next
 
@@ -152,7 +153,7 @@ class ReadOnly:
         return list(self._rounds)
 
     def confirm_up_to(self, number: int) -> list[Round]:
-        """Take out all rounds up to `number`, oldest first."""
+        """Remove and return all rounds up to `number`, oldest first."""
         confirmed = []
         while self._rounds and self._rounds[0].number <= number:
             one = self._rounds.popleft()

@@ -1,4 +1,4 @@
-"""What a node wants done: `Ready`, and a description of one in words."""
+"""`Ready`, the work that a node hands to its application, and a readable description of it."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Ready(FormerReadyNames):
 
 
 def describe(ready: Ready) -> str:
-    """Return in words what `ready` asks for: one numbered line for each step.
+    """Describe the work in `ready`, with one numbered line per step.
 
     >>> from raft import Config, MemStorage, RawNode
     >>> node = RawNode(Config(id=1), MemStorage.new_with_conf_state(([1], [])))

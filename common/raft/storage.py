@@ -1,4 +1,4 @@
-"""What the core asks of a storage, and one in memory."""
+"""The storage interface that the core needs, and an in-memory implementation."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _EMPTY_CONF_STATE = ConfState()
 
 @dataclass(slots=True)
 class RaftState:
-    """What a storage holds besides entries; a node asks for it once, when it starts.
+    """A storage's state other than its entries. A node reads it once, at start.
 
     `conf_state` holds a joint state too. The crate's 0.6.0-alpha kept that in the `pending_*` pair.
     """
@@ -84,7 +84,7 @@ class Storage(Protocol):
         """Return the hard state and the configuration that the node starts with."""
 
     def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
-        """Return the log entries in `[low, high)`, as a list of the caller's own.
+        """Return the log entries in `[low, high)`, as a new list.
 
         For `Config.async_log_fetch`, take a fourth argument, `context=None`; see
         `GetEntriesContext`.
@@ -118,7 +118,7 @@ class Storage(Protocol):
         """Return the newest snapshot, for the peer `to`; its index is at least `request_index`.
 
         Raises:
-            SnapshotTemporarilyUnavailable: There is none such now; the core asks again later.
+            SnapshotTemporarilyUnavailable: None is available now; the core asks again later.
         """
 
 
@@ -131,7 +131,7 @@ class MemStorage:
 
     def __init__(self) -> None:
         self._entries: list[Entry] = []
-        # Of the last entry that was dropped; the next one is the first of `_entries`.
+        # Index and term of the last compacted entry, which precedes `_entries`.
         self._compacted_index = 0
         self._compacted_term = 0
         self._hard_state = HardState()
@@ -242,7 +242,7 @@ class MemStorage:
         return self._snapshot
 
     def hard_state(self) -> HardState:
-        """Return the hard state; look at it, and change it by `mut_hard_state()`."""
+        """Return the hard state, for reading; `mut_hard_state()` is for changing it."""
         return self._hard_state
 
     def mut_hard_state(self) -> HardState:
@@ -300,7 +300,7 @@ class MemStorage:
         self._applied = index
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries in place of all from the first one's index on."""
+        """Append entries, replacing any from the first one's index on."""
         if not entries:
             return
         first, last_index = entries[0].index, self.last_index()
@@ -424,4 +424,4 @@ class MemStorage:
 
 
 MemStorageCore = MemStorage
-"""What the crate's storage keeps behind a lock."""
+"""The crate's name for the storage behind its lock."""

@@ -21,7 +21,7 @@ INVALID_INDEX: Final = 0
 """The index that no entry has; the log starts at 1."""
 
 entry_size: Final[Callable[[Entry], int]] = Entry.ByteSize
-"""The encoded size of an entry in bytes. It walks the entry: call it once an entry, no more."""
+"""The encoded size of an entry in bytes. It is not cached, so call it once per entry."""
 
 
 def majority(total: int) -> int:

@@ -1,4 +1,4 @@
-"""How far the followers are, and what a majority of them agrees on."""
+"""The followers' progress, and the quorums that are computed from it."""
 
 from raft.progress.configuration import Configuration as Configuration
 from raft.progress.inflights import Inflights as Inflights

@@ -1,4 +1,4 @@
-"""A configuration: which ids vote and which only listen (Raft §6)."""
+"""A configuration: the voters and the learners (Raft §6)."""
 
 from __future__ import annotations
 

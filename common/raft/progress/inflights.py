@@ -16,9 +16,9 @@ class Inflights:
 
     Attributes:
         cap: How many messages may be in flight; change it by `set_cap()`.
-        max_bytes: How many bytes of entries may be; 0: no limit.
-        bytes: How many bytes of entries are.
-        filled: `full()` as of the last change; a leader asks far more often than that.
+        max_bytes: How many bytes of entries may be in flight; 0: no limit.
+        bytes: How many bytes of entries are in flight.
+        filled: The cached result of `full()`, which a leader checks very often.
     """
 
     def __init__(self, cap: int, max_bytes: int = 0) -> None:
@@ -43,7 +43,7 @@ class Inflights:
         return len(self._messages) >= self.cap or self.bytes >= self.max_bytes > 0
 
     def set_cap(self, cap: int, max_bytes: int | None = None) -> None:
-        """Change the bounds; `max_bytes` None: as before. What is in flight stays."""
+        """Change the limits; None keeps `max_bytes`. Messages in flight are not affected."""
         self.cap = cap
         if max_bytes is not None:
             self.max_bytes = max_bytes

@@ -1,4 +1,4 @@
-"""How far one follower is, as its leader sees it."""
+"""The leader's view of one follower's replication progress."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ class ProgressState(Enum):
     """One message at a time, until it is known where the follower's log agrees."""
 
     Replicate = 1
-    """Message after message, as many as the window holds."""
+    """Pipelined appends, as many as the in-flight window allows."""
 
     Snapshot = 2
-    """None: a snapshot is on its way."""
+    """No appends, because a snapshot is in flight."""
 
 
 # Looked up for every message, and a member of an enum is slow to look up.
@@ -37,7 +37,7 @@ class CatchUp:
     elapsed: int = 0
     """Ticks since then."""
     round: int = 1
-    """Back to 1 after too many slow ones."""
+    """Restarts at 1 after too many slow rounds."""
     caught_up: bool = False
     """Whether the last finished round was short enough."""
 
@@ -52,13 +52,13 @@ class Progress:
         state: Probing, replicating, or waiting for a snapshot. Every change of state clears
             `paused`, `pending_snapshot` and `ins`.
         paused: In `Probe`: a message is out, and nothing more is sent until an answer.
-        pending_snapshot: In `Snapshot`: the index of the snapshot that is on its way.
+        pending_snapshot: In `Snapshot`: the index of the snapshot in flight.
         pending_request_snapshot: The least index of a snapshot that the follower asked for; 0:
             it asked for none.
         recent_active: Whether it has sent a message since the last check of the quorum.
         ins: The append messages in flight to it; empty unless the state is `Replicate`.
         commit_group_id: Its commit group; 0: none.
-        committed_index: The highest commit index it has told.
+        committed_index: The highest commit index that it has reported.
         sent_commit: The highest commit index that was sent to it and may arrive.
         catch_up: The rounds of a learner that awaits promotion, once they have begun.
     """
@@ -109,7 +109,7 @@ class Progress:
         self._send_again_from(next_idx)
 
     def become_replicate(self) -> None:
-        """Send message after message, from where the logs are known to agree."""
+        """Pipeline appends, starting after the last matched entry."""
         self._reset_state(ProgressState.Replicate)
         self._send_again_from(self.matched + 1)
 
@@ -122,16 +122,16 @@ class Progress:
 
     def _send_again_from(self, next_idx: int) -> None:
         self.next_idx = next_idx
-        # A commit index above what the follower has is capped there on arrival, and messages
-        # that are sent again may have been lost with theirs.
+        # The follower caps a commit index at its last matching entry, and the one in a lost message
+        # never arrived.
         self.sent_commit = min(self.sent_commit, next_idx - 1)
 
     def snapshot_failure(self) -> None:
-        """Note that the snapshot was not installed."""
+        """Record that the snapshot was not installed."""
         self.pending_snapshot = 0
 
     def snapshot_ended(self, *, failed: bool) -> None:
-        """Note that the snapshot was delivered, or could not be: probe after the next answer."""
+        """Record the end of a snapshot transfer, and probe after the next response."""
         if failed:
             self.snapshot_failure()
         self.become_probe()
@@ -151,7 +151,7 @@ class Progress:
         return first_index is not None and self.matched + 1 >= first_index
 
     def maybe_update(self, index: int) -> bool:
-        """Note that the follower has all up to `index`; return whether that was not known."""
+        """Record that the follower has all entries up to `index`; return whether that is new."""
         if self.next_idx <= index:
             self.next_idx = index + 1
         if self.matched >= index:
@@ -161,7 +161,7 @@ class Progress:
         return True
 
     def update_committed(self, committed_index: int) -> None:
-        """Note the follower's commit index."""
+        """Record the follower's commit index."""
         self.committed_index = max(self.committed_index, committed_index)
         self.sent_commit = max(self.sent_commit, committed_index)
 
@@ -170,7 +170,7 @@ class Progress:
         self.next_idx = index + 1
 
     def maybe_decr_to(self, rejected: int, match_hint: int, request_snapshot: int = 0) -> bool:
-        """Note that the follower cannot append after `rejected`; return False if that is outdated.
+        """Handle a rejected append after index `rejected`; return False if it is stale.
 
         Args:
             rejected: The index before the entries that were refused.
@@ -183,12 +183,12 @@ class Progress:
             if request_snapshot:
                 self.pending_request_snapshot = request_snapshot
             else:
-                # What was sent beyond is sent again: the window holds nothing of it.
+                # Everything after the match is resent, so clear the window.
                 self.ins.reset()
                 self._send_again_from(self.matched + 1)
             return True
         if request_snapshot:
-            # It does not depend on what was sent; the first one counts.
+            # A request is independent of what was sent; the first one counts.
             if not self.pending_request_snapshot:
                 self.pending_request_snapshot = request_snapshot
         elif self.next_idx - 1 != rejected:
@@ -214,7 +214,7 @@ class Progress:
         self.paused = False
 
     def update_state(self, last: int, size: int = 0) -> None:
-        """Note that entries up to `last` were sent, `size` bytes of them."""
+        """Record that entries up to `last`, of `size` bytes, were sent."""
         if self.state is REPLICATE:
             self.next_idx = last + 1
             self.ins.add(last, size)

@@ -1,4 +1,4 @@
-"""The members a node knows: their configuration, joint or not, and how far each has come."""
+"""A node's view of the members: their configuration, joint or not, and their progress."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class ProgressSet:
         self.removed: frozenset[int] = frozenset()
         """Ids that have left and may not return: their log and vote may be gone."""
         self.successor = 0
-        """The leader that was asked for after the joint state; 0: any."""
+        """The requested leader after the joint state; 0 for any."""
         self.group_commit = False
         self._old_alone = False
         self.quorum_rule: QuorumRule = (frozenset(),)
@@ -77,7 +77,7 @@ class ProgressSet:
 
     with_logger = WithLogger(lambda progress_set, logger: None)
 
-    # -- Members ---- ------------------------------------------------------------------------
+    # -- Members -----------------------------------------------------------------------------
 
     def ids(self) -> tuple[int, ...]:
         """Return all ids in ascending order."""
@@ -303,10 +303,10 @@ class ProgressSet:
         else:
             self.quorum_rule = (self.configuration.voters, new.voters)
 
-    # -- What decides ------------------------------------------------------------------------
+    # -- Quorums -----------------------------------------------------------------------------
 
     def decide_by_old_alone(self, old_alone: bool) -> None:
-        """While joint: let C_old's majority alone decide, as under a rollback, or both."""
+        """While joint, choose whether C_old decides alone, as in a rollback, or both halves do."""
         self._old_alone = old_alone and self.next_configuration is not None
         self._changed()
 
@@ -344,7 +344,7 @@ class ProgressSet:
     def candidacy_status(
         self, votes: Mapping[int, bool] | Iterable[tuple[int, bool]]
     ) -> CandidacyStatus:
-        """Return how an election with `votes` stands: every majority must grant it."""
+        """Return the status of an election with `votes`; every majority must grant it."""
         votes = dict(votes)
         return votes_decide(self.quorum_rule, votes)
 
@@ -356,7 +356,7 @@ class ProgressSet:
         return all_have_quorum(self.quorum_rule, ids)
 
     def quorum_recently_active(self, perspective_of: int) -> bool:
-        """Return whether every majority was active since the last call; `perspective_of` asks."""
+        """Return whether a quorum, counting `perspective_of`, was active since the last call."""
         active = {node_id for node_id, p in self.progress.items() if p.recent_active}
         active.add(perspective_of)
         for node_id, progress in self.progress.items():

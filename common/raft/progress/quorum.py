@@ -1,4 +1,4 @@
-"""What one majority, or several at once, decide: votes, commit indexes, acknowledgements.
+"""Quorum decisions on votes, commit indexes and acknowledgements, for simple and joint rules.
 
 A *quorum rule* is a tuple of voter sets; each needs its own majority. One set is an ordinary
 configuration, two are a joint one (Raft §6: "agreement requires separate majorities from both the
@@ -16,7 +16,7 @@ QuorumRule = tuple[frozenset[int], ...]
 
 
 class CandidacyStatus(Enum):
-    """How an election stands. Source: raft-rs ``CandidacyStatus``."""
+    """The status of an election. Source: raft-rs ``CandidacyStatus``."""
 
     Elected = "elected"
     """Every majority has granted its vote."""
