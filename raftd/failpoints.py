@@ -1,9 +1,9 @@
-"""Places where a test kills the process, as `kill -9` or a power cut would.
+"""Failpoints: places where a test kills the process, as `kill -9` or a power cut would.
 
-``RAFTD_FAIL=name:n`` kills the process when it reaches the place ``name`` for the n-th time. The
-kernel kills it at once: no handler runs, no buffer is flushed. A line on standard error says so
-first, so that tests count only deaths that happened. Where the variable is not set, a place costs
-one comparison, and under ``python -O`` the variable is ignored.
+``RAFTD_FAIL=name:n`` sends the process SIGKILL when it reaches the failpoint ``name`` for the n-th
+time, so no handler runs and no buffer is flushed. A line on standard error comes first, so that
+tests can confirm the cause. Without the variable a failpoint costs one comparison, and ``python
+-O`` ignores it.
 """
 
 import os
@@ -32,15 +32,15 @@ PLACES: Final = {
     "snapshot.prune": "older ones are about to be removed",
     "compact.begin": "the log's beginning is about to be dropped",
     "compact.written": "it is dropped, not durable",
-    "snapshot.chunk": "a piece of a snapshot was received",
+    "snapshot.chunk": "a chunk of a snapshot was received",
     "snapshot.received": "all of it was received and checked",
     "snapshot.stage": "a part of it was staged",
-    "snapshot.staged": "all of it is staged, beside the state in force",
-    "snapshot.install": "it is about to become the state in force",
-    "snapshot.installed": "it is the state in force, not durable",
+    "snapshot.staged": "all of it is staged, beside the active state",
+    "snapshot.install": "it is about to become the active state",
+    "snapshot.installed": "it is the active state, not durable",
     "address.applied": "a member's new address is applied in memory, not written",
 }
-"""Every place, and what has happened when the process comes to it."""
+"""The general failpoints, and the node's state when each is reached."""
 
 _KINDS: Final = {
     eraftpb.BeginMembershipChange: "begin",
@@ -49,20 +49,20 @@ _KINDS: Final = {
 }
 _STEPS: Final = {
     "append": "is about to be written to the log; a leader has sent it already",
-    "durable": "is durable in the log here; a follower has not said so yet",
+    "durable": "is durable in the log here; a follower has not acknowledged it yet",
     "apply": "is committed, and about to be applied",
     "applied": "is applied in memory, not written",
 }
 
 CHANGES: Final = {
-    "change.propose": "a change was looked into and is about to be appended",
+    "change.propose": "a change was validated and is about to be appended",
     "change.seen": "a configuration is in force; links and waiting requests do not know it yet",
 } | {
     f"{kind}.{step}": f"the entry of {kind!r} {happens}"
     for kind in _KINDS.values()
     for step, happens in _STEPS.items()
 }
-"""Further places, of a change of membership: a member comes to them only while there is one."""
+"""Failpoints that are reached only during a membership change."""
 
 MIGRATION: Final = {
     "migrate.copy": "a part of the data of release 8f384db is converted, beside the old data",
@@ -72,7 +72,7 @@ MIGRATION: Final = {
     "migrate.removed": "the old database is removed",
     "migrate.replay": "entries of that release are applied in memory, not written",
 }
-"""Further places, which only data of an earlier release leads to."""
+"""Failpoints that are reached only with data of an earlier release."""
 
 _ALL: Final = PLACES | CHANGES | MIGRATION
 
@@ -93,12 +93,12 @@ _OF_A_CHANGE: Final = _name.partition(".")[0] in _KINDS.values()
 
 
 def armed() -> str:
-    """Return the place where the process is to die; empty: none, as in all use but tests."""
+    """Return the name of the armed failpoint; empty outside tests."""
     return _name
 
 
 def hit(name: str) -> None:
-    """Come to a place: die here if this is the one, and the time has come."""
+    """Pass a failpoint: kill the process if it is armed and its count is reached."""
     if name == _name:
         _hits[name] += 1
         if _hits[name] == _times:
@@ -107,7 +107,7 @@ def hit(name: str) -> None:
 
 
 def hit_changes(step: str, entries: Iterable[eraftpb.Entry]) -> None:
-    """Come to a step with ``entries``: a place for each that changes the membership."""
+    """Pass the failpoint of ``step`` for each membership change among ``entries``."""
     if not _OF_A_CHANGE:
         return
     for entry in entries:

@@ -13,12 +13,11 @@ from raftwire.errors import FrameError, LocalError
 
 HEADER_BYTES: Final = 4
 
-_PIECE_BYTES_LEAST: Final = 4096
-"""Smaller pieces of an unfinished frame are joined as they come: kept apart, each would take many
-times its size."""
+_CHUNK_BYTES_MIN: Final = 4096
+"""Smaller chunks of a partial frame are merged on arrival, to bound the per-object overhead."""
 
 SKIPPED_HEAD_BYTES: Final = 16
-"""What is kept of a frame that is skipped: it has the id of the request."""
+"""Bytes kept of a skipped frame; enough for the request's id."""
 
 _SKIPPED_BYTES_MAX: Final = 1 << 30
 
@@ -28,7 +27,7 @@ _pack = _HEADER.pack
 
 
 def encode_frame(payload: bytes) -> bytes:
-    """Return ``payload``, which must not be empty, behind its length."""
+    """Prefix ``payload``, which must not be empty, with its length."""
     size = len(payload)
     if not 0 < size <= 0xFFFF_FFFF:
         raise LocalError(f"a frame of {size} bytes cannot be encoded; the range is 1 to 2^32-1")
@@ -36,70 +35,73 @@ def encode_frame(payload: bytes) -> bytes:
 
 
 class FrameDecoder:
-    """Cut a byte stream into frames, however it was split on the way.
+    """Splits a byte stream into frames, however it arrives.
 
-    Holds at most one unfinished frame: no more than ``bytes_max`` and its header. A longer one is a
-    FrameError, after which the connection must be closed. With ``skip`` those up to 1 GiB are
-    dropped instead, and noted in ``skipped``; a greater length is most often another protocol.
+    Buffers at most one partial frame, of up to ``bytes_max`` bytes. A longer frame raises
+    FrameError, and the connection must then be closed. With ``skip``, oversized frames below 1 GiB
+    are dropped and listed in ``skipped`` instead; a larger length usually means another protocol.
     """
 
     def __init__(self, bytes_max: int, *, skip: bool = False) -> None:
         #: May be raised after a hello.
         self.bytes_max = bytes_max
-        #: Bytes of an unfinished frame held back; 0 when the stream stands between frames.
+        # Buffered bytes of a partial frame; 0 between frames.
         self.pending_bytes = 0
-        # What is left of an unfinished frame, from its header on, in the pieces it came in: a large
-        # one is put together once, when it is whole. Empty between frames.
-        self._pieces: list[bytes | bytearray] = []
-        # Bytes there must be before it is worth looking at them again.
+        # The chunks of a partial frame, including its header. They are joined only once, when the
+        # frame is complete.
+        self._chunks: list[bytes | bytearray] = []
+        # Bytes that must be buffered before parsing can continue.
         self._need = HEADER_BYTES
         self._skip = skip
         # Bytes of a skipped frame that are still to come.
-        self._left = 0
-        #: Frames that were skipped, as their length and first bytes; the owner empties it.
+        self._skip_left = 0
+        # The length and first bytes of each skipped frame. The caller clears this list.
         self.skipped: list[tuple[int, bytes]] = []
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
-        """Take the next bytes of the stream; return the frames they complete, without lengths.
+        """Consume bytes, and return the payloads of the frames that they complete.
 
-        Frames that precede a bad length in the same piece are lost with it: the sender is broken
-        or hostile.
+        On a bad length, earlier frames in the same ``data`` are lost too: the sender is broken or
+        hostile.
         """
-        if not self.pending_bytes and not self._left:
+        if not self.pending_bytes and not self._skip_left:
             size = len(data) - HEADER_BYTES
             if size > 0 and _unpack_from(data)[0] == size <= self.bytes_max:
-                return [bytes(data[HEADER_BYTES:])]  # One frame and nothing else, as most often.
+                return [bytes(data[HEADER_BYTES:])]  # The common case: exactly one frame.
         source = bytes(data)  # For bytes this is the same object.
-        if self._left:
-            source, self._left = source[self._left :], max(0, self._left - len(source))
+        if self._skip_left:
+            source, self._skip_left = (
+                source[self._skip_left :],
+                max(0, self._skip_left - len(source)),
+            )
         if not self.pending_bytes:
-            return self._cut(source)
+            return self._split(source)
         need, total = self._need, self.pending_bytes + len(source)
         if total < need:
-            self._keep(source)
+            self._buffer(source)
             return []
-        pieces, self._pieces = self._pieces, []
+        chunks, self._chunks = self._chunks, []
         self.pending_bytes = 0
         if need <= HEADER_BYTES + SKIPPED_HEAD_BYTES:
-            return self._cut(b"".join((*pieces, source)))
-        # Its size was read, so its header is in the first piece. Join what is of this frame alone.
-        first = memoryview(pieces[0])[HEADER_BYTES:]
+            return self._split(b"".join((*chunks, source)))
+        # The header is in the first chunk. Join only the bytes of this frame.
+        first = memoryview(chunks[0])[HEADER_BYTES:]
         used = len(source) - (total - need)
-        frame = b"".join((first, *pieces[1:], memoryview(source)[:used]))
-        return [frame, *self._cut(source[used:])]
+        frame = b"".join((first, *chunks[1:], memoryview(source)[:used]))
+        return [frame, *self._split(source[used:])]
 
-    def _keep(self, data: bytes) -> None:
-        """Hold back a piece of an unfinished frame."""
-        pieces = self._pieces
+    def _buffer(self, data: bytes) -> None:
+        """Buffer a chunk of a partial frame."""
+        chunks = self._chunks
         self.pending_bytes += len(data)
-        if len(data) >= _PIECE_BYTES_LEAST:
-            pieces.append(data)
-        elif pieces and isinstance(pieces[-1], bytearray):
-            pieces[-1] += data
+        if len(data) >= _CHUNK_BYTES_MIN:
+            chunks.append(data)
+        elif chunks and isinstance(chunks[-1], bytearray):
+            chunks[-1] += data
         else:
-            pieces.append(bytearray(data))
+            chunks.append(bytearray(data))
 
-    def _cut(self, source: bytes) -> list[bytes]:
+    def _split(self, source: bytes) -> list[bytes]:
         frames: list[bytes] = []
         append = frames.append
         total = len(source)
@@ -117,7 +119,7 @@ class FrameDecoder:
                     need = HEADER_BYTES + SKIPPED_HEAD_BYTES
                     break
                 self.skipped.append((size, head))
-                self._left = max(0, end - total)
+                self._skip_left = max(0, end - total)
                 at = min(end, total)
                 continue
             if end > total:
@@ -127,5 +129,5 @@ class FrameDecoder:
             at = end
         self._need = need
         if at < total:
-            self._keep(source[at:] if at else source)
+            self._buffer(source[at:] if at else source)
         return frames

@@ -1,8 +1,8 @@
-"""The peer protocol: which nodes may connect, and frames read within a budget. Sans-I/O.
+"""The peer protocol without I/O: handshake checks, and frame parsing within limits.
 
-The dialer sends ``make_hello``; the accepter answers ``check_hello``; the dialer judges that with
-``check_hello_reply``. From then on every frame is a ``PeerFrame``, read by ``parse_frame``.
-Whether a Raft message inside makes sense is the daemon's validator's question, not asked here.
+The dialer sends ``make_hello``, the listener answers with ``check_hello``, and the dialer validates
+that with ``check_hello_reply``. All later frames are ``PeerFrame`` messages, read by
+``parse_frame``. The Raft messages inside them are validated elsewhere.
 """
 
 from __future__ import annotations
@@ -57,28 +57,28 @@ class TimelineFacts(NamedTuple):
 
 
 class Expectations(NamedTuple):
-    """What a node knows when it judges a hello or its answer."""
+    """A node's identity and knowledge, against which hellos and replies are checked."""
 
     node_id: int
-    #: Empty: not known yet (a joining node), so any is taken.
+    # Empty on a joining node, which accepts any.
     cluster_id: bytes
     incarnation: int
     state_machine: str = ""
     version: str = ""
     advertise: str = ""
-    #: Ids of the configuration in force, both halves and learners. None: not known yet, take any.
+    # All ids of the current configuration; None accepts any.
     members: Collection[int] | None = None
     #: Ids that have left permanently.
     removed: Collection[int] = ()
-    #: Addresses of all members, told to a node that joins.
+    # The members' addresses, sent to a joining node.
     addrs: Mapping[int, str] = {}
-    #: The configuration in force, told to a node that is not in it. None: not known.
+    # The current configuration, sent to a node that is not in it; None if unknown.
     config: ConfState | None = None
-    #: When this node's data was made, ms since 1970; 0: it has none yet.
+    # When this node's data was created, in Unix milliseconds; 0 if it has none yet.
     data_made_ms: int = 0
-    #: When each member's data was made, as far as known: an id stands for one disk, permanently.
+    # When each known member's data was created. An id is tied to that data forever.
     data_known: Mapping[int, int] = {}
-    #: Incarnations of nodes that run a second time, with a copy of their data.
+    # Incarnations of duplicate processes that run on a copy of a node's data.
     doubles: Mapping[int, int] = {}
     protocol_min: int = PROTOCOL_MIN
     protocol_max: int = PROTOCOL_MAX
@@ -135,7 +135,7 @@ def parse_hello_reply(frame: bytes) -> HelloReply:
 
 
 def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
-    """Judge a hello; return the answer to send. The connection continues only if ``reply.ok``."""
+    """Validate a hello and return the reply. The connection continues only if ``reply.ok``."""
     refusal = _judge_hello(hello, mine)
     reply = HelloReply(
         protocol=min(hello.protocol_max, mine.protocol_max),
@@ -156,7 +156,7 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
             and hello.node_id not in member_ids(config)
         ):
             reply.config.CopyFrom(config)
-            # It may be long, and the refusal says it already.
+            # The list may be long, and a refusal already tells the node that it was removed.
             del reply.config.removed[:]
     if refusal is None:
         reply.ok = True
@@ -172,7 +172,7 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         reply.code = code.value
         reply.hint = code.facts.hint
         if code is Code.CLUSTER_MISMATCH:
-            # A foreign node learns that it is wrong, not which cluster this is.
+            # Do not reveal this cluster's id to a foreign node.
             reply.cluster_id = reply.timeline = b""
     return reply
 
@@ -214,7 +214,7 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
     if hello.cluster_id and _is_of_another_timeline(hello, mine):
         return Code.CLUSTER_MISMATCH, _other_timeline(hello.node_id, mine)
     if mine.doubles.get(hello.node_id) == hello.incarnation:
-        return Code.SAME_ID, _double(hello.node_id)
+        return Code.SAME_ID, _duplicate_process(hello.node_id)
     if hello.node_id in mine.removed:
         return Code.REMOVED_MEMBER, f"node {hello.node_id} has left this cluster permanently"
     known = mine.data_known.get(hello.node_id, 0)
@@ -236,20 +236,20 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
 
 
 def check_hello_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> None:
-    """Judge the answer to our hello, and which node gave it; HelloRefused if it is wrong."""
-    # Such a node remembers other disks and members, and must not stop this one with that.
-    counts = reply.ok or reply.code in (Code.DATA_LOST, Code.REMOVED_MEMBER)
-    if counts and reply.cluster_id == mine.cluster_id and _is_of_another_timeline(reply, mine):
+    """Validate the reply to our hello, and its sender; raise HelloRefused if either is wrong."""
+    # A node of another timeline has outdated records, so its refusal must not stop this node.
+    relevant = reply.ok or reply.code in (Code.DATA_LOST, Code.REMOVED_MEMBER)
+    if relevant and reply.cluster_id == mine.cluster_id and _is_of_another_timeline(reply, mine):
         code = Code.CLUSTER_MISMATCH
         raise HelloRefused(code, _other_timeline(reply.node_id, mine), code.facts.hint)
     if not reply.ok:
         raise RefusedByPeer(reply)
-    if wrong := _judge_reply(reply, mine, to_node_id):
+    if wrong := _reply_error(reply, mine, to_node_id):
         code, message = wrong
         raise HelloRefused(code, message, code.facts.hint)
 
 
-def _judge_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> tuple[Code, str] | None:
+def _reply_error(reply: HelloReply, mine: Expectations, to_node_id: int) -> tuple[Code, str] | None:
     node_id = reply.node_id
     if not mine.protocol_min <= reply.protocol <= mine.protocol_max:
         return Code.UNSUPPORTED_VERSION, (
@@ -267,7 +267,7 @@ def _judge_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> tupl
     if to_node_id and node_id != to_node_id:
         return Code.WRONG_NODE, f"the address leads to node {node_id}, not to node {to_node_id}"
     if mine.doubles.get(node_id) == reply.incarnation:
-        return Code.SAME_ID, _double(node_id)
+        return Code.SAME_ID, _duplicate_process(node_id)
     known = mine.data_known.get(node_id, 0)
     if known and reply.data_made_ms not in (0, known):
         return Code.DATA_LOST, f"node {node_id} has lost its data: replace it"
@@ -275,15 +275,15 @@ def _judge_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> tupl
 
 
 def _is_of_another_timeline(other: Hello | HelloReply, mine: Expectations) -> bool:
-    """Return whether a node with this cluster id is left over from another history.
+    """Return whether a node with this cluster id belongs to another timeline.
 
-    A node without a timeline leaves that judgement to the other side.
+    A node without a timeline leaves this check to the other side.
     """
     if not mine.timeline.id:
         return False
     if other.timeline:
         return other.timeline != mine.timeline.id
-    # Earlier releases name no timeline. Their data must be a known member's, or made since.
+    # Earlier releases send no timeline. Their data must be known, or newer than the timeline.
     known = mine.data_known.get(other.node_id)
     return other.data_made_ms != known and other.data_made_ms < mine.timeline.begun_ms
 
@@ -295,7 +295,7 @@ def _other_timeline(node_id: int, mine: Expectations) -> str:
     )
 
 
-def _double(node_id: int) -> str:
+def _duplicate_process(node_id: int) -> str:
     return f"another process runs as node {node_id} too, with a copy of its data"
 
 
@@ -308,7 +308,7 @@ def parse_frame(frame: bytes) -> PeerFrame:
     # An empty entry takes two bytes of the frame, and forty times that in memory.
     if len(frame) > _SMALL_FRAME_BYTES:
         parts = parse(pb.FrameParts, frame, _NO_FRAME)
-        # In this order: of millions of messages none is looked into.
+        # Check the count first, to avoid iterating over millions of messages.
         if len(parts.messages) > MESSAGES_PER_FRAME_MAX or _entries(parts) > ENTRIES_PER_FRAME_MAX:
             raise MessageError(
                 f"a frame holds more than {MESSAGES_PER_FRAME_MAX} messages "
@@ -327,9 +327,9 @@ def _entries(parts: pb.FrameParts) -> int:
 
 
 def unpack_conf_context(context: bytes) -> tuple[Origin | None, dict[int, str]]:
-    """Return the origin of a configuration change, and the addresses that it brings.
+    """Return a configuration change's origin, and the addresses that it carries.
 
-    Without an origin it is no request that a daemon could answer.
+    A change without an origin was not proposed by a daemon, and has no addresses.
     """
     origin, rest = split_origin(context)
     if origin is None:

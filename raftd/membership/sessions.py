@@ -1,4 +1,4 @@
-"""Accepted connections of other nodes: where each part of their frames goes."""
+"""Sessions of accepted peer connections: dispatch each part of a frame to its handler."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,17 +16,17 @@ from raftwire.proto.peer_pb2 import Announce, ForwardRefused, RelayReply, Suppor
 
 
 class RelayedRequests(Protocol):
-    """Serves the requests that one member passes on for its clients."""
+    """Serves the requests that one member relays for its clients."""
 
     def serve(self, relay: Relay) -> bool:
         """Serve a request; False if it is malformed."""
 
     def lost(self) -> None:
-        """End them: the connection is gone."""
+        """Cancel the running requests, because the connection has closed."""
 
 
 class FrameReceiver(Protocol):
-    """What the sessions use of `raftd.membership.peers.Peers`."""
+    """The part of `raftd.membership.peers.Peers` that the sessions use."""
 
     loop: asyncio.AbstractEventLoop
     node: RaftLoop
@@ -43,14 +43,14 @@ class FrameReceiver(Protocol):
         """Return whether a process with protocol 1 is known to be compatible."""
 
     def announced(self, announce: Announce, direct: bool) -> bool:
-        """Take the announcement of a node that waits to be added; False if it is malformed."""
+        """Record a joining node's announcement; return False if it is malformed."""
 
     def lost(self, peer_id: int, connection: Connection) -> None:
         """Forget a closed connection."""
 
 
 def _ignore(part: object) -> None:
-    """Handle a part that only snapshot connections carry."""
+    """Ignore a part that only snapshot connections use."""
 
 
 class PeerSession(Session):
@@ -60,7 +60,7 @@ class PeerSession(Session):
         self._peers = peers
         self._peer_id = peer_id
         self._connection = connection
-        self._link_state = LinkState()  # Of the link to that member; looked up while it is down.
+        self._link_state = LinkState()  # The outgoing link's; looked up again while it is down.
         # By field of `PeerFrame`. A handler returns False for a malformed part.
         self._handlers: dict[str, Callable[[Any], bool | None]] = {
             "messages": partial(peers.node.receive, peer_id),
@@ -110,15 +110,15 @@ class PeerSession(Session):
             self._peers.versions.heard(self._peer_id, support)
 
     def lost(self) -> None:
-        """The connection is gone."""
+        """Handle the end of the connection."""
         self._peers.lost(self._peer_id, self._connection)
 
 
 class Protocol1Session(PeerSession):
     """The frames of a member with protocol 1, which two incompatible releases both announce.
 
-    Only the later one sends its condition, once a second. Until a process has done that, its frames
-    are dropped and its link sends no Raft messages, so that neither side misreads an entry.
+    Only the later one sends status reports (Condition). Until a process has sent one, its frames
+    are dropped and it is sent no Raft messages, so that neither side misreads an entry.
     """
 
     def __init__(self, peers: FrameReceiver, hello: Hello, connection: Connection) -> None:
@@ -127,21 +127,21 @@ class Protocol1Session(PeerSession):
         peers.versions.connected(hello.node_id, MemberVersion(hello.version[:100], 1, 1))
 
     def frame(self, frame: PeerFrame) -> bool:
-        """Hand on a frame, once the sender is vetted."""
+        """Dispatch a frame, once the sender's release is known to be compatible."""
         if frame.HasField("condition"):
             self._peers.vetted[self._peer_id] = self._incarnation
         return not self._peers.is_vetted(self._peer_id, self._incarnation) or super().frame(frame)
 
 
 class JoinSession(Session):
-    """The frames of a node that waits to be added: it announces itself, always in the same way."""
+    """The frames of a node that waits to be added: repeated, identical announcements."""
 
     def __init__(self, peers: FrameReceiver, peer_id: int) -> None:
         self._peers = peers
         self._announce = Announce(id=peer_id)
 
     def frame(self, frame: PeerFrame) -> bool:
-        """Take an announcement."""
+        """Record an announcement."""
         former, self._announce = self._announce, frame.announce
         if former.id != frame.announce.id or former.addr not in ("", frame.announce.addr):
             return False

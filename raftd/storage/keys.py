@@ -1,13 +1,13 @@
-"""Key layout: where everything lies in the four column families.
+"""Key layout: where everything is stored in the four column families.
 
 LOG      ``>Q`` index                      crc32 + serialized Entry
 META     the names below                   crc32 + value
 STATE    one byte (epoch) + machine's key  the machine's value
-SESSIONS one byte (epoch) + ``k`` + client key | ``o`` + ``>Q`` number | ``t`` (the clock)
+SESSIONS one byte (epoch) + ``k`` + idempotency key | ``o`` + ``>Q`` number | ``t`` (the clock)
          and from cluster version 2 on: the catalog, lease deadlines, and
          ``m`` + name + a zero byte + key  the records of a named state machine
 
-STATE and SESSIONS exist twice, under epoch 0 and epoch 1. One is in force (META ``epoch``); a
+STATE and SESSIONS exist twice, under epoch 0 and epoch 1. One is active (META ``epoch``); a
 snapshot is built in the other and takes over in one batch. See ``raftd.snapshot``.
 """
 
@@ -41,7 +41,7 @@ LEASE_GRANTED: Final = b"g"
 INHERITED: Final = b"i"
 """Keys that begin with this belong to `raftd.legacy`."""
 MACHINE_RECORDS: Final = b"m"
-"""The default machine may use any key of STATE, so named ones lie in SESSIONS."""
+"""Named state machines are stored in SESSIONS, because the default one owns all of STATE."""
 
 _U64: Final = Struct(">Q")
 _U32: Final = Struct(">I")
@@ -74,12 +74,12 @@ def epoch_range(epoch: int) -> tuple[bytes, bytes]:
 
 
 def seal(value: bytes, seed: int = 0) -> bytes:
-    """Return ``value`` behind its CRC-32; ``seed`` ties it to its place (an index)."""
+    """Prefix ``value`` with its CRC-32. ``seed``, such as an index, ties it to its position."""
     return pack_u32(zlib.crc32(value, seed & 0xFFFFFFFF)) + value
 
 
 def unseal(sealed: bytes, what: str, seed: int = 0) -> bytes:
-    """Return what ``seal`` was given; CorruptionError, naming ``what``, if it was changed."""
+    """Verify and strip the checksum; raise CorruptionError, naming ``what``, on a mismatch."""
     value = sealed[4:]
     if len(sealed) < 4 or unpack_u32_from(sealed)[0] != zlib.crc32(value, seed & 0xFFFFFFFF):
         raise CorruptionError(f"{what} does not match its checksum")

@@ -1,8 +1,8 @@
-"""The interface of the key-value store on disk, and its errors.
+"""The interface of the on-disk key-value store, and its errors.
 
-``rocksdb.RocksStore`` is the real one; tests and the simulator crash one in memory. All writes go
-through one write-ahead log (WAL): after a crash a store holds a prefix of its batches, each whole
-or absent, and at least all that preceded the last ``sync``.
+``rocksdb.RocksStore`` implements it; tests and the simulator use one in memory. All writes go
+through one write-ahead log (WAL). After a crash the store has a prefix of its batches, each
+complete or absent, including all that preceded the last ``sync``.
 """
 
 import enum
@@ -33,10 +33,10 @@ class StoreError(Exception):
 
 
 class CorruptionError(StoreError):
-    """Bytes on disk are not those that were written.
+    """Data on disk differs from what was written.
 
-    The node must stop: it may neither vote nor serve from such a store. The way out, unless there
-    is other ``advice``, is to remove it from its cluster and add it again under a new id.
+    The node must stop: it may neither vote nor serve from such a store. Unless ``advice`` says
+    otherwise, the remedy is to remove it from its cluster and add it again under a new id.
     """
 
     def __init__(self, what: str, advice: str = ADD_AGAIN) -> None:
@@ -45,7 +45,7 @@ class CorruptionError(StoreError):
 
 
 class StoreReadError(StoreError):
-    """The system refused a read (EIO, no descriptors left); nothing is known of the data."""
+    """A read failed (EIO, or no descriptors left). The data may be intact."""
 
 
 class StoreWriteError(StoreError):
@@ -57,11 +57,11 @@ class StoreWriteError(StoreError):
 
 
 class StoreClosed(StoreError):
-    """The store was closed before."""
+    """The store has been closed."""
 
 
 class LockedError(StoreError):
-    """Another process uses the data directory; ``pid`` is its id, or None if it did not say."""
+    """Another process uses the data directory. ``pid`` is None if it is unknown."""
 
     def __init__(self, path: str, pid: int | None) -> None:
         who = f"process {pid}" if pid is not None else "another process"
@@ -83,12 +83,12 @@ class ColumnFamily(enum.IntEnum):
     LOG = 0  # Raft entries by index.
     META = 1  # Identity, hard state, configuration, applied position.
     STATE = 2  # The state machine's records.
-    SESSIONS = 3  # Results by client key.
+    SESSIONS = 3  # Idempotency keys, cluster records, and named state machines.
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """How far a store's WAL has come; both numbers only ever grow."""
+    """A position in the WAL. Both numbers only increase."""
 
     sequence: int  # Writes so far.
     wal: int  # Number of the newest write-ahead file; 0 where there is none.
@@ -118,16 +118,16 @@ class Batch(Protocol):
 
 
 class View(Protocol):
-    """The store as it was at one moment, for a reader that takes its time.
+    """A consistent view of the store at one moment, for a long-running reader.
 
-    May be read from another thread than the store's; by one thread at a time.
+    It may be read from any thread, but by only one at a time.
     """
 
     def scan(self, cf: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs in ``[start, end)`` by key; CorruptionError if a block is damaged."""
 
     def close(self) -> None:
-        """Let go of what the view pins. Needed, or the store keeps deleted data on disk."""
+        """Release the view. Until then the store keeps deleted data on disk."""
 
 
 class KeyValueStore(Protocol):
@@ -168,23 +168,23 @@ class KeyValueStore(Protocol):
         """
 
     def sync(self) -> None:
-        """Make durable all that was written before the call. Blocks; raises as ``write``."""
+        """Make all earlier writes durable. Blocks; raises like ``write``."""
 
     def flush(self) -> None:
-        """Write what is in memory to table files: it then survives a lost WAL. Blocks."""
+        """Flush the memtables to table files, which survive loss of the WAL. Blocks."""
 
     def view(self, *families: ColumnFamily) -> View:
         """Return the present contents of ``families`` as a view. Call it between two writes."""
 
     def compact(self, cf: ColumnFamily, start: bytes | None, end: bytes | None) -> None:
-        """Give back the space of deleted keys in the range. Blocks; meant for a worker thread."""
+        """Reclaim the space of deleted keys in a range. Blocks; meant for a worker thread."""
 
     @property
     def worth_reclaiming(self) -> bool:
-        """Whether ``reclaim`` would give back a large part of the space, as far as is known."""
+        """Whether ``reclaim`` would probably free a large part of the space."""
 
     def reclaim(self) -> None:
-        """Give back the space of all deleted keys, and of the WAL. Blocks, as ``compact``."""
+        """Reclaim the space of all deleted keys, and of the WAL. Blocks like ``compact``."""
 
     def checkpoint(self, path: str) -> None:
         """Make a complete, consistent copy at ``path``, which must not exist. Blocks."""
@@ -200,10 +200,10 @@ class KeyValueStore(Protocol):
 
     @property
     def recovered(self) -> Position:
-        """How far the WAL reached when the store was opened."""
+        """The WAL's position when the store was opened."""
 
     def position(self) -> Position:
-        """Return how far the WAL has come; a restart finds at least that."""
+        """Return the WAL's position. After a sync, a restart finds at least this one."""
 
     @property
     def failure(self) -> StoreWriteError | None:

@@ -1,4 +1,4 @@
-"""What of the log is kept in memory: its newest entries, and where each term begins."""
+"""The in-memory part of the log: its newest entries, and where each term begins."""
 
 from bisect import bisect_right
 from collections.abc import Callable
@@ -10,8 +10,9 @@ from raft.eraftpb import Entry
 
 TAIL_ENTRIES: Final = 1024
 TAIL_BYTES: Final = 16 * 1024 * 1024
-"""Bounds of the tail kept in memory, whichever is reached first. A small entry takes about 1 KB as
-an object; of large ones, those under way should be here until they are applied."""
+"""Limits of the cached tail. A small entry takes about 1 KB as an object. Large entries that are in
+flight should stay cached until they are applied.
+"""
 
 
 class Tail:
@@ -32,7 +33,7 @@ class Tail:
         self.bytes = 0
 
     def load(self, newest_first: list[tuple[Entry, int]], end: int) -> None:
-        """Take entries as read backwards from ``end - 1``."""
+        """Fill the cache with entries that were read backwards from ``end - 1``."""
         self.entries = [entry for entry, _ in reversed(newest_first)]
         self.sizes = [size for _, size in reversed(newest_first)]
         self.first = end - len(newest_first)
@@ -56,16 +57,16 @@ class Tail:
         self.first = first
 
     def trim(self) -> None:
-        """Drop a quarter of the bounds or more at once, so that this is rare."""
+        """Trim to three quarters of the limits, so that trimming is rare."""
         count = len(self.entries)
         excess = self.bytes - TAIL_BYTES * 3 // 4
-        dead = max(0, count - TAIL_ENTRIES * 3 // 4)
-        freed = sum(self.sizes[:dead])
-        while freed < excess and dead < count - 1:
-            freed += self.sizes[dead]
-            dead += 1
-        self._drop(dead)
-        self.first += dead
+        dropped = max(0, count - TAIL_ENTRIES * 3 // 4)
+        freed = sum(self.sizes[:dropped])
+        while freed < excess and dropped < count - 1:
+            freed += self.sizes[dropped]
+            dropped += 1
+        self._drop(dropped)
+        self.first += dropped
 
     def _drop(self, count: int) -> None:
         self.bytes -= sum(self.sizes[:count])
@@ -77,7 +78,7 @@ class Tail:
         if high - low <= 1 or max_size is None:
             return self.entries[low - self.first : high - self.first]
         start, stop = low - self.first, high - self.first
-        # By the sizes kept, as measuring an entry encodes it.
+        # Use the cached sizes, because measuring an entry encodes it.
         fitting = bisect_right(list(accumulate(self.sizes[start:stop])), max_size)
         return self.entries[start : start + max(fitting, 1)]
 

@@ -1,8 +1,8 @@
 """The Raft log, hard state and identity of one node, on a key-value store.
 
-Every write goes into a batch of the caller's, so that a Ready's entries, its hard state and what
-applying changed become durable together. The newest entries stay in memory: feeding followers that
-keep up reads no disk, and a term is looked up without one (terms are kept as runs).
+Every write goes into the caller's batch, so that a Ready's entries, hard state and applied changes
+become durable together. The newest entries and the start of each term are cached, so term lookups
+and replication to up-to-date followers read no disk.
 """
 
 import zlib
@@ -51,7 +51,7 @@ from raftd.storage.records import (
 )
 
 BOUNDS_EVERY: Final = 4096
-"""Entries after which the bounds are raised. One small fsync per so many entries costs nothing."""
+"""Raise the bounds after this many entries; one small fsync that often is negligible."""
 
 VERIFY_ENTRIES: Final = 4096
 VERIFY_BYTES: Final = 8 * 1024 * 1024
@@ -71,8 +71,9 @@ _crc32 = zlib.crc32
 
 BOOTSTRAP_INDEX: Final = 1
 FIRST_APPLIED: Final = AppliedState(index=BOOTSTRAP_INDEX, term=1)
-"""What a first member has applied before anything is proposed: the cluster's start, which no log
-holds. So all first members need the same cluster id, configuration and addresses."""
+"""The applied position of a new cluster. Its first configuration is in no log entry, so all first
+members need the same cluster id, configuration and addresses.
+"""
 
 
 class LogStore:
@@ -97,9 +98,9 @@ class LogStore:
         self.new_batch: Callable[[], Batch] = kv.new_batch
         """Return an empty batch of the underlying store."""
         self.identity = identity
-        # The newest that was given to ``set_hard_state``; not to be changed.
+        # The last one passed to ``set_hard_state``; do not modify it.
         self.hard_state = HardState()
-        # The configuration as of the applied index; not to be changed.
+        # The configuration at the applied index; do not modify it.
         self.conf_state = ConfState()
         self._truncated_index = 0
         self._truncated_term = 0
@@ -112,8 +113,8 @@ class LogStore:
         # As of the last write; `sync` reads it in another thread.
         self._written = self.hard_state, self.applied
         self._last_index_at_bounds = 0
-        #: Makes the snapshot for a peer: (request_index, to) -> Snapshot. Raises
-        #: SnapshotTemporarilyUnavailable, and begins to make one, when there is none yet.
+        # Returns a snapshot for a peer: (request_index, to) -> Snapshot. If there is none yet, it
+        # starts creating one and raises SnapshotTemporarilyUnavailable.
         self.snapshot_provider: Callable[[int, int], Snapshot] | None = None
 
     # -- making and opening ----------------------------------------------------------------------
@@ -130,7 +131,7 @@ class LogStore:
         settings: ClusterSettings | None = None,
         epoch: int = 0,
     ) -> "LogStore":
-        """Make the store of a node; without a state, that of one that waits for a snapshot.
+        """Initialize a node's store. Without ``applied``, the node waits for a snapshot.
 
         Entries that ``kv`` already holds after ``applied`` count as committed. Blocks; the store is
         durable when this returns.
@@ -162,7 +163,7 @@ class LogStore:
             batch.put(_META, key, keys.seal(value))
         kv.write(batch)
         kv.sync()
-        # In table files the identity outlives the loss of the write-ahead log.
+        # Flush to table files, so that the identity survives loss of the WAL.
         kv.flush()
         save_bounds(kv, Bounds(term=applied.term, commit=applied.index))
         kv.side_write(SIDE_IDENTITY, identity.encode())
@@ -178,17 +179,17 @@ class LogStore:
         read_only: bool = False,
         verify_entries: int = VERIFY_ENTRIES,
     ) -> "LogStore":
-        """Open the store of a node, check that it is whole, and count the opening. Blocks.
+        """Open and validate a node's store, and count the opening. Blocks.
 
-        Takes time and memory that do not grow with the log: the newest ``verify_entries`` entries
-        are read and checked one by one, the others when they are needed (see ``check``).
+        Time and memory do not grow with the log: only the newest ``verify_entries`` entries are
+        checked now, and the others when they are read.
 
         Args:
-            node_id: The node that the store must belong to; None: any.
-            read_only: Change nothing; for inspection beside a running node.
+            node_id: The node that the store must belong to; None accepts any.
+            read_only: Change nothing; for inspecting a running node.
 
         Raises:
-            IdentityError: One of its subclasses; the store is not one to start from.
+            IdentityError: The node must not start on this store.
             CorruptionError: The store is damaged.
         """
         if kv.side_read(SIDE_RECOVERING) is not None:
@@ -200,7 +201,7 @@ class LogStore:
         expect(identity, node_id)
         store = cls(kv, identity)
         store._load_meta()
-        # First: a lost write-ahead log can also make the records contradict each other.
+        # Check the bounds first: a lost WAL can also make the records inconsistent.
         position = kv.recovered
         reached = store._reached(store.hard_state, store.applied)
         reached = replace(reached, sequence=position.sequence, wal=position.wal)
@@ -212,9 +213,9 @@ class LogStore:
 
     @classmethod
     def open_for_recovery(cls, kv: KeyValueStore, identity: Identity) -> "LogStore":
-        """Open a store whose recovery was interrupted, to continue it; nothing is written.
+        """Open a store to resume an interrupted recovery; nothing is written.
 
-        Its guards may be those of the old cluster or of the new one: they are not looked at.
+        Its identity and bounds may be those of either cluster, so they are not checked.
         """
         store = cls(kv, identity)
         store._load_meta()
@@ -311,7 +312,7 @@ class LogStore:
         """Return copies of the hard state and of the configuration as of the applied index."""
         hard_state = HardState()
         hard_state.CopyFrom(self.hard_state)
-        # What is applied was committed, whether or not that commit index was written.
+        # An applied entry is committed, even if that commit index was not written.
         hard_state.commit = max(hard_state.commit, self.applied.index)
         return RaftState(hard_state, conf_state_of(self.conf_state))
 
@@ -334,7 +335,7 @@ class LogStore:
         return self._runs.find(index)
 
     def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
-        """Return the entries in ``[low, high)``, from memory as far as they are there."""
+        """Return the entries in ``[low, high)``, from the cache where possible."""
         if self._tail.first <= low <= high <= self._last_index + 1:
             return self._tail.read(low, high, max_size)
         if low <= self._truncated_index:
@@ -353,7 +354,7 @@ class LogStore:
                 if left < 0 and found:
                     return found
             found.append(entry)
-        # One entry always fits an empty answer; this one is not empty.
+        # The cache always returns at least one entry, so check here that it fits.
         if high > tail.first and (left is None or left >= tail.sizes[0]):
             found.extend(tail.read(tail.first, high, left))
         return found
@@ -379,7 +380,7 @@ class LogStore:
     # -- writing ---------------------------------------------------------------------------------
 
     def append(self, batch: Batch, entries: Sequence[Entry]) -> None:
-        """Put ``entries`` into ``batch``; what the log holds from the first one's index on goes."""
+        """Add ``entries`` to ``batch``, replacing any entries from the first one's index on."""
         if not entries:
             return
         index = entries[0].index
@@ -395,7 +396,7 @@ class LogStore:
             if entry.term != self._runs.last:
                 self._runs.begin(index, entry.term)
             data = entry.SerializeToString()
-            # The index seeds the checksum: an entry that turns up in another's place is noticed.
+            # The index seeds the checksum, so that a misplaced entry is detected.
             batch.put(_LOG, _pack_u64(index), _pack_u32(_crc32(data, index & 0xFFFFFFFF)) + data)
             tail.sizes.append(len(data))
             tail.bytes += len(data)
@@ -406,7 +407,7 @@ class LogStore:
             tail.trim()
 
     def _truncate(self, batch: Batch, first: int) -> None:
-        """Drop the entries from ``first`` on: a leader has others in their place (Raft 5.3)."""
+        """Drop the entries from ``first`` on, which conflict with the leader's (Raft 5.3)."""
         if not max(self._truncated_index, self.applied.index) < first <= self._last_index:
             raise InvariantViolation(
                 "appended entries leave a gap, or overwrite what is compacted or applied",
@@ -456,13 +457,13 @@ class LogStore:
         """Put the cluster's settings into ``batch``, and raise the format if they need that."""
         if settings.cluster_version > self.identity.format:
             self.identity = replace(self.identity, format=settings.cluster_version)
-            # The file first: an earlier release reads it before anything that it could misread.
+            # The file first: an earlier release checks it before it reads anything else.
             self.kv.side_write(SIDE_IDENTITY, self.identity.encode())
             batch.put(_META, keys.IDENTITY, keys.seal(self.identity.encode()))
         batch.put(_META, keys.SETTINGS, keys.seal(settings.encode()))
 
     def set_epoch(self, batch: Batch, epoch: int) -> None:
-        """Put the epoch of STATE and SESSIONS in force (0 or 1) into ``batch``."""
+        """Put the active epoch (0 or 1) of STATE and SESSIONS into ``batch``."""
         batch.put(_META, keys.EPOCH, keys.seal(_pack_u64(epoch)))
 
     def compact(self, batch: Batch, index: int) -> None:
@@ -490,14 +491,13 @@ class LogStore:
         self._tail.drop(index + 1)
 
     def install_snapshot(self, batch: Batch, metadata: SnapshotMetadata) -> None:
-        """Put a snapshot's position and configuration into ``batch``; the log before it goes.
+        """Put a snapshot's position and configuration into ``batch``, and drop the log up to it.
 
-        Entries after it stay only if the log holds the snapshot's last entry, index and term; else
-        all go (Raft section 7): a suffix after a contradicted entry is no suffix of this log. The
-        state itself and the applied position are put by ``raftd.snapshot.install``.
+        Later entries are kept only if the log has the snapshot's last entry, with the same term
+        (Raft section 7). ``raftd.snapshot.install`` adds the state and the applied position.
 
         Raises:
-            SnapshotOutOfDate: It lies below the log's start or the applied index.
+            SnapshotOutOfDate: It is older than the log's start or the applied index.
             InvariantViolation: It contradicts a committed entry.
         """
         index, term = metadata.index, metadata.term
@@ -530,9 +530,9 @@ class LogStore:
         self._written = self.hard_state, self.applied
 
     def sync(self) -> None:
-        """Make durable all that was written before the call, then raise the bounds if it is time.
+        """Make all earlier writes durable, then raise the bounds if that is due.
 
-        Blocks; meant for a worker thread, beside which the node's thread may continue to write.
+        Blocks. It may run in a worker thread while the node's thread continues to write.
         """
         written, bounds = self._written[0], self._bounds
         if (
@@ -545,7 +545,7 @@ class LogStore:
             self.kv.sync()
 
     def _sync_and_raise_bounds(self, position: Position | Bounds) -> None:
-        """Make durable what is written; then note that, and how far the WAL had come."""
+        """Sync, then record the synced state and the WAL's ``position`` as the new bounds."""
         written, last_index = self._reached(*self._written), self._last_index
         self.kv.sync()
         bounds = replace(written, sequence=position.sequence, wal=position.wal)
@@ -554,7 +554,7 @@ class LogStore:
         self._last_index_at_bounds = last_index
 
     def reclaim(self, thorough: bool = False) -> None:
-        """Give back the space of dropped entries; ``thorough``: that of all deleted data.
+        """Reclaim the space of dropped entries or, if ``thorough``, of all deleted data.
 
         Blocks; meant for a worker thread.
         """
@@ -570,7 +570,7 @@ class LogStore:
             self._sync_and_raise_bounds(self.kv.position())
         self.kv.close()
 
-    # -- looking ---------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------
 
     def term_runs(self) -> list[tuple[int, int]]:
         """Return where each term begins in the log, as (first index, term), ascending."""
@@ -585,5 +585,5 @@ class LogStore:
         return ClusterSettings.decode(self._meta(keys.SETTINGS, "the settings"))
 
     def load_epoch(self) -> int:
-        """Return the epoch of STATE and SESSIONS that is in force: 0 or 1."""
+        """Return the active epoch (0 or 1) of STATE and SESSIONS."""
         return int.from_bytes(self._meta(keys.EPOCH, "the epoch"))

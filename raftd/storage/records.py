@@ -1,4 +1,4 @@
-"""The stored forms of log entries and of the node's small records."""
+"""The storage formats of log entries and of the node's metadata records."""
 
 import json
 from collections.abc import Mapping
@@ -17,14 +17,14 @@ _APPLIED: Final = Struct(">QQ16sQQQ")
 
 @dataclass(frozen=True, slots=True)
 class AppliedState:
-    """How far entries are applied; stored in the batch that brought it there."""
+    """The applied position. It is stored in the same batch as the state that it describes."""
 
     # Of the last applied entry.
     index: int = 0
     term: int = 0
-    # 16 bytes over all applied entries and their results; see the applier.
+    # The rolling hash of all applied entries and their results; see the applier.
     digest: bytes = bytes(16)
-    # Numbers of the next and of the oldest remembered client key.
+    # Sequence numbers of the next and of the oldest stored idempotency key.
     sessions_next: int = 0
     sessions_oldest: int = 0
     sessions_floor: int = 0  # Keys first used at or below this index count as forgotten.
@@ -35,7 +35,7 @@ class AppliedState:
 
     @classmethod
     def decode(cls, data: bytes) -> "AppliedState":
-        """Return what ``encode`` was called on; CorruptionError if it is not that."""
+        """Parse the stored form; raise CorruptionError if it is invalid."""
         if len(data) != _APPLIED.size:
             raise CorruptionError(f"the applied position has {len(data)} bytes")
         return cls(*_APPLIED.unpack(data))
@@ -47,7 +47,7 @@ def encode_addresses(addresses: Mapping[int, str]) -> bytes:
 
 
 def decode_addresses(data: bytes) -> dict[int, str]:
-    """Return what ``encode_addresses`` was given; CorruptionError if it is not that."""
+    """Parse the stored addresses; raise CorruptionError if they are invalid."""
     try:
         return {int(node): str(address) for node, address in json.loads(data).items()}
     except UNREADABLE as error:
@@ -55,7 +55,7 @@ def decode_addresses(data: bytes) -> dict[int, str]:
 
 
 def decode_entry(index: int, sealed: bytes) -> Entry:
-    """Return a stored entry; CorruptionError if it is not what was written at ``index``."""
+    """Parse the entry stored at ``index``; raise CorruptionError if it is damaged or misplaced."""
     try:
         entry = Entry.FromString(keys.unseal(sealed, f"entry {index}", index))
     except DecodeError as error:

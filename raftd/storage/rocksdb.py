@@ -5,7 +5,7 @@ Six properties of rocksdict 0.3.29, each measured, shape this module:
 * Its default mode unpickles what it reads. Every Options and WriteBatch here is in raw mode: bytes
   only.
 * ``keys()``, ``items()`` and ``values()`` end silently at a damaged block. Reads go through ``get``
-  or through an iterator whose ``status()`` is asked at its end.
+  or through an iterator whose ``status()`` is checked at its end.
 * A write with ``sync=True`` keeps the GIL through the fsync; ``flush_wal(True)`` lets it go.
   Batches are written unsynced and ``sync`` flushes the WAL.
 * A ``Snapshot``'s iterators show the present, not the moment of the snapshot. A view holds
@@ -55,21 +55,21 @@ from raftd.storage.sync_mark import SyncMark, read_sync_mark
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
 _DELETES_MIN: Final = 100
-"""Fewer deletions than this are not worth writing tables again."""
+"""Fewer deletions than this are not worth rewriting the tables."""
 
 
 class _RocksBatch:
     def __init__(self, handles: list[rocksdict.ColumnFamily]) -> None:
         self.raw = rocksdict.WriteBatch(raw_mode=True)
         self._handles = handles
-        #: Keys and ranges that are deleted.
+        # The number of deleted keys and ranges.
         self.deletes = 0
 
     def put(self, cf: ColumnFamily, key: bytes, value: bytes) -> None:
         self.raw.put(key, value, self._handles[cf])
 
     def put_all(self, cf: ColumnFamily, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        # Saves a quarter of what as many calls of ``put`` take.
+        # About a quarter faster than calling ``put`` for each pair.
         put, handle = self.raw.put, self._handles[cf]
         for key, value in pairs:
             put(key, value, handle)
@@ -204,7 +204,7 @@ class RocksStore:
 
     @classmethod
     def open_read_only(cls, data_dir: str | Path, *, stopped: bool = False) -> "RocksStore":
-        """Open the store for reading, also beside a running node: as it was written by then.
+        """Open the store read-only. Beside a running node, it shows the state at this moment.
 
         Args:
             stopped: No node runs on it, so its WAL can be checked as ``open`` does.
@@ -213,7 +213,7 @@ class RocksStore:
         with _io_errors(path):
             cls._require_database(path)
             store = cls(path, None, torn=_torn_tail(path) if stopped else None)
-            # The mode that passes over a torn tail also stops silently at damage before it.
+            # The recovery mode that skips a torn tail also stops silently at earlier damage.
             if store.torn_bytes and store.recovered.sequence < synced_sequence(path):
                 store.close()
                 raise CorruptionError(f"the write-ahead log in {path / DB_DIR} is damaged")
@@ -260,7 +260,7 @@ class RocksStore:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs of ``[start, end)``; a scan that ends without an error is complete."""
         self._check_open()
-        # Made here, not at the first step: the scan shows the moment of the call.
+        # Create the iterator now, not lazily, so that the scan shows the moment of the call.
         return _walk(self._tables[cf].iter(), self._read_failed, start, end, limit, reverse=reverse)
 
     def view(self, *families: ColumnFamily) -> _RocksView:
@@ -317,7 +317,7 @@ class RocksStore:
         return self._deletes >= max(_DELETES_MIN, keys // 4)
 
     def reclaim(self) -> None:
-        """Write what is in memory to table files, and all tables again without deleted keys.
+        """Flush the memtables, then rewrite all tables without their deleted keys.
 
         Table by table: each step needs free space for a few of them only.
         """
@@ -387,7 +387,7 @@ class RocksStore:
         try:
             for folder, _, names in os.walk(self.data_dir, onerror=give_up):
                 for name in names:
-                    # Compactions remove files while we look.
+                    # Compactions delete files during the walk.
                     with contextlib.suppress(FileNotFoundError):
                         total += os.lstat(os.path.join(folder, name)).st_blocks * 512
         except OSError:
@@ -414,7 +414,7 @@ class RocksStore:
         return found.f_bavail * found.f_frsize
 
     def close(self) -> None:
-        """Sync and close; the lock is let go last. A second call does nothing."""
+        """Sync, close, and finally release the lock. A second call does nothing."""
         if self._closed:
             return
         try:
@@ -464,7 +464,7 @@ class RocksStore:
 
     @contextlib.contextmanager
     def _changing(self, what: str) -> Iterator[None]:
-        """Refuse a change after one that failed; if this one fails, no other is made."""
+        """Refuse a change after an earlier failure, and latch this one's failure."""
         self._check()
         try:
             yield
@@ -512,7 +512,7 @@ def _walk(
             if count == limit:
                 return
             step()
-        # Without this question a damaged block would look like the end.
+        # Without this call, a damaged block would look like the end of the range.
         iterator.status()
     except StoreError:
         raise
@@ -522,7 +522,7 @@ def _walk(
 
 @contextlib.contextmanager
 def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
-    """Lock a data directory for an opening; the lock stays unless that fails."""
+    """Lock a data directory, and release the lock only if the block raises."""
     with _io_errors(data_dir):
         check_data_dir(data_dir)
         lock = DirectoryLock(data_dir)
@@ -586,7 +586,7 @@ def _newest_wal(db_path: Path) -> int:
 
 
 def read_manifest(data_dir: Path) -> wal.Manifest:
-    """Return the facts about the WAL in a database's list of files, without reading the WAL."""
+    """Read the WAL information in RocksDB's manifest, without reading the WAL."""
     options = options_for(None)
     options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
     database = _open_database(data_dir / DB_DIR, options, MemoryBudget(), read_only=True)

@@ -1,8 +1,8 @@
-"""Accepts connections of other nodes, checks their hello and delivers their frames.
+"""Accepts connections from other nodes, checks their hello, and delivers their frames.
 
-Before the hello a connection can cost little: its first frame has at most 1 KiB and few seconds,
-and the number of such connections is bounded. A violation of the protocol closes its connection
-with a named, counted reason, and affects nothing else.
+Connections are cheap until their hello is accepted: the first frame is limited to 1 KiB and a few
+seconds, and their number is bounded. A protocol violation closes only that connection, with a
+reason that is counted and logged.
 """
 
 import asyncio
@@ -43,42 +43,43 @@ from raftwire.values import split_address
 _SWEEP_INTERVAL: Final = 1.0
 _BACKLOG: Final = 1024
 _ACCEPT_RETRY: Final = 1.0
-_EXCLUDED_FIRST: Final = 0.1
-_EXCLUDED_MOST: Final = 60.0
-"""Seconds for which a node is refused that has sent what no correct node sends."""
-_FRAMES_MANY: Final = 100
-"""After so many in one piece others have their turn: the event loop reads 32 pieces in a row."""
-_SMALL_READ_BYTES: Final = _FRAMES_MANY * (HEADER_BYTES + 1)
-"""A read of whole frames up to this size needs no accounting: it cannot hold too many, and it has
-emptied the socket, so it is the last of its connection in this round of the event loop."""
-_UNDIGESTED_MAX: Final = 16 * limits.MIB
-"""Bytes of whole frames after which what they hold is dealt with, before another is read: frames
-that many connections finish at one moment are no part of the budget of unfinished ones, and in
-pieces of the library's making each takes its size once more."""
-_OUT_OF: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-"""What makes accepting fail until something is closed elsewhere."""
+_BAN_SECONDS_MIN: Final = 0.1
+_BAN_SECONDS_MAX: Final = 60.0
+"""First and longest ban, in seconds, for a node that has violated the protocol."""
+_FRAMES_PER_READ: Final = 100
+"""Yield to other connections after this many frames in one read. uvloop reads 32 times in a row."""
+_SMALL_READ_BYTES: Final = _FRAMES_PER_READ * (HEADER_BYTES + 1)
+"""A read of complete frames up to this size needs no accounting. It cannot hold too many frames,
+and it has emptied the socket, so it is the connection's last read in this loop iteration.
+"""
+_QUEUED_BYTES_MAX: Final = 16 * limits.MIB
+"""Queued frames are processed once they total this many bytes. Complete frames do not count toward
+the budget of partial ones, and many connections may complete a large frame at once.
+"""
+_EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+"""Errors of accept() that persist until a descriptor or memory is freed."""
 
 
 class Session:
-    """Handles the frames of one accepted connection; expects none unless a subclass does."""
+    """Handles the frames of one accepted connection. The base class expects none."""
 
     def frame(self, frame: PeerFrame) -> bool:
-        """Handle one frame; False if it held something that no correct node sends."""
+        """Handle one frame; return False if it violates the protocol."""
         return False
 
     def lost(self) -> None:
-        """The connection is gone."""
+        """Handle the end of the connection."""
         return
 
 
 class Receiver(Protocol):
-    """What accepted connections are for."""
+    """The owner of the accepted connections."""
 
     def mine(self) -> Expectations:
-        """Return what this node expects of a hello."""
+        """Return this node's identity, and what it expects of a hello."""
 
     def session(self, hello: Hello, connection: "Connection") -> Session:
-        """Return what handles the frames of a connection with this hello."""
+        """Return the session that handles a new connection's frames."""
 
     def digest(self) -> None:
         """Process all frames that the sessions have queued."""
@@ -94,13 +95,13 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._strikes = self.node_id = 0
         self.unfinished_since = 0.0
-        self.held = 0  # Bytes of an unfinished frame.
+        self.held = 0  # Buffered bytes of a partial frame.
         self._admission: Admission | None = None
         self.handshake: asyncio.Task[None] | None = None
         self.peer = "?"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for a hello, if there is room for one more."""
+        """Check the peer's credentials, then wait for its hello."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
         try:
             if transport.get_extra_info("ssl_object") is None:
@@ -120,8 +121,8 @@ class Connection(asyncio.Protocol):
         return peer[0] if peer else ""
 
     def data_received(self, data: bytes) -> None:
-        """Cut the bytes into frames and hand them on."""
-        if self._session is None and not self._may_say_hello(data):
+        """Split the bytes into frames and deliver them."""
+        if self._session is None and not self._may_read_hello(data):
             return
         try:
             frames = self._decoder.feed(data)
@@ -138,50 +139,50 @@ class Connection(asyncio.Protocol):
             self.close("bad_message", str(error))
         else:
             if self.held or self._decoder.pending_bytes or len(data) > _SMALL_READ_BYTES:
-                self._keep_limits(frames)
+                self._enforce_limits(frames)
 
-    def _may_say_hello(self, data: bytes) -> bool:
-        """Return whether bytes before the hello are to be read; close if of another protocol."""
+    def _may_read_hello(self, data: bytes) -> bool:
+        """Return whether to read bytes before the hello. Closes on a foreign protocol."""
         if self._transport is None:
-            return False  # It was turned away.
+            return False  # The connection was refused.
         if not self._decoder.pending_bytes and (other := _other_protocol(data)):
             self.close("other_protocol", other)
             return False
         return True
 
-    def _keep_limits(self, frames: list[bytes]) -> None:
-        """Bound the memory and the time that this connection takes; ``frames`` were just read."""
+    def _enforce_limits(self, frames: list[bytes]) -> None:
+        """Enforce the memory and fairness limits after reading ``frames``."""
         inbound = self._inbound
         if frames:
             self.unfinished_since = 0.0
-        if len(frames) > _FRAMES_MANY:
+        if len(frames) > _FRAMES_PER_READ:
             self.pause()
             asyncio.get_running_loop().call_soon(self.resume)
-        inbound.undigested += sum(map(len, frames))
-        if inbound.undigested > _UNDIGESTED_MAX:
-            inbound.undigested = 0
+        inbound.queued_bytes += sum(map(len, frames))
+        if inbound.queued_bytes > _QUEUED_BYTES_MAX:
+            inbound.queued_bytes = 0
             inbound.receiver.digest()
         self._count_unfinished()
 
     def _count_unfinished(self) -> None:
-        """Note how much of a frame is here, and since when it is waited for."""
+        """Account for a partial frame: its size, and when it began."""
         pending = self._decoder.pending_bytes
         self._inbound.held += pending - self.held
         self.held = pending
         if pending:
             self.unfinished_since = self.unfinished_since or asyncio.get_running_loop().time()
-            self._inbound.keep_budget()
+            self._inbound.enforce_budget()
 
     def _hello(self, frame: bytes) -> None:
         hello = parse_hello(frame)
         inbound = self._inbound
         reply = check_hello(hello, inbound.receiver.mine())
-        shown = self._admission.name if self._admission is not None else None
-        if reply.ok and shown is not None and shown.node_id != hello.node_id:
+        certified = self._admission.name if self._admission is not None else None
+        if reply.ok and certified is not None and certified.node_id != hello.node_id:
             code = Code.CERTIFICATE_MISMATCH
             reply = HelloReply(
                 code=code.value,
-                message=f"the hello is node {hello.node_id}'s, the certificate {shown}",
+                message=f"the hello is node {hello.node_id}'s, the certificate {certified}",
                 hint=code.facts.hint,
             )
         if reply.ok and (seconds := inbound.excluded_for(hello.node_id)):
@@ -203,14 +204,14 @@ class Connection(asyncio.Protocol):
         self._session = inbound.receiver.session(hello, self)
 
     def strike(self) -> None:
-        """The other side has sent what no correct node does: after a few times it is excluded."""
+        """Count a protocol violation. After a few, the peer is banned for a while."""
         self._strikes += 1
         if self._strikes >= limits.STRIKES_MAX:
             self._inbound.exclude(self.node_id)
             self.close("strikes", f"{self._strikes} refused messages")
 
     def send(self, frame: PeerFrame | HelloReply) -> None:
-        """Send a frame back to the dialer: the answer to its hello, or to a snapshot."""
+        """Send a reply to the dialer, for its hello or its snapshot."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(encode_frame(frame.SerializeToString()))
 
@@ -220,7 +221,7 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def resume(self) -> None:
-        """Read on after `pause`."""
+        """Resume reading after `pause`."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
@@ -232,7 +233,7 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     def abort(self, _why: str = "") -> None:
-        """Close it at once, and let go of what it holds; the next one is refused if it must be."""
+        """Close immediately and free the buffers. A reconnection is checked afresh."""
         self._decoder = FrameDecoder(limits.HELLO_BYTES_MAX)
         if self._transport is not None:
             self._transport.abort()
@@ -240,7 +241,7 @@ class Connection(asyncio.Protocol):
             self.handshake.cancel()
 
     def hang_up(self) -> None:
-        """Close the connection in good order, if it is open."""
+        """Close the connection gracefully, if it is open."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
@@ -261,11 +262,14 @@ async def listen(
     accepted: Callable[[socket.socket, object], None],
     failed: Callable[[OSError], None] = lambda error: None,
 ) -> list[asyncio.Task[None]]:
-    """Listen on ``host:port``; return the tasks that pass on clients until they are cancelled.
+    """Listen on ``host:port``, and return the tasks that accept connections until cancelled.
 
     Args:
-        accepted: Takes the socket of a client, and its address.
-        failed: Told each error of accepting one; OSError is raised if the address cannot be bound.
+        accepted: Called with each new socket and its peer's address.
+        failed: Called with each error of accept().
+
+    Raises:
+        OSError: The address cannot be bound.
     """
     loop = asyncio.get_running_loop()
     return [
@@ -286,7 +290,7 @@ async def _accept(
                 sock, peer = await loop.sock_accept(listener)
             except OSError as error:
                 failed(error)
-                await asyncio.sleep(_ACCEPT_RETRY if error.errno in _OUT_OF else 0)
+                await asyncio.sleep(_ACCEPT_RETRY if error.errno in _EXHAUSTED else 0)
                 continue
             accepted(sock, peer)
 
@@ -301,7 +305,7 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
     made: list[socket.socket] = []
-    elsewhere: OSError | None = None
+    unavailable: OSError | None = None
     try:
         for family, _, _, _, address in dict.fromkeys(found):
             try:
@@ -311,9 +315,9 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
                 # A name may also have an IPv6 address that this host does not have.
                 if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                     raise
-                elsewhere = error
-        if not made and elsewhere is not None:
-            raise elsewhere
+                unavailable = error
+        if not made and unavailable is not None:
+            raise unavailable
     except BaseException:
         for sock in made:
             sock.close()
@@ -322,12 +326,12 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
 
 
 def refuse_other_users(transport: asyncio.BaseTransport) -> None:
-    """Refuse (SecurityError) other users of this host than root and our own, without TLS."""
+    """Raise SecurityError if a local peer runs as neither root nor this process's user."""
     peer, own = (transport.get_extra_info(name) for name in ("peername", "sockname"))
     try:
         uid = user_at(peer[:2], own[:2]) if peer and own else None
     except OSError:
-        return  # This system has no such tables.
+        return  # This system has no /proc/net tables.
     if uid not in (None, 0, os.geteuid()):
         raise SecurityError(
             f"user {uid} of this host may not connect without TLS; root and the user that raftd "
@@ -337,7 +341,7 @@ def refuse_other_users(transport: asyncio.BaseTransport) -> None:
 
 
 def _other_protocol(data: bytes) -> str:
-    """Return which other protocol the first bytes of a connection are of; empty: none known."""
+    """Recognize TLS or HTTP in a connection's first bytes; return advice, or an empty string."""
     if data[:2] == b"\x16\x03":
         return "it speaks TLS, this node does not: give it --tls-cert, --tls-key and --tls-ca too"
     if data.split(b" ", 1)[0] in (b"GET", b"HEAD", b"POST", b"PUT", b"OPTIONS", b"CONNECT", b"PRI"):
@@ -346,7 +350,7 @@ def _other_protocol(data: bytes) -> str:
 
 
 class Inbound:
-    """The listening side for peers; ``held_max``: bytes of unfinished frames, of all together."""
+    """The peer port. ``held_max`` limits the total bytes of partial frames."""
 
     def __init__(
         self,
@@ -357,17 +361,17 @@ class Inbound:
     ) -> None:
         self.receiver = receiver
         self.security = security
-        self.held = 0  # Bytes of unfinished frames now.
-        self.undigested = 0
-        """Bytes of whole frames since all of them were last known to be dealt with."""
+        self.held = 0  # Total bytes of partial frames.
+        self.queued_bytes = 0
+        """Bytes of complete frames received since the last `Receiver.digest`."""
         self._held_max = held_max
         self._log = log
         self._tasks: set[asyncio.Task[None]] = set()
-        self._greeting: dict[Connection, float] = {}
-        """Connections without a hello, and since when they are open."""
+        self._before_hello: dict[Connection, float] = {}
+        """Connections without a hello, with the time each was opened."""
         self._accepted: set[Connection] = set()
         self._excluded: dict[int, tuple[float, float]] = {}
-        """By node: until when it is refused, and for how long that was."""
+        """Banned nodes: when each ban ends, and its duration."""
         self._blocked: frozenset[int] = frozenset()
         self._sweeper: asyncio.TimerHandle | None = None
         self.refused: Counter[str] = Counter()
@@ -379,8 +383,8 @@ class Inbound:
 
     async def listen(self, address: str) -> None:
         """Listen on ``host:port``; OSError if the address cannot be bound."""
-        # Accepted here, so that a connection counts from before its handshake, and each handshake
-        # uses the certificates of its moment.
+        # Accept by hand rather than with create_server, so that a connection is counted before its
+        # TLS handshake, and each handshake uses the current certificates.
         self._tasks.update(
             await listen(
                 address,
@@ -394,12 +398,12 @@ class Inbound:
         connection = Connection(self)
         connection.peer = str(peer)
         self.admit(connection)
-        task = asyncio.create_task(self._shake_hands(sock, connection), name="handshake")
+        task = asyncio.create_task(self._handshake(sock, connection), name="handshake")
         connection.handshake = task
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _shake_hands(self, sock: socket.socket, connection: Connection) -> None:
+    async def _handshake(self, sock: socket.socket, connection: Connection) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
@@ -416,52 +420,50 @@ class Inbound:
             sock.close()
             raise
 
-    def keep_budget(self) -> None:
-        """Close connections until the unfinished frames fit in their budget again.
+    def enforce_budget(self) -> None:
+        """Close connections until the partial frames fit in their budget.
 
-        The one whose frame is unfinished for longest is closed first: frames of a correct node are
-        complete within moments.
+        The oldest partial frame goes first, because a healthy peer completes its frames quickly.
         """
         while self.held > self._held_max:
-            worst = min(
-                (c for c in [*self._accepted, *self._greeting] if c.held),
+            oldest = min(
+                (c for c in [*self._accepted, *self._before_hello] if c.held),
                 key=lambda connection: connection.unfinished_since,
             )
-            self.held -= worst.held
-            worst.held = 0
-            worst.close("budget", f"unfinished frames take more than {self._held_max} bytes")
-            worst.abort()
+            self.held -= oldest.held
+            oldest.held = 0
+            oldest.close("budget", f"unfinished frames take more than {self._held_max} bytes")
+            oldest.abort()
 
     def admit(self, connection: Connection) -> None:
-        """Add a connection without a hello; when there are too many, close the oldest.
+        """Register a connection that has sent no hello. If there are too many, close the oldest.
 
-        If the newest were refused, a few idle connections could keep every peer out. A correct node
-        says hello within moments.
+        Refusing the newest instead would let a few idle connections lock out every peer.
         """
-        self._greeting[connection] = asyncio.get_running_loop().time()
-        if len(self._greeting) > limits.UNAUTHENTICATED_CONNECTIONS_MAX:
-            oldest = next(iter(self._greeting))
+        self._before_hello[connection] = asyncio.get_running_loop().time()
+        if len(self._before_hello) > limits.UNAUTHENTICATED_CONNECTIONS_MAX:
+            oldest = next(iter(self._before_hello))
             self.count("strangers", "too many connections without a hello", oldest.peer)
-            del self._greeting[oldest]
+            del self._before_hello[oldest]
             oldest.abort()
 
     def exclude(self, node_id: int) -> None:
-        """Refuse a node for some time, each time for longer."""
+        """Ban a node temporarily. Repeated bans double in length."""
         now = asyncio.get_running_loop().time()
         until, pause = self._excluded.pop(node_id, (0.0, 0.0))
-        pause = min(2 * pause, _EXCLUDED_MOST) if now - until < _EXCLUDED_MOST else 0.0
-        pause = pause or _EXCLUDED_FIRST
+        pause = min(2 * pause, _BAN_SECONDS_MAX) if now - until < _BAN_SECONDS_MAX else 0.0
+        pause = pause or _BAN_SECONDS_MIN
         self._excluded[node_id] = (now + pause, pause)
         if len(self._excluded) > limits.PEER_CONNECTIONS_MAX:
             del self._excluded[next(iter(self._excluded))]
 
     def excluded_for(self, node_id: int) -> float:
-        """Return for how many seconds a node is still refused."""
+        """Return the remaining seconds of a node's ban."""
         until, _ = self._excluded.get(node_id, (0.0, 0.0))
         return max(0.0, until - asyncio.get_running_loop().time())
 
     def block(self, node_ids: frozenset[int]) -> None:
-        """Take nothing more from these nodes until the next call: a partition, for tests."""
+        """Cut off these nodes until the next call, to simulate a partition in tests."""
         self._blocked = node_ids
         for connection in [one for one in self._accepted if one.node_id in node_ids]:
             connection.abort()
@@ -477,13 +479,13 @@ class Inbound:
         return ""
 
     def accept(self, connection: Connection) -> None:
-        """The hello of a connection was accepted."""
-        self._greeting.pop(connection, None)
+        """Register a connection whose hello was accepted."""
+        self._before_hello.pop(connection, None)
         self._accepted.add(connection)
 
     def forget(self, connection: Connection) -> None:
-        """A connection is gone."""
-        self._greeting.pop(connection, None)
+        """Unregister a closed connection."""
+        self._before_hello.pop(connection, None)
         self._accepted.discard(connection)
 
     def count(self, reason: str, words: str, peer: str) -> None:
@@ -500,13 +502,13 @@ class Inbound:
 
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
-        # First, so that no connection can end it.
+        # Reschedule first, so that an error below cannot stop the timer.
         self._sweeper = loop.call_later(_SWEEP_INTERVAL, self._sweep)
         now = loop.time()
-        for connection, opened in list(self._greeting.items()):
+        for connection, opened in list(self._before_hello.items()):
             if now - opened > limits.HELLO_TIMEOUT_MS / 1000:
                 connection.close("timeout", "no hello in time")
-        for connection in [*self._greeting, *self._accepted]:
+        for connection in [*self._before_hello, *self._accepted]:
             since = connection.unfinished_since
             if since and now - since > limits.FRAME_TIMEOUT_MS / 1000:
                 connection.close("timeout", "a frame was begun and not finished in time")
@@ -517,7 +519,7 @@ class Inbound:
             self._sweeper.cancel()
         for task in self._tasks:
             task.cancel()
-        for connection in [*self._greeting, *self._accepted]:
+        for connection in [*self._before_hello, *self._accepted]:
             connection.hang_up()
 
 
@@ -527,15 +529,15 @@ _ESTABLISHED: Final = "01"
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 
 UNKNOWN: Final = -1
-"""A process of this host that has closed its end, so that its user is not known any more."""
+"""The uid of a local peer that has closed its socket, so that its user is unknown."""
 
 
 def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:
-    """Return the user at the other end, None: on another host; OSError if that is not known."""
+    """Return the uid of a local peer, or None for a remote one; OSError without /proc."""
     if peer[0] != own[0] and not ipaddress.ip_address(peer[0].partition("%")[0]).is_loopback:
-        return None  # The tables can be long.
+        return None  # Skip the tables, which can be long.
     ends = [(_encoded(*peer, mapped), _encoded(*own, mapped)) for mapped in (False, True)]
-    # Twice: the kernel gives a table in pieces, and may leave out a row while others come and go.
+    # Twice, because the kernel may skip a row while other sockets open and close.
     for table in 2 * _TABLES:
         for line in table.read_text().splitlines()[1:]:
             fields = line.split()
@@ -545,7 +547,7 @@ def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:
 
 
 def _encoded(host: str, port: int, mapped: bool) -> str:
-    """Return an address as the tables have it: words of 32 bits in the machine's byte order."""
+    """Format an address as in /proc/net/tcp: 32-bit words in the machine's byte order."""
     packed = ipaddress.ip_address(host.partition("%")[0]).packed
     if len(packed) == 4 and mapped:
         packed = _MAPPED + packed

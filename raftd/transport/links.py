@@ -1,8 +1,8 @@
-"""Sends frames to other members: one connection to each, opened again when it is lost.
+"""Outgoing links: one connection to each member, redialed when it is lost.
 
-A message that cannot be handed to a live connection at once is dropped and the core is told that
-the peer is unreachable: Raft repeats what matters, and a queue that outlives its connection would
-deliver old promises late.
+A message that cannot be written to a live connection immediately is dropped, and the peer is
+reported to the core as unreachable. Raft resends what matters, whereas a queue that outlived its
+connection would deliver stale messages.
 """
 
 import asyncio
@@ -23,11 +23,11 @@ from raftwire.errors import HelloRefused
 from raftwire.frame import HEADER_BYTES, encode_frame
 from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 
-_FAREWELL: Final = 3.0
-"""Seconds that the link to a member that left is kept, so that it hears that it left."""
+_REMOVED_GRACE_SECONDS: Final = 3.0
+"""Seconds to keep the link to a removed member, so that it learns of its removal."""
 
-_SILENT_LOOKS: Final = 3
-"""A peer that was not heard from since so many looks, one a second, counts as unreachable."""
+_SILENT_CHECKS: Final = 3
+"""A peer counts as unreachable after this many once-a-second checks without a frame."""
 _UNVETTED: Final = "connected, but its release is not known yet"
 _FIRST_RELEASE: Final = "it seems to run release 8f384db, whose protocol is incompatible"
 _FIRST_RELEASE_ADVICE: Final = (
@@ -35,7 +35,7 @@ _FIRST_RELEASE_ADVICE: Final = (
     "allows no rolling upgrade"
 )
 _SILENT_ADVICE: Final = (
-    "on its host: raftctl doctor; its process is stopped or stands still, or it cannot connect to "
+    "on its host: raftctl doctor; its process is stopped or stalled, or it cannot connect to "
     "this node"
 )
 
@@ -43,13 +43,14 @@ _MESSAGES_TAG: Final = b"\x0a"
 """Field 1 (messages) of PeerFrame, length-delimited: frames are joined from encoded messages."""
 
 _JOINED_MAX: Final = 64 * limits.KIB
-"""Smaller frames are put together before they are written: one piece costs the loop less than
-several. Larger ones are handed on in pieces: to copy a value costs more, with a value of 1 MB some
-hundredths of what a follower's append takes."""
+"""Smaller frames are joined into one buffer, which is cheaper to write. Larger ones are written as
+separate buffers, to avoid copying large values.
+"""
 
 
 _SMALL_BYTES: Final = 2 * limits.ENTRIES_PER_FRAME_MAX
-"""A smaller message cannot have too many entries for a frame: each takes two bytes at least."""
+"""A smaller message cannot exceed the entry limit of a frame: each entry takes two bytes or more.
+"""
 
 
 @lru_cache(maxsize=1024)
@@ -60,10 +61,9 @@ def _head_of_single(size: int) -> bytes:
 
 
 def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
-    """Return the bytes of ``messages`` as frames within the limits, in order, in pieces.
+    """Encode ``messages`` as frames within the limits, and return the buffers to write.
 
-    A message that alone exceeds a frame is left out: the core's size limits make that impossible
-    for any that it sends.
+    A message too large for any frame is dropped. The core's size limits rule that out.
     """
     if len(messages) == 1:
         # The usual case, which needs none of the counting below.
@@ -74,7 +74,7 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
             head = _head_of_single(len(encoded))
             if len(head) - HEADER_BYTES + len(encoded) <= limits.PEER_FRAME_BYTES_MAX:
                 return [head, encoded]
-    pieces: list[bytes] = []
+    buffers: list[bytes] = []
     parts: list[bytes] = []
     size = count = entries = 0
     for message in _split(messages):
@@ -89,7 +89,7 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
             or count == limits.MESSAGES_PER_FRAME_MAX
             or entries + carried > limits.ENTRIES_PER_FRAME_MAX
         ):
-            _add_frame(pieces, size, parts)
+            _add_frame(buffers, size, parts)
             parts = []
             size = count = entries = 0
         parts += (head, encoded)
@@ -97,80 +97,83 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
         count += 1
         entries += carried
     if parts:
-        _add_frame(pieces, size, parts)
-    return pieces
+        _add_frame(buffers, size, parts)
+    return buffers
 
 
-def _add_frame(pieces: list[bytes], size: int, parts: list[bytes]) -> None:
+def _add_frame(buffers: list[bytes], size: int, parts: list[bytes]) -> None:
     head = size.to_bytes(4, "big")
     if size < _JOINED_MAX:
-        pieces.append(b"".join((head, *parts)))
+        buffers.append(b"".join((head, *parts)))
     else:
-        pieces.append(head)
-        pieces += parts
+        buffers.append(head)
+        buffers += parts
 
 
 def _split(messages: Sequence[Message]) -> Iterable[Message]:
-    """Yield ``messages``, an append with more entries than a frame may hold in several pieces."""
+    """Yield ``messages``, splitting any append that has too many entries for one frame."""
     for message in messages:
         if len(message.entries) <= limits.ENTRIES_PER_FRAME_MAX:
             yield message
             continue
         index, log_term = message.index, message.log_term
         for start in range(0, len(message.entries), limits.ENTRIES_PER_FRAME_MAX):
-            piece = Message()
+            part = Message()
             entries = message.entries[start : start + limits.ENTRIES_PER_FRAME_MAX]
-            piece.CopyFrom(message)
-            del piece.entries[:]
-            piece.entries.extend(entries)
-            piece.index, piece.log_term = index, log_term
-            yield piece
+            part.CopyFrom(message)
+            del part.entries[:]
+            part.entries.extend(entries)
+            part.index, part.log_term = index, log_term
+            yield part
             index, log_term = entries[-1].index, entries[-1].term
 
 
 @dataclass(slots=True)
 class LinkState:
-    """How the connection to a peer is; for status."""
+    """The state of the link to a peer, for status reports."""
 
     reachable: bool = False
     since: float = 0.0  # Loop time of the last change.
     error: str = "not connected yet"
-    advice: str = ""  # What to do about a refusal; empty: nothing special is known.
+    advice: str = ""  # Advice for the operator; empty if there is none.
     version: str = ""
     client_url: str = ""
     incarnation: int = 0
 
 
 class Link:
-    """The connection to one peer: dials, dials again with growing delay, sends while it is up.
+    """The connection to one peer, redialed with exponential backoff.
 
-    A peer that is said to listen elsewhere is dialed there at once, and what is open stays in use
-    until that succeeds. To hang up first would lose what is on its way, on every node at the same
-    moment, and a wrong address would cut off a member that works.
+    When the peer's address changes, the new one is dialed at once, but the open connection stays in
+    use until that succeeds. Closing first would lose messages in flight on all nodes at once, and a
+    wrong address would cut off a working member.
     """
 
     held = False
-    """The peer may be of a release that would misread Raft messages; see `LinkOwner.is_vetted`."""
+    """True while the peer's release might misread Raft messages; see `LinkOwner.is_vetted`."""
 
     def __init__(self, outbound: "Outbound", peer_id: int, addresses: tuple[str, ...]) -> None:
         self._outbound = outbound
         self._loop = asyncio.get_running_loop()
         self.peer_id = peer_id
-        self.addresses = addresses  # Where the peer may listen, the most likely first.
+        self.addresses = addresses  # The peer's possible addresses, most likely first.
         self.state = LinkState(since=self._loop.time())
         self._dialer: Dialer | None = None
-        self.dialed = ""  # The address that the open connection leads to.
-        self._tried: tuple[str, ...] = ()  # The addresses that it was chosen from.
-        self._heard, self._looks = 0.0, 0  # When the peer was last heard, and the looks since then.
+        self.dialed = ""  # The address of the open connection.
+        self._tried: tuple[str, ...] = ()  # The candidates at the time it was opened.
+        self._heard, self._silent_checks = (
+            0.0,
+            0,
+        )  # When the peer last sent a frame, and the checks since.
         self._wake = asyncio.Event()
         self._task = self._loop.create_task(self._run(), name=f"link-{peer_id}")
-        self._said = ""
+        self._logged_reason = ""
 
     @property
     def _transport(self) -> asyncio.Transport | None:
-        """What to write to; None: no connection, or one that is closed already."""
+        """The open transport, or None."""
         transport = None if self._dialer is None else self._dialer.transport
-        # A closed handle raises at whatever is asked of it, before anybody hears that it closed.
+        # A closed uvloop handle raises on any call, before connection_lost is delivered.
         return None if transport is None or transport.is_closing() else transport
 
     def write(self, frames: Sequence[bytes]) -> bool:
@@ -188,21 +191,18 @@ class Link:
         return 0 if transport is None else transport.get_write_buffer_size()
 
     def hurry(self) -> None:
-        """Dial now instead of after the delay: the peer has just been heard from."""
+        """Skip the backoff and dial now, because the peer has just connected to this node."""
         if self._dialer is None:
             self._wake.set()
 
     def move(self, addresses: tuple[str, ...]) -> None:
-        """Take it from now on that the peer listens at one of ``addresses``."""
+        """Replace the peer's addresses."""
         if addresses != self.addresses:
             self.addresses = addresses
             self._wake.set()
 
     def found_elsewhere(self, address: str) -> str:
-        """Return where the peer was reached if it was not at ``address``; empty: it was, or is not.
-
-        An address that was not tried yet says nothing.
-        """
+        """Return the peer's actual address if ``address`` was tried and lost; else empty."""
         settled = self._dialer is not None and self._tried == self.addresses
         return self.dialed if settled and self.dialed != address in self.addresses else ""
 
@@ -213,23 +213,23 @@ class Link:
             if self._dialer is not None and (
                 self.dialed == self.addresses[0] or self._tried == self.addresses
             ):
-                await self._woken()
+                await self._sleep()
                 if self._dialer is None:
-                    await self._woken(next(pauses))
+                    await self._sleep(next(pauses))
                 continue
             try:
                 await self._connect()
                 pauses = outbound.patience.pauses(outbound.random)
             except Exception as error:
-                # Whatever it is, this link tries again.
+                # Retry after any error.
                 hint = error.hint if isinstance(error, HelloRefused) else ""
                 self._not_connected(in_words(error), hint)
                 if isinstance(error, RefusedByPeer):
                     outbound.owner.refused(error)
-                await self._woken(next(pauses))
+                await self._sleep(next(pauses))
 
-    async def _woken(self, seconds: float | None = None) -> None:
-        """Wait until there is a reason to look again, ``seconds`` at most."""
+    async def _sleep(self, seconds: float | None = None) -> None:
+        """Wait for a wake-up, or for ``seconds`` to pass."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._wake.wait()
@@ -263,7 +263,7 @@ class Link:
         if reply.protocol >= 2 or outbound.owner.is_vetted(self.peer_id, reply.incarnation):
             self._reached()
             return
-        self.held, self._looks = True, 0
+        self.held, self._silent_checks = True, 0
         if state.reachable:
             self._not_reached(_UNVETTED, "")
         state.error = _UNVETTED
@@ -272,62 +272,62 @@ class Link:
         state = self.state
         state.reachable, state.error, state.advice = True, "", ""
         state.since = self._loop.time()
-        self._said, self._looks, self.held = "", 0, False
+        self._logged_reason, self._silent_checks, self.held = "", 0, False
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)
 
     def listen(self, heard: float) -> None:
-        """See, once a second, whether the peer still speaks; ``heard``: when it last did.
+        """Check once a second whether the peer is silent. ``heard`` is the time of its last frame.
 
-        The kernel of a host keeps the connections of a process that is stopped or stands still.
-        This one stays in use: the peer may be unable to connect to this node, and still hear it.
+        The connection of a stopped or stalled process stays open, so only silence reveals it. The
+        link stays in use, because the peer may still receive but be unable to connect back.
         """
-        self._looks = self._looks + 1 if heard == self._heard or self.held else 0
+        self._silent_checks = self._silent_checks + 1 if heard == self._heard or self.held else 0
         self._heard = heard
-        if self._looks == _SILENT_LOOKS and self.held and self._dialer is not None:
+        if self._silent_checks == _SILENT_CHECKS and self.held and self._dialer is not None:
             self._not_reached(_FIRST_RELEASE, _FIRST_RELEASE_ADVICE)
-        if self._looks == _SILENT_LOOKS and self.state.reachable:
+        if self._silent_checks == _SILENT_CHECKS and self.state.reachable:
             self._not_reached("connected, but silent", _SILENT_ADVICE)
 
     def speaks(self) -> None:
-        """The peer is heard again."""
+        """Mark the link as up again after a frame from the peer."""
         if self._dialer is not None:
             self._reached()
 
     def _lost(self, dialer: Dialer) -> None:
-        """A connection is gone: the one in use, or one that another has taken the place of."""
+        """Handle a closed connection, unless it has already been replaced."""
         if self._dialer is dialer:
             self._dialer = None
             self._not_connected(dialer.closed.result())
             self._wake.set()
 
-    def _not_connected(self, why: str, hint: str = "") -> None:
+    def _not_connected(self, reason: str, hint: str = "") -> None:
         if self._dialer is None:
-            self._not_reached(why, hint)
-        elif news := self._news(why, hint):
-            self._outbound.log.warning("new address of a peer not reached", **news)
+            self._not_reached(reason, hint)
+        elif fields := self._log_fields(reason, hint):
+            self._outbound.log.warning("new address of a peer not reached", **fields)
 
-    def _news(self, why: str, hint: str) -> dict[str, object]:
-        """Return what to log: once per reason, or a peer that is down would fill the log."""
-        if why == self._said:
+    def _log_fields(self, reason: str, hint: str) -> dict[str, object]:
+        """Return the fields to log for a failure; empty if its reason has already been logged."""
+        if reason == self._logged_reason:
             return {}
-        self._said = why
-        about = {"peer": self.peer_id, "addr": ", ".join(self.addresses), "reason": why}
+        self._logged_reason = reason
+        about = {"peer": self.peer_id, "addr": ", ".join(self.addresses), "reason": reason}
         return about | ({"advice": hint} if hint else {})
 
-    def _not_reached(self, why: str, hint: str) -> None:
+    def _not_reached(self, reason: str, hint: str) -> None:
         state = self.state
         was = state.reachable
         if was or not state.error:
             state.since = self._loop.time()
-        state.reachable, state.error, state.advice = False, why, hint
-        if news := self._news(why, hint):
-            self._outbound.log.warning("peer unreachable", **news)
+        state.reachable, state.error, state.advice = False, reason, hint
+        if fields := self._log_fields(reason, hint):
+            self._outbound.log.warning("peer unreachable", **fields)
         if was:
             self._outbound.owner.link_lost(self.peer_id)
 
     def close(self) -> None:
-        """Stop dialing and close what is open, after what was written."""
+        """Stop dialing, and close the connection after flushing it."""
         self._task.cancel()
         if self._dialer is not None and self._dialer.transport is not None:
             self._dialer.transport.close()
@@ -335,16 +335,16 @@ class Link:
 
 
 class LinkOwner(Protocol):
-    """What the links report to."""
+    """Receives the links' callbacks."""
 
     def mine(self) -> Expectations:
-        """Return who this node is, for the hello."""
+        """Return this node's identity, for the hello."""
 
     def message_dropped(self, peer_id: int) -> None:
         """A message to a peer could not be sent."""
 
     def send_snapshot(self, message: Message) -> None:
-        """Take a snapshot message: its file travels on a connection of its own."""
+        """Send a snapshot, which uses its own connection."""
 
     def link_up(self, peer_id: int) -> None:
         """The link to a peer is connected."""
@@ -356,10 +356,10 @@ class LinkOwner(Protocol):
         """The link to a peer is not connected any more."""
 
     def refused(self, error: RefusedByPeer) -> None:
-        """A peer does not talk to this node."""
+        """A peer has refused this node's hello."""
 
     def left_out(self, config: ConfState) -> None:
-        """A peer's configuration, which it sent with its hello, does not contain this node."""
+        """A peer has answered the hello with a configuration that lacks this node."""
 
 
 class Outbound:
@@ -380,16 +380,16 @@ class Outbound:
         self.patience = patience
         self.log = log
         self.security = security
-        self.random = random.Random()  # noqa: S311  (spreads reconnects, guards nothing)
+        self.random = random.Random()  # noqa: S311  (only for jitter)
         self.dropped = 0
         self._links: dict[int, Link] = {}
         self._leaving: dict[int, asyncio.TimerHandle] = {}
         self._closed = False
 
     def set_peers(self, addresses: Mapping[int, tuple[str, ...]]) -> None:
-        """Hold links to exactly these peers; one that is gone is kept for a few seconds."""
+        """Keep links to exactly these peers. Other links close after a few seconds."""
         if self._closed:
-            return  # Connections that end with this node are told of after that.
+            return  # Connections that close during shutdown still trigger this call.
         for peer_id, address in addresses.items():
             if peer_id in self._leaving:
                 self._leaving.pop(peer_id).cancel()
@@ -399,8 +399,10 @@ class Outbound:
             else:
                 self._links[peer_id] = self.new_link(self, peer_id, address)
         for peer_id in self._links.keys() - addresses.keys() - self._leaving.keys():
-            # Kept for a moment: the message that says that it left is still to be sent.
-            self._leaving[peer_id] = self._loop.call_later(_FAREWELL, self._drop, peer_id)
+            # Not closed yet: the entry that removes the peer has still to be sent.
+            self._leaving[peer_id] = self._loop.call_later(
+                _REMOVED_GRACE_SECONDS, self._drop, peer_id
+            )
 
     def _drop(self, peer_id: int) -> None:
         self._leaving.pop(peer_id, None)
@@ -410,7 +412,7 @@ class Outbound:
         link.close()
         if link.state.reachable:
             link.state.reachable = False
-            # Requests that went over it will get no answer.
+            # Fail the requests that were relayed over it.
             self.owner.link_lost(peer_id)
 
     def links(self) -> list[Link]:
@@ -427,7 +429,7 @@ class Outbound:
         return link is not None and link.state.reachable
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send Raft messages, those to one peer in one piece."""
+        """Send Raft messages, with one write per peer."""
         by_peer: dict[int, list[Message]] = {}
         for message in messages:
             if message.msg_type == MsgSnapshot:
