@@ -45,7 +45,7 @@ class FrameDecoder:
     def __init__(self, bytes_max: int, *, skip: bool = False) -> None:
         #: May be raised after a hello.
         self.bytes_max = bytes_max
-        # Buffered bytes of a partial frame; 0 between frames.
+        #: Buffered bytes of a partial frame; 0 between frames.
         self.pending_bytes = 0
         # The chunks of a partial frame, including its header. They are joined only once, when the
         # frame is complete.
@@ -55,7 +55,7 @@ class FrameDecoder:
         self._skip = skip
         # Bytes of a skipped frame that are still to come.
         self._skip_left = 0
-        # The length and first bytes of each skipped frame. The caller clears this list.
+        #: The length and first bytes of each skipped frame. The caller clears this list.
         self.skipped: list[tuple[int, bytes]] = []
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:

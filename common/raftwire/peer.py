@@ -60,25 +60,25 @@ class Expectations(NamedTuple):
     """A node's identity and knowledge, against which hellos and replies are checked."""
 
     node_id: int
-    # Empty on a joining node, which accepts any.
+    #: Empty on a joining node, which accepts any.
     cluster_id: bytes
     incarnation: int
     state_machine: str = ""
     version: str = ""
     advertise: str = ""
-    # All ids of the current configuration; None accepts any.
+    #: All ids of the current configuration; None accepts any.
     members: Collection[int] | None = None
     #: Ids that have left permanently.
     removed: Collection[int] = ()
-    # The members' addresses, sent to a joining node.
+    #: The members' addresses, sent to a joining node.
     addrs: Mapping[int, str] = {}
-    # The current configuration, sent to a node that is not in it; None if unknown.
+    #: The current configuration, sent to a node that is not in it; None if unknown.
     config: ConfState | None = None
-    # When this node's data was created, in Unix milliseconds; 0 if it has none yet.
+    #: When this node's data was created, in Unix milliseconds; 0 if it has none yet.
     data_made_ms: int = 0
-    # When each known member's data was created. An id is tied to that data forever.
+    #: When each known member's data was created. An id is tied to that data forever.
     data_known: Mapping[int, int] = {}
-    # Incarnations of duplicate processes that run on a copy of a node's data.
+    #: Incarnations of duplicate processes that run on a copy of a node's data.
     doubles: Mapping[int, int] = {}
     protocol_min: int = PROTOCOL_MIN
     protocol_max: int = PROTOCOL_MAX

@@ -6,18 +6,14 @@ reason that is counted and logged.
 """
 
 import asyncio
-import errno
-import ipaddress
-import os
 import socket
-import struct
 from collections import Counter
-from collections.abc import Callable
-from pathlib import Path
 from typing import Final, Protocol, cast
 
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import tune
+from raftd.transport.listen import listen as listen
+from raftd.transport.local_users import refuse_other_users
 from raftd.transport.tls import (
     HANDSHAKE_SECONDS,
     PLAINTEXT,
@@ -38,11 +34,8 @@ from raftwire.peer import (
     parse_frame,
     parse_hello,
 )
-from raftwire.values import split_address
 
 _SWEEP_INTERVAL: Final = 1.0
-_BACKLOG: Final = 1024
-_ACCEPT_RETRY: Final = 1.0
 _BAN_SECONDS_MIN: Final = 0.1
 _BAN_SECONDS_MAX: Final = 60.0
 """First and longest ban, in seconds, for a node that has violated the protocol."""
@@ -56,8 +49,6 @@ _QUEUED_BYTES_MAX: Final = 16 * limits.MIB
 """Queued frames are processed once they total this many bytes. Complete frames do not count toward
 the budget of partial ones, and many connections may complete a large frame at once.
 """
-_EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-"""Errors of accept() that persist until a descriptor or memory is freed."""
 
 
 class Session:
@@ -257,89 +248,6 @@ class Connection(asyncio.Protocol):
             self._session = None
 
 
-async def listen(
-    address: str,
-    accepted: Callable[[socket.socket, object], None],
-    failed: Callable[[OSError], None] = lambda error: None,
-) -> list[asyncio.Task[None]]:
-    """Listen on ``host:port``, and return the tasks that accept connections until cancelled.
-
-    Args:
-        accepted: Called with each new socket and its peer's address.
-        failed: Called with each error of accept().
-
-    Raises:
-        OSError: The address cannot be bound.
-    """
-    loop = asyncio.get_running_loop()
-    return [
-        loop.create_task(_accept(listener, accepted, failed), name="accept")
-        for listener in await _listeners(*split_address(address))
-    ]
-
-
-async def _accept(
-    listener: socket.socket,
-    accepted: Callable[[socket.socket, object], None],
-    failed: Callable[[OSError], None],
-) -> None:
-    loop = asyncio.get_running_loop()
-    with listener:
-        while True:
-            try:
-                sock, peer = await loop.sock_accept(listener)
-            except OSError as error:
-                failed(error)
-                await asyncio.sleep(_ACCEPT_RETRY if error.errno in _EXHAUSTED else 0)
-                continue
-            accepted(sock, peer)
-
-
-async def _listeners(host: str, port: int) -> list[socket.socket]:
-    """Return listening sockets, one for each address of ``host``."""
-    numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
-    except socket.gaierror:  # A name: the event loop resolves it in a thread.
-        found = await asyncio.get_running_loop().getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
-    made: list[socket.socket] = []
-    unavailable: OSError | None = None
-    try:
-        for family, _, _, _, address in dict.fromkeys(found):
-            try:
-                made.append(socket.create_server(address, family=family, backlog=_BACKLOG))
-                made[-1].setblocking(False)
-            except OSError as error:
-                # A name may also have an IPv6 address that this host does not have.
-                if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                    raise
-                unavailable = error
-        if not made and unavailable is not None:
-            raise unavailable
-    except BaseException:
-        for sock in made:
-            sock.close()
-        raise
-    return made
-
-
-def refuse_other_users(transport: asyncio.BaseTransport) -> None:
-    """Raise SecurityError if a local peer runs as neither root nor this process's user."""
-    peer, own = (transport.get_extra_info(name) for name in ("peername", "sockname"))
-    try:
-        uid = user_at(peer[:2], own[:2]) if peer and own else None
-    except OSError:
-        return  # This system has no /proc/net tables.
-    if uid not in (None, 0, os.geteuid()):
-        raise SecurityError(
-            f"user {uid} of this host may not connect without TLS; root and the user that raftd "
-            "runs as may",
-            "user",
-        )
-
-
 def _other_protocol(data: bytes) -> str:
     """Recognize TLS or HTTP in a connection's first bytes; return advice, or an empty string."""
     if data[:2] == b"\x16\x03":
@@ -521,35 +429,3 @@ class Inbound:
             task.cancel()
         for connection in [*self._before_hello, *self._accepted]:
             connection.hang_up()
-
-
-_TABLES: Final = (Path("/proc/self/net/tcp"), Path("/proc/self/net/tcp6"))
-_LOCAL, _REMOTE, _STATE, _UID = 1, 2, 3, 7
-_ESTABLISHED: Final = "01"
-_MAPPED: Final = bytes(10) + b"\xff\xff"
-
-UNKNOWN: Final = -1
-"""The uid of a local peer that has closed its socket, so that its user is unknown."""
-
-
-def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:
-    """Return the uid of a local peer, or None for a remote one; OSError without /proc."""
-    if peer[0] != own[0] and not ipaddress.ip_address(peer[0].partition("%")[0]).is_loopback:
-        return None  # Skip the tables, which can be long.
-    ends = [(_encoded(*peer, mapped), _encoded(*own, mapped)) for mapped in (False, True)]
-    # Twice, because the kernel may skip a row while other sockets open and close.
-    for table in 2 * _TABLES:
-        for line in table.read_text().splitlines()[1:]:
-            fields = line.split()
-            if (fields[_LOCAL], fields[_REMOTE]) in ends:
-                return int(fields[_UID]) if fields[_STATE] == _ESTABLISHED else UNKNOWN
-    return UNKNOWN
-
-
-def _encoded(host: str, port: int, mapped: bool) -> str:
-    """Format an address as in /proc/net/tcp: 32-bit words in the machine's byte order."""
-    packed = ipaddress.ip_address(host.partition("%")[0]).packed
-    if len(packed) == 4 and mapped:
-        packed = _MAPPED + packed
-    words = struct.unpack(f"={len(packed) // 4}I", packed)
-    return f"{''.join(f'{word:08X}' for word in words)}:{port:04X}"

@@ -1,0 +1,61 @@
+"""Keeps other users of this host away from a peer port that has no TLS."""
+
+import asyncio
+import ipaddress
+import os
+import struct
+from pathlib import Path
+from typing import Final
+
+from raftd.transport.tls import SecurityError
+
+_TABLES: Final = (Path("/proc/self/net/tcp"), Path("/proc/self/net/tcp6"))
+_LOCAL, _REMOTE, _STATE, _UID = 1, 2, 3, 7
+_ESTABLISHED: Final = "01"
+_MAPPED: Final = bytes(10) + b"\xff\xff"
+
+UNKNOWN: Final = -1
+"""The uid of a local peer that has closed its socket, so that its user is unknown."""
+
+
+def refuse_other_users(transport: asyncio.BaseTransport) -> None:
+    """Raise SecurityError if a local peer runs as neither root nor this process's user."""
+    peer, own = (transport.get_extra_info(name) for name in ("peername", "sockname"))
+    if peer is None and transport.get_extra_info("socket") is not None:
+        # The bytes that it sent before the reset could still be read.
+        raise SecurityError("the connection was reset before its user could be checked", "user")
+    try:
+        uid = user_at(peer[:2], own[:2]) if peer and own else None
+    except OSError:
+        return  # This system has no /proc/net tables.
+    if uid not in (None, 0, os.geteuid()):
+        raise SecurityError(
+            f"user {uid} of this host may not connect without TLS; root and the user that raftd "
+            "runs as may",
+            "user",
+        )
+
+
+def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:
+    """Return the uid of a local peer, or None for a remote one; OSError without /proc."""
+    if peer[0] != own[0] and not ipaddress.ip_address(peer[0].partition("%")[0]).is_loopback:
+        return None  # Skip the tables, which can be long.
+    ends = [(_encoded(*peer, mapped), _encoded(*own, mapped)) for mapped in (False, True)]
+    ipv4, ipv6 = _TABLES
+    tables = [ipv4, ipv6] if ipv6.exists() else [ipv4]
+    # Twice, because the kernel may skip a row while other sockets open and close.
+    for table in 2 * tables:
+        for line in table.read_text().splitlines()[1:]:
+            fields = line.split()
+            if (fields[_LOCAL], fields[_REMOTE]) in ends:
+                return int(fields[_UID]) if fields[_STATE] == _ESTABLISHED else UNKNOWN
+    return UNKNOWN
+
+
+def _encoded(host: str, port: int, mapped: bool) -> str:
+    """Format an address as in /proc/net/tcp: 32-bit words in the machine's byte order."""
+    packed = ipaddress.ip_address(host.partition("%")[0]).packed
+    if len(packed) == 4 and mapped:
+        packed = _MAPPED + packed
+    words = struct.unpack(f"={len(packed) // 4}I", packed)
+    return f"{''.join(f'{word:08X}' for word in words)}:{port:04X}"
