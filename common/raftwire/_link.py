@@ -149,6 +149,8 @@ class Link(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not every event loop's transports are subclasses of asyncio's: uvloop's are not.
         self._transport = cast(asyncio.Transport, transport)
+        if hasattr(transport, "max_size"):
+            transport.max_size = RECEIVE_BYTES  # asyncio's own loop allocates 256 KiB for a read.
         if self.channel.closed:
             transport.close()
         self.resume_writing()
