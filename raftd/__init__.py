@@ -1,17 +1,17 @@
 """raftd: a Raft node with a durable log, as a daemon or inside a Python program.
 
-Each folder is one subject. It imports only what stands before it in this list:
+Each folder is one subject. It imports only those before it in this list:
 
 version.py        the version
 failpoints.py     crash points for tests
 telemetry/        log lines, named events, durations
 storage/          the log, the key-value store below it, the identity of the data
 config/           options, their values, the daemon's settings, reloading them
-state_machine/    the interface for plug-ins, applying entries, client keys, ``kv``, ``log``
+state_machine/    the interface for plug-ins, applying entries, idempotency keys, ``kv``, ``log``
 transport/        sockets, TLS, frames between members
 consensus/        the loop that owns the Raft core: proposals, reads, flushes, admission, compaction
 membership/       the other members, their addresses, membership changes
-snapshot/         format, making, sending, receiving, installing
+snapshot/         format, creating, sending, receiving, installing
 legacy/           data of release 8f384db: migration, its entries, its backups
 wiring.py         the parts around the Raft loop, connected; shared with the simulator
 member.py         all of the above in one object: a member of a cluster
@@ -20,12 +20,12 @@ service/          requests of clients: rights, budgets, forwarding, answers; the
 process/          watchdog, systemd, memory
 web/              metrics, probes, the live page; the HTTP server
 etcd/             the API of etcd on the client port
-bootstrap.py      opening the data directory, or making one; what serves requests
+bootstrap.py      opening the data directory, or creating one; the request handlers
 objects/          objects whose methods run on every member
 replicated_object.py  the released import path of objects/
 embed/            the node inside another program
 testing/          a cluster for the tests of such programs
-check_config.py   what only shows when files and groups of the host are looked at
+check_config.py   checks of the settings against the host's files and groups
 daemon.py         the daemon: a member with signals, systemd and web pages
 cli.py            the command ``raftd``
 """
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     )
     from raftwire.errors import AdminError
 
-_HOMES = {
+_MODULES = {
     "raftd.config.daemon_config": ("ConfigError",),
     "raftd.embed": ("BlockingNode", "Node", "NodeOptions", "SharedNode", "Term"),
     "raftd.objects": (
@@ -97,7 +97,7 @@ _HOMES = {
     ),
     "raftwire.errors": ("AdminError",),
 }
-"""Where the public names are; each module is loaded when one of its names is first used."""
+"""The public names of each module; each module is loaded when one of its names is first used."""
 
 __all__ = [
     "AdminError",
@@ -133,9 +133,9 @@ __all__ = [
 if not TYPE_CHECKING:  # Or type checkers would accept any name.
 
     def __getattr__(name: str) -> Any:
-        for home, names in _HOMES.items():
+        for module, names in _MODULES.items():
             if name in names:
-                value = globals()[name] = getattr(import_module(home), name)
+                value = globals()[name] = getattr(import_module(module), name)
                 return value
         if name == "testing":
             return import_module("raftd.testing")

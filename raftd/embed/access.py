@@ -22,7 +22,7 @@ class Access:
 
     Attributes:
         member: None unless it runs in this process.
-        failure: What has stopped it.
+        failure: The error that has stopped it.
         closed: The program has closed it.
     """
 
@@ -35,8 +35,8 @@ class Access:
         self._thread = 0
         self._lock = threading.Lock()  # No work is handed to a member that was withdrawn.
 
-    def offer(self, member: Member) -> None:
-        """The member runs in this thread from now on."""
+    def publish(self, member: Member) -> None:
+        """Record that the member runs in this thread."""
         self.member, self.closed = member, False
         self._pid, self._thread = os.getpid(), threading.get_ident()
 
@@ -45,7 +45,7 @@ class Access:
             self.member, self.closed = None, True
 
     def forked(self) -> None:
-        """This process is a child of the one that runs the member."""
+        """Forget the member, in a forked child of its process."""
         self.member, self._lock = None, threading.Lock()
 
     @property
@@ -74,13 +74,13 @@ class Access:
                 "call start(), after the program has forked; for several processes, such as the"
                 " workers of a web server, use raftd.SharedNode"
             )
-        words = f"node {self.node_id} does not run in this process"
-        return AdminError(Code.SHUTTING_DOWN, words, hint=hint)
+        message = f"node {self.node_id} does not run in this process"
+        return AdminError(Code.SHUTTING_DOWN, message, hint=hint)
 
     # --- from other threads -------------------------------------------------------------------
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Have the member's event loop run a coroutine."""
+        """Run a coroutine in the member's event loop."""
         with self._lock:
             try:
                 return asyncio.run_coroutine_threadsafe(work, self.running().loop)
@@ -89,7 +89,7 @@ class Access:
                 raise
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        """Have the member's event loop run a coroutine, and block until it ends."""
+        """Run a coroutine in the member's event loop, and block until it ends."""
         if self.in_own_thread:
             work.close()
             raise RuntimeError(
@@ -104,7 +104,7 @@ class Access:
             raise
 
     async def wait_async(self, work: Coroutine[Any, Any, T]) -> T:
-        """The same from any event loop."""
+        """Run a coroutine in the member's event loop, and await it from any event loop."""
         return await (work if self.in_own_thread else asyncio.wrap_future(self.submit(work)))
 
     # --- in the member's event loop -----------------------------------------------------------

@@ -6,6 +6,8 @@ its own deadline and retries.
 
 import asyncio
 import time
+from collections import deque
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -17,13 +19,40 @@ from raftd.objects.machine import ObjectMachine
 from raftd.objects.retries import ATTEMPT_SECONDS, Unanswered
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftwire.admin import new_key
-from raftwire.errors import AdminError
+from raftwire.errors import AdminError, Code, Outcome
 
 _CALLS_MAX: Final = 256
 _BYTES_MAX: Final = 128 * 1024
-"""A batch is proposed at once when it has this many calls or bytes."""
+"""Limits of one batch."""
+
+_IN_FLIGHT_MAX: Final = 4 * _CALLS_MAX
+"""Calls that may be proposed and not answered. A member applies all committed ones in one turn of
+its event loop, so a larger burst could delay its heartbeats."""
 
 Answer = asyncio.Future[bytes | Unanswered | None]
+
+
+@dataclass(slots=True)
+class _Batch:
+    calls: list[Call] = field(default_factory=list)
+    answers: list[Answer] = field(default_factory=list)
+    size: int = 0  # Bytes of the arguments.
+    started: float = field(default_factory=time.monotonic)
+    key: str = field(default_factory=new_key)
+
+    def finish(self, outcome: Applied | AdminError) -> None:
+        """Give each caller its result, or let it continue alone."""
+        error, results = None, []
+        if isinstance(outcome, AdminError):
+            error = outcome
+        elif outcome.outcome == ApplyOutcome.APPLIED:
+            results = results_in(outcome.result)
+        for answer, result in zip(self.answers, results, strict=False):
+            if not answer.cancelled():
+                answer.set_result(result)
+        for position, answer in enumerate(self.answers[len(results) :], len(results)):
+            if not answer.cancelled():
+                answer.set_result(Unanswered(self.key, position, self.started, error))
 
 
 class Batcher:
@@ -31,64 +60,63 @@ class Batcher:
 
     Args:
         name: The object's state machine in the cluster; empty for the default one.
-        timeout: The default timeout of a call, in seconds.
-
-    Attributes:
-        seconds: The timeout of a batch. A call with a shorter one cannot be part of it.
+        timeout: Seconds within which a batch ends, so no call in it may have a shorter timeout.
     """
 
     def __init__(self, access: Access, machine: ObjectMachine, name: str, timeout: float) -> None:
-        self.seconds = min(timeout, ATTEMPT_SECONDS)
         self._access = access
         self._machine = machine
         self._name = name
-        self._calls: list[Call] = []
-        self._answers: list[Answer] = []
-        self._bytes = 0
+        self._timeout = timeout
+        self._open: _Batch | None = None  # The batch of this turn that can take more calls.
+        self._waiting: deque[_Batch] = deque()
+        self._in_flight = 0
 
     def add(self, call: Call, loop: asyncio.AbstractEventLoop) -> Answer:
         """Add a call to the next batch; return the future of its result."""
-        size = len(call.args) + len(call.kwargs)
-        if len(self._calls) >= _CALLS_MAX or self._bytes + size > _BYTES_MAX:
-            self.flush()
-        if not self._calls:
-            loop.call_soon(self.flush)
+        batch, size = self._open, len(call.args) + len(call.kwargs)
+        if batch is None or len(batch.calls) >= _CALLS_MAX or batch.size + size > _BYTES_MAX:
+            if batch is None:
+                loop.call_soon(self.flush)
+            batch = self._open = _Batch()
+            self._waiting.append(batch)
         answer: Answer = loop.create_future()
-        self._calls.append(call)
-        self._answers.append(answer)
-        self._bytes += size
+        batch.calls.append(call)
+        batch.answers.append(answer)
+        batch.size += size
         return answer
 
     def flush(self) -> None:
-        """Propose the calls that were collected."""
-        if not self._calls:
-            return
-        calls, answers, machine = self._calls, self._answers, self._machine
-        self._calls, self._answers, self._bytes = [], [], 0
-        key = new_key()
-        finish = partial(_answer_callers, answers, key, time.monotonic())
+        """Propose the calls that were collected, as far as the limit allows."""
+        self._open = None
+        while self._waiting and self._in_flight < _IN_FLIGHT_MAX:
+            batch = self._waiting.popleft()
+            if (refusal := self._propose(batch)) is None:
+                self._in_flight += len(batch.calls)
+            else:
+                batch.finish(refusal)
+
+    def _propose(self, batch: _Batch) -> AdminError | None:
         if not self._access.is_runnable:
-            finish(self._access.not_running())
-            return
-        command = batch_command(calls, machine.seen, machine.version)
-        refusal = self._access.running().consensus.propose(
-            CallbackClient(finish), 0, command, key, self.seconds, self._name
-        )
-        if refusal is not None:
-            finish(refusal)
-
-
-def _answer_callers(
-    answers: list[Answer], key: str, started: float, outcome: Applied | AdminError
-) -> None:
-    error, results = None, []
-    if isinstance(outcome, AdminError):
-        error = outcome
-    elif outcome.outcome == ApplyOutcome.APPLIED:
-        results = results_in(outcome.result)
-    count = len(results)
-    for position, answer in enumerate(answers):
-        if not answer.cancelled():
-            answer.set_result(
-                results[position] if position < count else Unanswered(key, position, started, error)
+            return self._access.not_running()
+        seconds = min(batch.started + self._timeout - time.monotonic(), ATTEMPT_SECONDS)
+        if seconds <= 0:
+            return AdminError(
+                Code.TIMEOUT,
+                "earlier calls of the object have used up the time of this one; it was not sent",
+                hint="make fewer calls at once, or raise call_timeout",
+                outcome=Outcome.NOT_APPLIED,
+                retryable=True,
             )
+        member, machine = self._access.running(), self._machine
+        client = CallbackClient(partial(self._answered, batch, member.loop))
+        command = batch_command(batch.calls, machine.seen, machine.version)
+        return member.consensus.propose(client, 0, command, batch.key, seconds, self._name)
+
+    def _answered(
+        self, batch: _Batch, loop: asyncio.AbstractEventLoop, outcome: Applied | AdminError
+    ) -> None:
+        self._in_flight -= len(batch.calls)
+        batch.finish(outcome)
+        if self._waiting:
+            loop.call_soon(self.flush)

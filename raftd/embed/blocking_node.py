@@ -70,7 +70,7 @@ class BlockingNode(ClientMethods):
         self.client = Client(self._node._endpoint, timeout=TIMEOUT)
         self._thread: threading.Thread | None = None
         self._starting: Future[None] = Future()
-        self._life = threading.RLock()  # Held while the thread begins or ends.
+        self._lifecycle_lock = threading.RLock()  # Held while the thread starts or stops.
 
     def __enter__(self) -> Self:
         self.start()
@@ -81,7 +81,7 @@ class BlockingNode(ClientMethods):
 
     def start(self) -> None:
         """Start the node, and the thread that it runs in; see `Node.start`."""
-        with self._life:
+        with self._lifecycle_lock:
             if self._thread is not None:
                 raise RuntimeError(f"node {self.id} runs already")
             self._loop = loop = asyncio.new_event_loop()
@@ -99,7 +99,7 @@ class BlockingNode(ClientMethods):
             raise
 
     def _forked(self) -> None:
-        self._thread, self._life = None, threading.RLock()
+        self._thread, self._lifecycle_lock = None, threading.RLock()
 
     def close(self) -> None:
         """Stop the node and its thread; see `Node.close`."""
@@ -108,7 +108,7 @@ class BlockingNode(ClientMethods):
     def _stop(self, stop: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if self._thread is threading.current_thread():
             raise RuntimeError("a node cannot be closed from its own thread")
-        with self._life:
+        with self._lifecycle_lock:
             thread, self._thread = self._thread, None
             if thread is None:
                 return  # It is closed, or this process was forked and the node is its parent's.
@@ -146,7 +146,7 @@ class BlockingNode(ClientMethods):
     def propose(
         self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
     ) -> bytes:
-        """Have ``command`` applied on every member; see `Node.propose`."""
+        """Apply ``command`` on every member; see `Node.propose`."""
         return self._wait(
             self._node.propose(command, key=key, timeout=timeout, state_machine=state_machine)
         )
@@ -163,7 +163,7 @@ class BlockingNode(ClientMethods):
         timeout: float = TIMEOUT,
         state_machine: str = "",
     ) -> bytes:
-        """Return what the state machine answers; see `Node.query`."""
+        """Return the state machine's answer; see `Node.query`."""
         return self._wait(
             self._node.query(
                 request, linearizable=linearizable, timeout=timeout, state_machine=state_machine
@@ -185,7 +185,7 @@ class BlockingNode(ClientMethods):
 
     @property
     def leader(self) -> int:
-        """The id of the leader that this node knows; 0: none."""
+        """The id of the leader that this node knows, or 0."""
         return self._node.leader
 
     @property
@@ -197,7 +197,7 @@ class BlockingNode(ClientMethods):
 def _run(loop: asyncio.AbstractEventLoop) -> None:
     asyncio.set_event_loop(loop)
     loop.run_forever()
-    while calls := asyncio.all_tasks(loop):  # Of other threads: they are refused now.
+    while calls := asyncio.all_tasks(loop):  # Calls of other threads, which now fail.
         loop.run_until_complete(asyncio.wait(calls))
     with suppress(RuntimeError):  # It needs a thread, which an ending program may not start.
         loop.run_until_complete(loop.shutdown_default_executor())

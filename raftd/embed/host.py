@@ -1,4 +1,4 @@
-"""The life of the process around an embedded node: forks, and the end of the program."""
+"""Handles forks and the exit of a process that embeds a node."""
 
 import ctypes
 import os
@@ -15,7 +15,7 @@ at_exit: Final[dict[object, Callable[[], None]]] = {}
 """Closes each node that runs in a thread; `raftd` calls them when the program ends."""
 
 after_fork: Final[dict[object, Callable[[], None]]] = {}
-"""Tells each running node that it is in a child process, where it must do nothing."""
+"""Disables each running node in a forked child."""
 
 
 _database_pids: Final[set[int]] = set()
@@ -23,7 +23,7 @@ _database_pids: Final[set[int]] = set()
 
 
 def claim_database() -> None:
-    """Note that this process is about to open a node's data.
+    """Record that this process is about to open a node's data.
 
     Raises:
         RuntimeError: It was forked from a process that had done so. RocksDB would wait for ever for
@@ -52,7 +52,7 @@ os.register_at_fork(after_in_child=_in_child)
 
 
 def abandon(owned: object, config: DaemonConfig, parent: int) -> None:
-    """Make harmless what a child process has inherited of its parent's node.
+    """Disable the database and sockets that a forked child has inherited from its parent's node.
 
     The database must not be closed by the child, which would write to it. The sockets must not stay
     open: after the parent's end they would keep its addresses in use, and its clients waiting.
@@ -99,4 +99,4 @@ def _is_at(listen_host: str, bound: str) -> bool:
         with suppress(OSError):
             packed = socket.inet_pton(family, listen_host)
             return not any(packed) or socket.inet_ntop(family, packed) == bound
-    return True  # A name.
+    return True  # A host name.

@@ -19,7 +19,7 @@ leadership moving, and the cluster from serving."""
 
 
 class Leadership:
-    """Tells jobs when this node leads, and hands leadership over when one has failed."""
+    """Notifies jobs when this node leads, and hands leadership over when one has failed."""
 
     def __init__(self, access: Access, log: Log) -> None:
         self._access = access
@@ -34,8 +34,8 @@ class Leadership:
 
     @property
     def term(self) -> int:
-        """The term that this node leads, having applied all that earlier leaders committed."""
-        member = self._access.member  # Read once: other threads ask, too.
+        """The term that this node leads, once it has applied all earlier entries; else 0."""
+        member = self._access.member  # Read once, because another thread may clear it.
         if member is None or self._access.failure is not None:
             return 0
         term = member.consensus.leading_term
@@ -94,7 +94,7 @@ class Leadership:
         return term
 
     async def _watch_terms(self) -> None:
-        with suppress(Exception):  # The node has stopped, and says why elsewhere.
+        with suppress(Exception):  # The node has stopped; its failure is logged elsewhere.
             while True:
                 await self._access.running().consensus.changed()
                 self._end_terms()
@@ -136,8 +136,8 @@ class Leadership:
             await self._access.wait_for(lambda: consensus.leading_term != term)
 
     async def _watch_jobs(self) -> None:
-        """Hand over each term that was resigned, and each in which a job would run nowhere."""
-        with suppress(Exception):  # The node has stopped, and says why elsewhere.
+        """Hand leadership over after a resignation, and while a failed job has not restarted."""
+        with suppress(Exception):  # The node has stopped; its failure is logged elsewhere.
             member = self._access.running()
             consensus = member.consensus
 
@@ -169,7 +169,7 @@ class Leadership:
 async def _hand_over(member: Member, term: int) -> None:
     """Transfer leadership; if no member takes it, step down."""
     consensus = member.consensus
-    # By id, from the next one on: two members whose jobs have failed would else choose each other.
+    # In cyclic order of ids; otherwise two members whose jobs have failed could choose each other.
     for target in sorted(member.peer_ids(), key=lambda peer: (peer < consensus.id, peer)):
         if consensus.leading_term == term and consensus.cluster.best_successor({target}):
             with suppress(Error):

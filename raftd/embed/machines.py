@@ -24,8 +24,8 @@ class Machines:
 
     Attributes:
         default: The one that receives commands without a name.
-        named: The others, beside those built in.
-        links: Of those that are replicated objects.
+        named: The others by name, without the built-in ones.
+        links: The links of those that are replicated objects.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Machines:
         return hosted
 
     def find(self, name: str) -> StateMachine:
-        """Return the default state machine, which the data says has this name."""
+        """Return the default state machine, if it has the name that is stored in the data."""
         if name != self.default.name:
             raise UnknownStateMachine(
                 f"the cluster runs the state machine {name!r}, this program {self.default.name!r}"

@@ -37,7 +37,7 @@ from raftwire.errors import AdminError, Code
 T = TypeVar("T")
 
 TIMEOUT: Final = 10.0
-"""Seconds that a command or query waits for its result, unless it is told otherwise."""
+"""Seconds that a command or query waits for its result, by default."""
 
 DIRECTORY_TIMEOUT: Final = 10.0
 """Seconds that a start waits for another process to release the data directory, by default."""
@@ -113,7 +113,7 @@ class Node:
             self._log.warning("setting adjusted", reason=warning)
         self._machines.attach()
 
-    # --- life ---------------------------------------------------------------------------------
+    # --- lifecycle ----------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -164,7 +164,7 @@ class Node:
     async def _start(self, member: Member, admin: AdminServer) -> None:
         self._admin = admin
         host.after_fork[self] = partial(self._forked, member, os.getpid())
-        self._access.offer(member)
+        self._access.publish(member)
         self._tasks |= self._machines.prepare()
         try:
             self._on_open(member)
@@ -198,7 +198,7 @@ class Node:
         self._leadership = Leadership(self._access, self._log)
 
     def _failed(self, error: BaseException) -> None:
-        """Stop: after ``error`` nothing that this node says can be trusted."""
+        """Stop, because this node's answers could be wrong after ``error``."""
         self._access.failure = error
         self._log.critical("the node has failed", reason=str(error) or type(error).__name__)
         if self._member is not None:
@@ -207,7 +207,7 @@ class Node:
         self._machines.wake()
 
     async def close(self) -> None:
-        """End the term, hand leadership over, finish what waits, and stop.
+        """End the term, hand leadership over, finish pending requests, and stop.
 
         Takes ``shutdown_timeout`` seconds at most. Nothing of the node is left running. If this
         call is cancelled, the node stops nevertheless; another call waits for that. In a forked
@@ -312,7 +312,7 @@ class Node:
     async def propose(
         self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
     ) -> bytes:
-        """Have ``command`` applied on every member; return what ``apply`` returned here.
+        """Apply ``command`` on every member; return the result of ``apply`` on this one.
 
         When this returns, the command survives the loss of any minority of the members.
 
@@ -320,7 +320,7 @@ class Node:
             command: Passed to ``StateMachine.apply``.
             key: A command that is proposed again with the same key is applied only once.
             timeout: Seconds to wait; an hour at most.
-            state_machine: The name of the one that applies it, if that is not the default one.
+            state_machine: The name of the state machine; by default the node's ``state_machine``.
 
         Raises:
             raftd.AdminError: It was refused, or its outcome is not known in time. ``outcome`` says
@@ -331,12 +331,12 @@ class Node:
         return await self._access.propose(command, key, timeout, state_machine) or b""
 
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
-        """Return when this node's state contains all that was acknowledged before the call.
+        """Return when this node's state contains every write acknowledged before the call.
 
-        What is read from the state machine afterwards is linearizable.
+        Reads of the state machine after that are linearizable.
 
         Raises:
-            raftd.AdminError: There is no leader, or this node lags behind.
+            raftd.AdminError: There is no leader, or this node lags.
         """
         await self._access.read_barrier(timeout)
 
@@ -348,14 +348,14 @@ class Node:
         timeout: float = TIMEOUT,
         state_machine: str = "",
     ) -> bytes:
-        """Return what ``StateMachine.query`` answers on this node.
+        """Return the answer of ``StateMachine.query`` on this node.
 
         Args:
             request: Passed to ``query``.
             linearizable: Wait for `read_barrier` first; False: take the state as it is here, which
                 also works without a leader.
             timeout: Seconds to wait.
-            state_machine: The name of the one that answers, if that is not the default one.
+            state_machine: The name of the state machine; by default the node's ``state_machine``.
 
         Raises:
             raftd.AdminError: The state machine refused the request, or `read_barrier` failed.
@@ -377,12 +377,12 @@ class Node:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads and has applied all that earlier leaders committed."""
+        """Whether this node leads and has applied all entries of earlier leaders."""
         return self._leadership.term != 0
 
     @property
     def leader(self) -> int:
-        """The id of the leader that this node knows; 0: none."""
+        """The id of the leader that this node knows, or 0."""
         return self._running().consensus.cluster.last_leader
 
     @property
@@ -405,22 +405,22 @@ class Node:
     async def ready(self, *, timeout: float | None = None) -> None:
         """Return when the cluster has a leader and this node's state is up to date.
 
-        A node that joins gets there once it was added and has received the state. A command that it
+        A node that joins is ready once it was added and has received the state. A command that it
         proposes earlier can end with an unknown outcome.
 
         Raises:
             TimeoutError: That took longer than ``timeout`` seconds; the text says why.
-            raftd.AdminError: It will never be so, for example because this node was removed.
+            raftd.AdminError: It will never be ready, for example because this node was removed.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (math.inf if timeout is None else timeout)
-        patience = self._config.election_timeout
+        attempt_seconds = self._config.election_timeout
         while True:
             self._running()
             # Short at first: while links come up, the leader's answer may be lost.
-            patience = min(2 * patience, TIMEOUT)
+            attempt_seconds = min(2 * attempt_seconds, TIMEOUT)
             try:
-                return await self.read_barrier(timeout=min(deadline - loop.time(), patience))
+                return await self.read_barrier(timeout=min(deadline - loop.time(), attempt_seconds))
             except AdminError as error:
                 if not error.retryable:
                     raise
@@ -438,8 +438,8 @@ class Node:
                     await job()
 
         A leader that is cut off notices it within an election timeout, in which another one may
-        already work. So pass ``int(term)`` to whatever the job changes, and have it refuse lower
-        numbers than the highest it has seen.
+        already work. So pass ``int(term)`` as a fencing token to the systems that the job
+        changes, and have them refuse lower numbers than the highest they have seen.
 
         If the job raises, the node hands leadership over, and does so whenever it is elected again
         until the program asks for another term. The iteration ends when the node is closed.
@@ -449,7 +449,7 @@ class Node:
     async def resign(self) -> None:
         """End this node's term and hand leadership over; return when it no longer leads.
 
-        A node that no other member relieves steps down, and may be elected again.
+        If no other member takes over, the node steps down, and may be elected again.
         """
         await self._leadership.resign()
 

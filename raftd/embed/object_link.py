@@ -24,7 +24,7 @@ class NodeLink(Link):
     """The link of one object of a node.
 
     Args:
-        name: Of the object's state machine in the cluster; empty: it is the default one.
+        name: The object's state machine in the cluster; empty for the default one.
         batches: Whether calls may share a log entry.
     """
 
@@ -66,14 +66,14 @@ class NodeLink(Link):
         self._machine.node_id = self.access.node_id
 
     def wake(self) -> None:
-        """End all waits: the node has stopped."""
+        """Wake all waiters, because the node has stopped."""
         self._prepared.set()
         self._state.wake()
 
     # --- the initial state --------------------------------------------------------------------
 
     def prepare(self) -> "asyncio.Task[None]":
-        """Start the task that has the cluster agree on the values that ``__init__`` has made."""
+        """Start the task that stores the initial values from ``__init__`` in the cluster."""
         self._prepared = asyncio.Event()
         return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
 
@@ -118,7 +118,7 @@ class NodeLink(Link):
         return True
 
     async def _wait_until_prepared(self, retries: Retries) -> None:
-        # First what a call can tell the reason for, such as that there is no leader.
+        # The read comes first because its error names a cause, such as a missing leader.
         await self.access.read_barrier(retries.seconds)
         try:
             async with asyncio.timeout(retries.seconds):
@@ -143,7 +143,7 @@ class NodeLink(Link):
         if (
             self._batches
             and not call.idempotency_key
-            and (call.timeout or self.timeout) >= self._batcher.seconds
+            and (call.timeout or self.timeout) >= self.timeout
             and self._prepared.is_set()
             and member.versions.current >= 2
         ):

@@ -14,7 +14,7 @@ Duration = float | str | None
 Size = int | str | None
 """Bytes, or a text such as ``"10GiB"``."""
 
-_OF_THE_DAEMON: Final = ("http.", "client.", "log.level", "log.format", "log.file", "runtime.loop")
+_DAEMON_ONLY: Final = ("http.", "client.", "log.level", "log.format", "log.file", "runtime.loop")
 
 
 class NodeOptions(TypedDict, total=False):
@@ -108,11 +108,11 @@ def config_of(
 
 
 def is_for_embedded_nodes(name: str) -> bool:
-    return name in BY_NAME and not BY_NAME[name].key.startswith(_OF_THE_DAEMON)
+    return name in BY_NAME and not BY_NAME[name].key.startswith(_DAEMON_ONLY)
 
 
 def _as_text(name: str, value: Any) -> Any:
-    """Return an option as a file would write it: a number of seconds gets its unit."""
+    """Return an option's value as in a configuration file; a number of seconds gets its unit."""
     if not is_for_embedded_nodes(name):
         similar = get_close_matches(name, NodeOptions.__annotations__, 1)
         advice = f"did you mean {similar[0]}?" if similar else "raftd.NodeOptions lists them"

@@ -17,18 +17,18 @@ from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
 from raftd.objects.link import CALL_TIMEOUT
-from raftd.objects.local import twin_of
+from raftd.objects.local import clone
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
-_LOOK_SECONDS: Final = 0.1
-"""Mean time between two looks at whether the node needs another host."""
+_POLL_SECONDS: Final = 0.1
+"""Mean interval at which a process checks whether it must take over the node."""
 
 _RESTART_SECONDS: Final = 5.0
-"""Pause after the node has failed in this process, in which one with other code may try."""
+"""Pause after the node has failed here, so that a process with other code can take over."""
 
 
 class SharedNode(ClientMethods):
@@ -77,8 +77,10 @@ class SharedNode(ClientMethods):
             id,
             peers,
             data_dir=self._directory,
-            state_machine=state_machine if isinstance(state_machine, str) else _twin(state_machine),
-            objects={name: _twin(machine) for name, machine in objects.items()},
+            state_machine=state_machine
+            if isinstance(state_machine, str)
+            else _hosted_copy(state_machine),
+            objects={name: _hosted_copy(machine) for name, machine in objects.items()},
             join=join,
             admin_socket=path,
             directory_timeout=0,
@@ -96,7 +98,7 @@ class SharedNode(ClientMethods):
         self._standby: threading.Thread | None = None
         self._hosting = False
         self._stopping = threading.Event()
-        self._life = threading.RLock()
+        self._lifecycle_lock = threading.RLock()
 
     def __enter__(self) -> Self:
         self.start()
@@ -118,7 +120,7 @@ class SharedNode(ClientMethods):
         Raises:
             Exception: As `Node.start`, if this process is the one that tries.
         """
-        with self._life:
+        with self._lifecycle_lock:
             if self._standby is not None:
                 return
             self._stopping = stopping = threading.Event()
@@ -132,12 +134,12 @@ class SharedNode(ClientMethods):
 
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""
-        with self._life:
+        with self._lifecycle_lock:
             standby, self._standby = self._standby, None
             self._stopping.set()
             while standby is not None and standby.is_alive():
                 self._node.close()  # Also ends a start that waits.
-                standby.join(_LOOK_SECONDS)
+                standby.join(_POLL_SECONDS)
             self._hosting = False
             self._node.close()
             self._objects.disconnect()
@@ -150,12 +152,12 @@ class SharedNode(ClientMethods):
                 DirectoryLock(self._directory).release()  # Cheaper than a start that fails.
             self._node.start()
             self._hosting = True
-            # This object closes it, having made sure that it is not started again.
+            # `close` closes it, after stopping the thread that would start it again.
             host.at_exit.pop(self._node, None)
 
     def _stand_by(self, stopping: threading.Event) -> None:
-        # At random times: two processes that always look together could each see the other's lock.
-        while not stopping.wait(random.uniform(0.5, 1.5) * _LOOK_SECONDS):  # noqa: S311
+        # At random times: two processes that always poll together could each see the other's lock.
+        while not stopping.wait(random.uniform(0.5, 1.5) * _POLL_SECONDS):  # noqa: S311
             try:
                 if not self._hosting:
                     self._try_to_host()
@@ -202,7 +204,7 @@ class Terms:
         self._node = shared._node._node
 
     def __iter__(self) -> Iterator[Term]:
-        while not self._stopping.wait(_LOOK_SECONDS):
+        while not self._stopping.wait(_POLL_SECONDS):
             if self._shared.is_host:
                 with suppress(Exception):  # The node has failed, and is started again.
                     yield from self._node._leadership.blocking_terms()
@@ -213,9 +215,9 @@ class Terms:
                 with suppress(Exception):
                     async for term in self._node.leadership():
                         yield term
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
 
-def _twin(machine: Machine) -> Machine:
-    """Return the object that the host applies calls to; the program's own stands for it."""
-    return twin_of(machine) if isinstance(machine, Replicated) else machine
+def _hosted_copy(machine: Machine) -> Machine:
+    """Return the object that the host applies calls to; the program's own becomes a proxy."""
+    return clone(machine) if isinstance(machine, Replicated) else machine

@@ -22,8 +22,8 @@ class Term(int):
     """The number of a term in which this node leads; larger than all before it.
 
     The body of ``async with term`` is cancelled when the term ends, and the program continues after
-    it. A thread cannot be cancelled: in ``with term`` it looks at ``ended``. If the body of either
-    raises, the node hands leadership over, so that another member runs the job.
+    it. A thread cannot be cancelled: in ``with term`` it must check ``ended``. If the body of
+    either raises, the node hands leadership over, so that another member runs the job.
 
     Attributes:
         ended: A `threading.Event`, set when this node stops leading or resigns.
@@ -36,7 +36,7 @@ class Term(int):
     _blocks: list[_Block]
 
     def __new__(cls, number: int, resign: Callable[["Term", BaseException | None], None]) -> Self:
-        """Return the term ``number``; ``resign`` is given it, and the exception of a job."""
+        """Return the term ``number``; ``resign`` is called with it and the job's exception."""
         term = super().__new__(cls, number)
         term.ended, term.failed, term._resign, term._blocks = threading.Event(), False, resign, []
         return term

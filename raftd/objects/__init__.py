@@ -4,10 +4,13 @@ A call takes this path:
 
 methods.py      the decorators; a call becomes a `Call` (calls.py, codec.py), which goes to a link
 link.py         local.py runs it here; embed/ proposes it to a node; client.py sends it to a socket
-machine.py      applies a committed call: version1.py at cluster version 1, fast_set.py, or
+batch.py        concurrent calls share a log entry; retries.py repeats a call after a failure
+machine.py      applies a committed entry, with executor.py; at cluster version 1 with version1.py
 runner.py       runs the method on a working copy, in a transaction (transaction.py, views.py)
-persist.py      stores the rows that changed (tables.py)
-publish.py      shows them to the program, and to watchers (state.py, history.py, watch.py)
+persist.py      stores the rows that changed (tables.py); loader.py reads them after a restart
+publish.py      updates the program's objects and notifies watchers (state.py, history.py, watch.py)
+
+queries.py answers the reads of other processes, and listing.py reads whole collections.
 """
 
 from raftd.objects.client import ObjectClient

@@ -26,7 +26,7 @@ class StateMachineMethods(Stateful):
     """
 
     def _as_state_machine(self) -> StateMachine:
-        """Return the object's state machine, with those of its methods that the class overrides."""
+        """Return the object's state machine, with any hooks that the class overrides."""
         machine = machine_of(self)
         own = {name: getattr(self, name) for name in (*_HOOKS, *_READS) if _overrides(self, name)}
         return cast(StateMachine, _Overridden(machine, own)) if own else machine
@@ -50,14 +50,14 @@ class StateMachineMethods(Stateful):
             return machine_of(self).query(reader, request)
 
         def attach(self, node_id: int, propose: Propose | None) -> None:
-            """Have ``propose`` run the calls; None: run them locally."""
+            """Send the object's calls to ``propose``, or run them locally if it is None."""
             machine_of(self).node_id = node_id
             state = place_of(self).state
             state.link = LocalLink(state) if propose is None else _Attached(state, propose)
 
 
 def _overrides(instance: Stateful, name: str) -> bool:
-    """Return whether a class has a state machine's method, and not just one of the same name."""
+    """Return whether a class overrides a hook, rather than only using its name."""
     method = getattr(type(instance), name, None)
     if not inspect.isfunction(method) or hasattr(method, "_raftd_spec"):
         return False
@@ -87,12 +87,12 @@ class _Attached(LocalLink):
 
     def invoke(self, call: Call) -> Any:
         answer = self._propose(call.command_v1(self._state.machine.seen))
-        return outcome(answer) if isinstance(answer, bytes) else _later(answer)
+        return outcome(answer) if isinstance(answer, bytes) else _await_outcome(answer)
 
     async def invoke_async(self, call: Call) -> Any:
         result = self.invoke(call)
         return await result if inspect.isawaitable(result) else result
 
 
-async def _later(answer: Awaitable[bytes]) -> Any:
+async def _await_outcome(answer: Awaitable[bytes]) -> Any:
     return outcome(await answer)

@@ -1,4 +1,4 @@
-"""What the other modules need to know of a replicated object: its attributes and its methods."""
+"""Access to the attributes and methods of a replicated object, for the other modules."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ BUILT_IN: Final[dict[bytes, type["Stateful"]]] = {}
 
 
 class Place(NamedTuple):
-    """Where an object of the program is in a state."""
+    """The state that one of the program's objects belongs to, and its path there."""
 
     state: State
     path: str
@@ -28,13 +28,13 @@ class Place(NamedTuple):
 
 @dataclass(slots=True)
 class Scope:
-    """What a working copy knows of the call that runs on it."""
+    """The context of the call that runs on a working copy."""
 
-    missing: Callable[[Any, str], None]  # May give the copy an attribute that it lacks.
-    unique_id: Callable[[], str]  # Returns a text that no other call gets.
+    missing: Callable[[Any, str], None]  # Called for a missing attribute; may add it.
+    unique_id: Callable[[], str]  # Returns an id that is unique within the object.
     path: str = ""
     assigned: set[str] = field(default_factory=set)
-    borrowed: dict[str, Any] = field(default_factory=dict)  # Private attributes, as they were.
+    borrowed: dict[str, Any] = field(default_factory=dict)  # Private attributes before the call.
 
 
 class Stateful:
@@ -46,7 +46,7 @@ class Stateful:
 
 
 def built_in(kind: Any) -> Any:
-    """Let stored state name a class: only these are created without the program's own code."""
+    """Register a class that stored state may name; no other is instantiated from data."""
     kind._raftd_marker = OBJECT + kind.__name__.encode()
     BUILT_IN[kind._raftd_marker] = kind
     return kind
@@ -55,8 +55,8 @@ def built_in(kind: Any) -> Any:
 class ItemTable:
     """Declares that an attribute is a dict or a list that is stored item by item.
 
-    In a call, and until an object is first used, the value is in the object's ``__dict__``.
-    Otherwise it is made here, from the table.
+    During a call, and until the object is first used, the value is in the object's ``__dict__``.
+    Otherwise this descriptor builds it from the table.
 
     Args:
         timed: Each member keeps `Timers` for its rows.
@@ -137,7 +137,7 @@ def _inspect(kind: type) -> Layout:
 
 
 def attributes_of(instance: Stateful) -> dict[str, Any]:
-    """Return the attributes that an object has itself, those in slots included."""
+    """Return an object's instance attributes, including those in slots."""
     found = vars(instance).copy()
     found.pop("_raftd", None)
     found.pop("__orig_class__", None)  # Set by ``ReplicatedDict[int]()``.
@@ -163,7 +163,7 @@ def assign(instance: Stateful, name: str, value: Any) -> None:
 
 
 def removal(instance: Stateful, name: str) -> tuple[Any, ...]:
-    """Return the same as `assignment` for removing an attribute, which need not exist."""
+    """Like `assignment`, but for removing an attribute, which need not exist."""
     slot = layout(type(instance)).slots.get(name)
     if slot is None or name not in attributes_of(instance):
         return vars(instance).pop, name, None

@@ -16,7 +16,7 @@ from raftd.objects.failures import describe, rebuild
 from raftd.objects.listing import Part
 
 INITIALIZE: Final = "@initialize"
-"""Name of the command that stores the attributes which ``__init__`` has made."""
+"""Name of the command that stores the initial values from ``__init__``."""
 
 NO_KEYWORDS: Final = b"{}"
 
@@ -32,8 +32,8 @@ class MethodSpec:
     function: Callable[..., Any]
     name: str
     signature: str
-    version: int = 1  # Of the class, in which the method's behaviour last changed.
-    cluster_version: int = 1  # The lowest at which members can apply it.
+    version: int = 1  # The version of the class in which its behaviour last changed.
+    cluster_version: int = 1  # The lowest cluster version at which members can apply it.
     readonly: bool = False
     tuples: bool = False  # It restores tuples in its arguments itself.
     frees_space: bool = False  # It only removes data, so it is accepted while the disk is full.
@@ -48,13 +48,13 @@ class Command(NamedTuple):
     args: list[Any]
     kwargs: dict[str, Any]
     seen: list[int]  # Node, index and checksum of the last call that the caller had applied.
-    version: int = 1  # Of the method's behaviour.
-    caller_version: int = 0  # Of the caller's class; 0: not told.
+    version: int = 1  # The version of the method's behaviour.
+    caller_version: int = 0  # The version of the caller's class; 0 if not given.
     extended: bool = False  # It has details, which cluster version 1 does not know.
 
 
 class Call:
-    """A call on its way from the caller.
+    """A call that has not been sent yet.
 
     Attributes:
         args, kwargs: As JSON. They are encoded at once, so the caller may change them afterwards.
@@ -176,7 +176,7 @@ def failure(error: Exception) -> bytes:
 
 
 def outcome(result: bytes) -> Any:
-    """Return what a call has returned, or raise its exception."""
+    """Decode a result: return the call's value, or raise its exception."""
     if result.startswith(_NONE_PREFIX):
         return None
     text, error, _, *details = parse(result)

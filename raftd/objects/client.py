@@ -24,7 +24,7 @@ from raftwire.proto.admin_pb2 import OutcomeReply
 R = TypeVar("R", bound=Stateful)
 
 _POLL_SECONDS: Final = 0.05
-"""Time between two looks of a client that waits for a change."""
+"""Polling interval of a client that waits for a change."""
 
 _REMOTE_CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
 
@@ -45,7 +45,7 @@ class ObjectClient:
 
     Args:
         sockets: The ``admin_socket`` of one or more members.
-        call_timeout: Seconds for which a call is retried, unless it is told otherwise.
+        call_timeout: Seconds for which a call is retried, unless it has its own timeout.
 
     Attributes:
         admin: A `raftwire.Client` of the same sockets, for ``kv``, locks and administration.
@@ -58,12 +58,12 @@ class ObjectClient:
         self.admin = Client(*sockets, timeout=min(call_timeout, 3600))
         self._timeout = call_timeout
         self._closed = False
-        # Without retries of their own: `Retries` decides.
+        # These clients do not retry, because `Retries` does.
         self._blocking = Client(*sockets, retries=False)
         self._by_loop: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
 
     def connect(self, target: R, name: str | None = None) -> R:
-        """Make a new object stand for the node's, and return it. Nothing is sent yet.
+        """Make ``target`` a proxy of the node's object, and return it. Nothing is sent yet.
 
         Args:
             target: An object of the same class as the node's. Its own state is not used.
@@ -110,7 +110,7 @@ class ObjectClient:
                 asyncio.run_coroutine_threadsafe(client.aclose(), loop)
 
     async def aclose(self) -> None:
-        """The same from an event loop."""
+        """Close the connections from an event loop."""
         client = self._by_loop.pop(asyncio.get_running_loop(), None)
         self.close()
         if client is not None:
@@ -147,7 +147,7 @@ class _ClientLink(Link):
         return self._request(admin.propose(retries.command(), retries.key, timeout=retries.seconds))
 
     def _query(self, request: bytes, fresh: bool, retries: Retries) -> admin.Call[bytes]:
-        # Further chunks are of the answer that was confirmed already.
+        # Only the first chunk needs a linearizable read; the others continue its answer.
         confirm = fresh and not request.startswith(CHUNK)
         consistency: admin.Consistency = "linearizable" if confirm else "stale"
         return self._request(admin.query(request, consistency, timeout=retries.seconds))

@@ -1,6 +1,6 @@
 """Values of replicated objects as JSON.
 
-What JSON cannot express but can be restored exactly is written as ``{"$raftd": [kind, ...]}``. A
+A dict that plain JSON cannot restore exactly is written as ``{"$raftd": [kind, ...]}``. A
 subclass of a JSON type, such as a tuple or an IntEnum, becomes that type, with a warning.
 Everything else is refused. No name in the data is ever imported.
 """
@@ -64,7 +64,7 @@ def encode(value: Any, where: str, *, string_keys: bool = False, quiet: bool = F
 
 
 def decode(data: bytes) -> Any:
-    """Return the value that `encode` was given."""
+    """Return the value that `encode` has converted to ``data``."""
     if _TAG_BYTES in data:
         return json.loads(data, object_hook=_restore)
     return parse(data)
@@ -111,7 +111,7 @@ def _warn(where: str, given: str, stored: str) -> None:
 
 
 class _Encoder:
-    """Converts one value to what the json module writes without loss."""
+    """Converts one value to a form that the json module writes without loss."""
 
     __slots__ = ("_parents", "_quiet", "_string_keys", "_where")
 
@@ -135,7 +135,7 @@ class _Encoder:
             return converted
         for base in (str, int, float):
             if isinstance(value, base):
-                self._changed(value, base)
+                self._report_conversion(value, base)
                 return value
         advice = "use dict, list, str, int, float, bool and None"
         if isinstance(value, (set, frozenset)):
@@ -145,13 +145,13 @@ class _Encoder:
             f" {advice}"
         )
 
-    def _changed(self, value: object, stored: type) -> None:
+    def _report_conversion(self, value: object, stored: type) -> None:
         if not self._quiet:
             _warn(self._where, f"a value of type {type(value).__name__}", stored.__name__)
 
     def _list(self, value: list[Any] | tuple[Any, ...]) -> list[Any]:
         if type(value) is not list:
-            self._changed(value, list)
+            self._report_conversion(value, list)
         return [item if type(item) in _SCALARS else self.convert(item) for item in value]
 
     def _dict(self, value: dict[Any, Any]) -> dict[str, Any]:
@@ -173,7 +173,7 @@ class _Encoder:
             factory = getattr(value.default_factory, "__name__", "")
             if factory in _FACTORIES and _FACTORIES[factory] is value.default_factory:
                 return [name, factory]
-        self._changed(value, dict)
+        self._report_conversion(value, dict)
         return ["dict"]
 
     def _pairs(self, kind: list[str], value: dict[Any, Any]) -> dict[str, Any]:

@@ -35,7 +35,7 @@ class ReplicatedCounter(Replicated, Generic[N]):
 
     @Marker(cluster_version=2)
     def set(self, value: N) -> N:
-        """Set the number, and return the one before."""
+        """Set the number, and return its previous value."""
         if not isinstance(value, (int, float)):
             raise TypeError(f"a counter holds a number, not {type(value).__name__}")
         before, self.value = self.value, value

@@ -38,7 +38,7 @@ class ReplicatedDict(Replicated, Generic[V]):
     Elsewhere it is a copy.
 
     Args:
-        items: The first items. They count only if the cluster has not stored the dict yet.
+        items: The initial items. They are used only if the cluster has not stored the dict yet.
 
     Attributes:
         items: All items as a dict, which outside a replicated method is a copy.
@@ -57,7 +57,7 @@ class ReplicatedDict(Replicated, Generic[V]):
 
     @Marker(frees_space=True)
     def pop(self, key: str, default: V | None = None) -> V | None:
-        """Remove ``key``, and return its value, or ``default`` if it has none."""
+        """Remove ``key``, and return its value, or ``default`` if it is absent."""
         return self.items.pop(key, default)
 
     @Marker(cluster_version=2, frees_space=True)

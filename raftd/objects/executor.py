@@ -7,7 +7,6 @@ previous revision if that is greater, as it is for the later calls of a batch.
 import math
 from typing import NamedTuple
 
-from raftd.objects import persist, version1
 from raftd.objects.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
 from raftd.objects.calls import (
     INITIALIZE,
@@ -19,10 +18,19 @@ from raftd.objects.calls import (
     with_checksum,
 )
 from raftd.objects.fast_set import apply_sets, table_of_sets
+from raftd.objects.persist import (
+    initialize,
+    store_added,
+    store_attribute,
+    store_changes,
+    store_drafts,
+    store_header,
+)
 from raftd.objects.publish import commit
 from raftd.objects.runner import LOCAL_FAULTS, run_call
 from raftd.objects.state import State
 from raftd.objects.transaction import Transaction
+from raftd.objects.version1 import RECORD_KEY
 from raftd.state_machine.hosted import deep_stack
 from raftd.state_machine.interface import ApplyContext, CommandRefused
 
@@ -31,7 +39,7 @@ class AppliedCommand(NamedTuple):
     """A command that was applied."""
 
     result: bytes
-    checksum: int  # Of its changes.
+    checksum: int  # A CRC of its changes.
     groups: list[Group]  # Its calls.
     seen: list[int]  # See `Command`.
 
@@ -50,7 +58,7 @@ class Executor:
         self.rolled_back = False
         self._state = state
         self._revision = revision  # As stored, so it is the same on every member.
-        self._checksum = 0  # Of the changes of the current command.
+        self._checksum = 0  # A CRC of the changes of the current command.
 
     def apply(self, context: ApplyContext, data: bytes) -> AppliedCommand:
         """Apply a command. Its result includes a checksum of the changes.
@@ -76,7 +84,7 @@ class Executor:
             result = self._run(context, command, math.inf) or NO_RESULT
             result = with_checksum(result, self._checksum)
         if self._revision != before:
-            persist.store_header(context, self._state, self._revision)
+            store_header(context, self._state, self._revision)
         return AppliedCommand(result, self._checksum, groups, command.seen)
 
     def _run_batch(
@@ -150,7 +158,7 @@ class Executor:
         if returned:
             self._convert(context)
             if drafts := transaction.changed_drafts():
-                self._checksum = persist.store_changes(context, self._state, drafts, self._checksum)
+                self._checksum = store_changes(context, self._state, drafts, self._checksum)
                 self._revision = transaction.revision
                 commit(transaction, drafts)
         return result
@@ -158,14 +166,14 @@ class Executor:
     def _initialize(self, context: ApplyContext, command: Command) -> None:
         transaction = Transaction(self._state, context.index)
         try:
-            persist.initialize(transaction, command.args)
+            initialize(transaction, command.args)
         except (ValueError, TypeError, AttributeError, LookupError):
             raise CommandRefused("the initial values are malformed", reason="malformed") from None
         self._convert(context)
         if self._state.tables[""].rows.keys() - self._state.unstored:
-            persist.store_added(context, transaction)
+            store_added(context, transaction)
         drafts = transaction.changed_drafts()
-        persist.store_drafts(context, self._state, drafts)
+        store_drafts(context, self._state, drafts)
         commit(transaction, drafts, announce=False)
 
     def _convert(self, context: ApplyContext) -> None:
@@ -174,8 +182,8 @@ class Executor:
             return
         state = self._state
         for name in state.tables[""].rows.keys() - state.unstored:
-            persist.store_attribute(context, state, "", name)
-        context.delete(version1.RECORD_KEY)
+            store_attribute(context, state, "", name)
+        context.delete(RECORD_KEY)
         self.record, self._revision = None, context.index
 
 

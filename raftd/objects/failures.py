@@ -1,7 +1,7 @@
-"""Exceptions of replicated methods, on their way from the member to the caller.
+"""Encodes the exceptions of replicated methods, and rebuilds them for the caller.
 
 A class is looked up among those that the caller's process has loaded: a name from the log is never
-imported, and no constructor but a built-in one is run.
+imported, and only built-in constructors are run.
 """
 
 import builtins

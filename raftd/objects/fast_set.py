@@ -5,12 +5,12 @@ It writes the same records, checksum and history as the general path, at a tenth
 
 from typing import Any, Final
 
-from raftd.objects import persist
 from raftd.objects.base import BUILT_IN
 from raftd.objects.batch import Group
 from raftd.objects.calls import join
 from raftd.objects.codec import encode
 from raftd.objects.history import Commit
+from raftd.objects.persist import store_rows
 from raftd.objects.state import State
 from raftd.objects.tables import DICT, OBJECT, STAMP
 from raftd.state_machine.interface import ApplyContext
@@ -59,4 +59,4 @@ def apply_sets(
         table.snapshot = None
         state.history.extend(commits)
     state.wake()
-    return len(changed), persist.store_rows(context, path, changed, checksum)
+    return len(changed), store_rows(context, path, changed, checksum)

@@ -14,14 +14,14 @@ from raftd.objects.calls import Call
 T = TypeVar("T")
 
 CALL_TIMEOUT: Final = 30.0
-"""Seconds for which a call is retried, unless it is told otherwise."""
+"""Seconds for which a call is retried, unless it has its own timeout."""
 
 IDLE_SECONDS: Final = 5.0
-"""A waiter that sees no change for so long checks that its member still follows the cluster."""
+"""After this long without a change, a waiter checks that its member is still up to date."""
 
 
 class Read(NamedTuple):
-    """A step that calls a read-only method; unless ``fresh``, on the member's state as it is."""
+    """A step that calls a read-only method; linearizably if ``fresh``."""
 
     call: Call
     fresh: bool = False
@@ -71,7 +71,7 @@ class Link(ABC):
 
     @abstractmethod
     def invoke(self, call: Call) -> Any:
-        """Have a replicated method run; return its result."""
+        """Run a replicated method, and return its result."""
 
     @abstractmethod
     async def invoke_async(self, call: Call) -> Any: ...

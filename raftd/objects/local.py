@@ -17,7 +17,7 @@ R = TypeVar("R", bound=Stateful)
 
 
 def place_of(instance: Stateful) -> Place:
-    """Return where an object of the program is; a new object gets a state of its own."""
+    """Return the state and path of an object; a new object gets its own state."""
     place = instance._raftd
     if place is None:
         state = State(instance)
@@ -30,7 +30,7 @@ def place_of(instance: Stateful) -> Place:
 
 
 def capture(state: State) -> None:
-    """Take over what the program has put into attributes itself, until a node has the state.
+    """Copy direct changes of attributes into the tables, unless a node owns the state.
 
     Raises:
         Unstorable: An attribute cannot be stored.
@@ -42,26 +42,26 @@ def capture(state: State) -> None:
             commit(transaction, transaction.changed_drafts(), announce=False)
 
 
-def twin_of(instance: R) -> R:
-    """Return a new object with the same attributes, which shares the private ones."""
+def clone(instance: R) -> R:
+    """Return a deep copy of an object that shares its private attributes."""
     state, path = place_of(instance)
     if not path:
         capture(state)
-    twin = object.__new__(type(instance))
+    copy = object.__new__(type(instance))
     values = attributes_of(instance)
     for name in layout(type(instance)).item_tables:
         if hasattr(instance, name):
             values[name] = deepcopy(getattr(instance, name))
     for name, value in values.items():
         if join(path, name) in state.objects:
-            assign(twin, name, twin_of(value))
+            assign(copy, name, clone(value))
         else:
-            assign(twin, name, value if name[0] == "_" else deepcopy(value))
-    return twin
+            assign(copy, name, value if name[0] == "_" else deepcopy(value))
+    return copy
 
 
 class LocalLink(Link):
-    """Runs calls in the caller's thread. They are encoded and decoded as on their way to a node."""
+    """Runs calls in the caller's thread. They are encoded and decoded as for a node."""
 
     local = True
 

@@ -8,7 +8,6 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects import persist, version1
 from raftd.objects.base import VIEWS, Stateful, layout
 from raftd.objects.batch import BATCH, BATCH_FEATURE, groups_in
 from raftd.objects.calls import (
@@ -22,11 +21,13 @@ from raftd.objects.codec import decode
 from raftd.objects.executor import AppliedCommand, Executor
 from raftd.objects.loader import Loader
 from raftd.objects.local import capture, place_of
+from raftd.objects.persist import load_added, load_header
 from raftd.objects.publish import replace
 from raftd.objects.queries import CHUNK, READ, Queries
 from raftd.objects.runner import describe_need, fits
 from raftd.objects.state import State
 from raftd.objects.tables import DELETED, OBJECT, Draft
+from raftd.objects.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.state_machine.interface import (
     ApplyContext,
     CannotApply,
@@ -35,8 +36,8 @@ from raftd.state_machine.interface import (
 )
 
 _SLOW_SECONDS: Final = 0.1
-_COMPARED_CALLS: Final = 1000
-"""How many of the last calls can be compared with another member's."""
+_RECENT_COMMANDS_MAX: Final = 1000
+"""Number of recent commands whose checksums are kept to compare with other members."""
 
 _log = logging.getLogger("raftd")
 
@@ -60,13 +61,13 @@ def machine_of(instance: Stateful) -> "ObjectMachine":
 
 
 def name_of(instance: Stateful) -> str:
-    """Return the name under which a node stores an object that it is given without one."""
+    """Return the default name under which a node stores an object."""
     name = getattr(instance, "name", None)
     return name if isinstance(name, str) and name else type(instance).__name__
 
 
 class ObjectMachine(StateMachine):
-    """Applies calls, stores what they change, and answers reads."""
+    """Applies calls, stores their changes, and answers reads."""
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -77,7 +78,8 @@ class ObjectMachine(StateMachine):
         self._executor = Executor(state)
         self._raftd_preloader = Loader()
         self._opened_with: Reader | None = None
-        self._calls: OrderedDict[int, tuple[int, str]] = OrderedDict()  # Checksum and method.
+        # The checksum and the method names of each, by index.
+        self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
         self._parsed: tuple[bytes, tuple[bool, list[Command]]] | None = None
         self._queries = Queries(state)
 
@@ -88,23 +90,23 @@ class ObjectMachine(StateMachine):
         state, executor = self.state, self._executor
         if executor.rolled_back and reader is self._opened_with:
             executor.rolled_back = False
-            return  # The node reopens a machine that has raised, which would take long.
+            return  # The node reopens a machine that has raised; nothing needs to be loaded.
         if state.initial is None:
             capture(state)
             state.initial = state.tables
-        self._calls.clear()
+        self._recent_commands.clear()
         self._opened_with = reader
-        if (record := reader.get(version1.RECORD_KEY)) is None:
-            revision, state.string_keys = persist.load_header(reader)
+        if (record := reader.get(RECORD_KEY)) is None:
+            revision, state.string_keys = load_header(reader)
             self._executor = Executor(state, None, revision)
             replace(state, self._raftd_preloader.load(reader), revision)
         else:
             self._executor = Executor(state, record)
-            self._show_record(record, state.history.revision + 1)
+            self._publish_record(record, state.history.revision + 1)
 
-    def _show_record(self, record: bytes, revision: int) -> None:
+    def _publish_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
-        replace(self.state, version1.tables_of(self._kind, record), revision)
+        replace(self.state, tables_of(self._kind, record), revision)
 
     # --- versions of the class ----------------------------------------------------------------
 
@@ -119,19 +121,14 @@ class ObjectMachine(StateMachine):
         ) | {BATCH_FEATURE}
 
     def _distinct_calls(self, data: bytes) -> tuple[bool, list[Command]]:
-        """Return whether a command is a batch, and its calls, without repetitions of a signature.
+        """Return whether a command is a batch, and one call for each signature in it.
 
         The node asks several questions about a command, so the last answer is kept.
         """
         if self._parsed is None or self._parsed[0] is not data:
             command = parse_command(data)
             is_batch = command.name == BATCH
-            distinct = [
-                group.call(args, command)
-                for group in (groups_in(command) if is_batch else ())
-                for args in {len(args): args for args in group.arguments}.values()
-            ]
-            self._parsed = data, (is_batch, distinct if is_batch else [command])
+            self._parsed = data, (is_batch, _distinct_calls_in(command) if is_batch else [command])
         return self._parsed[1]
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
@@ -151,7 +148,7 @@ class ObjectMachine(StateMachine):
         path, _, name = call.name.rpartition(".")
         method = _methods(features).get(call.name)
         if path and path not in self.state.prototypes and path in self.state.objects:
-            # A collection that a call has made: its class is a built-in one on every member.
+            # A collection that a call has created has a built-in class on every member.
             spec, _ = layout(type(self.state.objects[path])).methods.get(name, (None, None))
             method = method or (spec and not spec.readonly and (spec.signature, 1)) or None
         return method is not None and fits(call, *method)
@@ -206,17 +203,17 @@ class ObjectMachine(StateMachine):
                 " be the result of a call; make it raise a subclass of Exception"
             ) from error
         if applied.groups:
-            self._note(applied, context.index, time.perf_counter() - started)
+            self._check_applied(applied, context.index, time.perf_counter() - started)
         return applied.result
 
     def _apply_version_1(self, context: ApplyContext, command: bytes) -> AppliedCommand:
-        first = version1.first_record(self.state)
+        first = first_record(self.state)
         before = self._executor.record
-        record, result, checksum = version1.apply_call(self.state, first, before or first, command)
-        context.put(version1.RECORD_KEY, record)
+        record, result, checksum = apply_call(self.state, first, before or first, command)
+        context.put(RECORD_KEY, record)
         self._executor.record = record
         if record != before:
-            self._show_record(record, context.index)
+            self._publish_record(record, context.index)
         try:
             call = parse_command(command)
             return AppliedCommand(result, checksum, groups_in(call), call.seen)
@@ -228,12 +225,12 @@ class ObjectMachine(StateMachine):
     @property
     def seen(self) -> list[int]:
         """This node's id, and the index and checksum of the last call that it has applied."""
-        if not self._calls:
+        if not self._recent_commands:
             return []
-        index = next(reversed(self._calls))
-        return [self.node_id, index, self._calls[index][0]]
+        index = next(reversed(self._recent_commands))
+        return [self.node_id, index, self._recent_commands[index][0]]
 
-    def _note(self, applied: AppliedCommand, index: int, seconds: float) -> None:
+    def _check_applied(self, applied: AppliedCommand, index: int, seconds: float) -> None:
         """Log a slow command, and a difference from the member that has sent it."""
         kind = self._kind.__name__
         names = " or ".join(sorted({group.name for group in applied.groups}))
@@ -248,7 +245,7 @@ class ObjectMachine(StateMachine):
             )
         if applied.seen:
             node_id, at, theirs = applied.seen
-            mine, name = self._calls.get(at, (theirs, ""))
+            mine, name = self._recent_commands.get(at, (theirs, ""))
             if mine != theirs:
                 _log.error(
                     "%s differs between node %d and node %d after %s (entry %d): the method is not "
@@ -259,9 +256,9 @@ class ObjectMachine(StateMachine):
                     name,
                     at,
                 )
-        self._calls[index] = applied.checksum, names
-        if len(self._calls) > _COMPARED_CALLS:
-            self._calls.popitem(last=False)
+        self._recent_commands[index] = applied.checksum, names
+        if len(self._recent_commands) > _RECENT_COMMANDS_MAX:
+            self._recent_commands.popitem(last=False)
 
     # --- reading ------------------------------------------------------------------------------
 
@@ -275,7 +272,7 @@ class ObjectMachine(StateMachine):
         """Return the state as at cluster version 1, where added attributes appear once changed."""
         values = self._dump("")
         for name, row in self.state.tables[""].rows.items():
-            is_initial = name in self.state.unstored or row == persist.load_added(reader, name)
+            is_initial = name in self.state.unstored or row == load_added(reader, name)
             if is_initial and not row.startswith(b"@") and self.state.history.revision:
                 values.pop(name, None)
         return json.dumps(values).encode()
@@ -291,6 +288,18 @@ class ObjectMachine(StateMachine):
             else:
                 values[name] = self._dump(at) if row.startswith(OBJECT) else decode(row)
         return values
+
+
+def _distinct_calls_in(batch: Command) -> list[Command]:
+    try:
+        groups = groups_in(batch)
+    except ValueError:
+        return []  # Applying refuses it, but only at cluster version 2, which must be checked.
+    return [
+        group.call(args, batch)
+        for group in groups
+        for args in {len(args): args for args in group.arguments}.values()
+    ]
 
 
 @lru_cache(256)

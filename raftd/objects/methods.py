@@ -1,4 +1,4 @@
-"""The decorators `replicated` and `readonly`, and the methods that they make."""
+"""The decorators `replicated` and `readonly`, and the descriptors that they return."""
 
 import functools
 import inspect
@@ -192,7 +192,7 @@ class Method(Generic[P, R]):
         return BoundMethod(self, instance)(*args, **kwargs)
 
     def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
-        """Run as part of the call that runs on the working copy ``instance``."""
+        """Run inside another call, whose working copy is ``instance``."""
         return self.function(instance, *args, **kwargs)
 
     def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
@@ -214,8 +214,8 @@ class Method(Generic[P, R]):
     def _prepare(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> tuple[Link, Call]:
         spec, (state, path) = self._raftd_spec, place_of(bound.__self__)
         name = self.function.__qualname__
-        if wrong := mismatch(spec.signature, len(args), tuple(kwargs)):
-            raise TypeError(f"{name}(): {wrong}")
+        if problem := mismatch(spec.signature, len(args), tuple(kwargs)):
+            raise TypeError(f"{name}(): {problem}")
         if state.reader == get_ident():
             raise RuntimeError(f"a read-only method cannot call {name} or wait for it")
         if applying.version and not state.link.local:
@@ -276,9 +276,9 @@ class ReadOnlyMethod(Method[P, R]):
 class WaitingMethod(Method[P, R]):
     """A method that is a procedure of reads, calls and pauses.
 
-    Its function returns a function that makes the procedure from a `Call` with the caller's
-    options. In the log and inside replicated methods, its name stands for ``attempt``, which does
-    not wait.
+    The decorated function returns a factory, which creates the procedure from a `Call` with the
+    caller's options. In the log and inside replicated methods, the method's name means ``attempt``,
+    which does not wait.
     """
 
     def __init__(
@@ -337,7 +337,7 @@ def replicated(method: Any = None, *, version: int = 1) -> Any:
 
     Args:
         version: The version of the class in which the method's behaviour last changed. It must
-            still do what it did before when `call_version` is lower.
+            keep its earlier behaviour when `call_version` is lower.
     """
     check_version(version)
     decorator = Marker(version=version)
@@ -347,7 +347,7 @@ def replicated(method: Any = None, *, version: int = 1) -> Any:
 def readonly(method: Callable[Concatenate[S, P], R]) -> ReadOnlyMethod[P, R]:
     """Mark a method of a `Replicated` object that changes nothing. It is not written to the log.
 
-    It runs between two calls, so all attributes that it reads are of one moment; the node waits
+    It runs between two calls, so it sees a consistent state; the node waits
     for it. A plain call reads this member's state as it is, and is never awaited. Through an
     `ObjectClient`, and with `BoundMethod.aio` or `BoundMethod.blocking`, it is linearizable.
     """

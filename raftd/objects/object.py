@@ -1,4 +1,4 @@
-"""The base class of objects whose methods run on every member, in one order."""
+"""The base class of objects whose methods run on every member, in the same order."""
 
 from threading import get_ident
 from typing import TYPE_CHECKING, Any

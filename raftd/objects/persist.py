@@ -49,7 +49,7 @@ def store_header(context: ApplyContext, state: State, revision: int) -> None:
 
 
 def store_added(context: ApplyContext, transaction: Transaction) -> None:
-    """Note the initial values of attributes that a later version of the class has added."""
+    """Store the initial values of attributes that a later version of the class has added."""
     for name, row in transaction.draft("").writes.items():
         context.put(_ADDED_PREFIX + name.encode(), row or b"")
 
@@ -124,7 +124,7 @@ def initial_values(state: State) -> list[Any]:
 def initialize(transaction: Transaction, values: list[Any]) -> None:
     """Give attributes that are not stored yet the initial values of the member that sent them.
 
-    So all members begin with the same state, whatever their own ``__init__`` has made.
+    So all members begin with the same state, even if their own ``__init__`` sets other values.
 
     Raises:
         ValueError, TypeError, AttributeError: The values are malformed.

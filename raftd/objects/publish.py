@@ -1,4 +1,4 @@
-"""Makes a transaction, or stored tables, the state that the program sees."""
+"""Publishes a committed transaction, or loaded tables, to the program's objects."""
 
 import operator
 from collections import deque
@@ -28,7 +28,7 @@ _Step = tuple[Any, ...]
 
 
 def commit(transaction: Transaction, drafts: Drafts, *, announce: bool = True) -> None:
-    """Show the changes of a transaction to the program, all at once.
+    """Publish the changes of a transaction atomically.
 
     Args:
         drafts: Its `Transaction.changed_drafts`.
@@ -46,7 +46,7 @@ def commit(transaction: Transaction, drafts: Drafts, *, announce: bool = True) -
                 cleared.append(path)
             if table.timers is not None:
                 for key, row in draft.writes.items():
-                    table.timers.note(key, row)
+                    table.timers.restart(key, row)
         if transaction.written or cleared:
             _update_objects(transaction, cleared)
         if announce:
@@ -62,17 +62,17 @@ def _update_objects(transaction: Transaction, cleared: list[str]) -> None:
     emptied = [path.rpartition(".")[::2] for path in cleared]
     for parent, name in dict.fromkeys([*transaction.written, *emptied]):
         if parent in state.tables and name in state.tables[parent].rows:
-            _show(state, parent, name, steps)
+            _publish_attribute(state, parent, name, steps)
     for path in cleared:
         if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):
             del state.tables[path]
-    _at_once(steps)
+    _run_atomically(steps)
 
 
 def replace(state: State, stored: dict[str, Table], revision: int) -> None:
-    """Show stored tables to the program; attributes that they lack get their initial values."""
+    """Publish loaded tables; attributes that they lack get their initial values."""
     unstored: set[str] = set()
-    _complete(stored, state.initial or {}, "", unstored)
+    _add_initial_values(stored, state.initial or {}, "", unstored)
     steps: list[_Step] = []
     with state.lock:
         before = state.tables
@@ -82,13 +82,13 @@ def replace(state: State, stored: dict[str, Table], revision: int) -> None:
             gone = before[path].rows.keys() - table.rows.keys() if path in before else ()
             steps += [removal(instance, name) for name in gone]
         for name in stored[""].rows:
-            _show(state, "", name, steps)
-        _at_once(steps)
+            _publish_attribute(state, "", name, steps)
+        _run_atomically(steps)
         state.history.reset(revision)
     state.wake()
 
 
-def _complete(
+def _add_initial_values(
     tables: dict[str, Table], initial: dict[str, Table], path: str, unstored: set[str]
 ) -> None:
     """Add initial values to the object at ``path``."""
@@ -105,13 +105,13 @@ def _complete(
     for name, row in rows.items():
         at = join(path, name)
         if row.startswith(OBJECT):
-            _complete(tables, initial if defaults.get(name) == row else {}, at, unstored)
+            _add_initial_values(tables, initial if defaults.get(name) == row else {}, at, unstored)
         elif row in VIEWS:
             tables.setdefault(at, Table())
 
 
-def _show(state: State, path: str, name: str, steps: list[_Step]) -> None:
-    """Add the steps that give the program's object the attribute that its table has."""
+def _publish_attribute(state: State, path: str, name: str, steps: list[_Step]) -> None:
+    """Add the steps that copy an attribute from its table to the program's object."""
     instance, at = state.objects[path], join(path, name)
     row = state.tables[path].rows[name]
     if row.startswith(OBJECT):
@@ -146,10 +146,10 @@ def _bind(state: State, path: str, child: Stateful, steps: list[_Step]) -> None:
         if name[0] != "_" and name not in rows:
             steps.append(removal(child, name))
     for name in rows:
-        _show(state, path, name, steps)
+        _publish_attribute(state, path, name, steps)
 
 
-def _at_once(steps: list[_Step]) -> None:
+def _run_atomically(steps: list[_Step]) -> None:
     """Run the steps without any Python code between them, so that no other thread runs either."""
     deque(starmap(operator.call, steps), maxlen=0)
 

@@ -1,8 +1,8 @@
 """A replicated queue, whose items can be delivered until they are acknowledged.
 
-No clock is part of the state. Each member notes when it applied a delivery, by its own monotonic
-clock. A consumer asks its member which deliveries have had their time, and names them in its call.
-A member applies a delivery after it was made, so none ends early.
+No clock is part of the state. Each member records when it applied a delivery, by its own monotonic
+clock. A consumer asks its member which deliveries have timed out, and names them in its call. A
+member applies a delivery after it was made, so none times out early.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ _PAUSE_SECONDS: Final = 1.0
 
 
 class QueueEmpty(IndexError):
-    """A queue had no item within the time."""
+    """A queue had no item before the timeout."""
 
 
 class Delivery(NamedTuple, Generic[T]):
     """An item that a consumer has taken from a `ReplicatedQueue`.
 
     Attributes:
-        item: What was put into the queue.
-        receipt: Names this delivery, for ``ack``, ``release`` and ``extend``.
+        item: The value that was put into the queue.
+        receipt: Identifies this delivery, for ``ack``, ``release`` and ``extend``.
         attempt: 1 for the first delivery of the item.
     """
 
@@ -69,7 +69,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
     wait for their first delivery.
 
     Args:
-        items: The first items. They count only if the cluster has not stored the queue yet.
+        items: The initial items. They are used only if the cluster has not stored the queue yet.
 
     Attributes:
         items: The waiting items as a list, oldest first; outside a replicated method a copy.
@@ -78,7 +78,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
     items: list[T] = ItemTable(LIST)  # type: ignore[assignment]
     # By receipt: the item and the number of its deliveries.
     _taken: dict[str, list[Any]] = ItemTable(DICT)  # type: ignore[assignment]
-    # By receipt: the seconds that the consumer has, and how often they were set.
+    # By receipt: the consumer's timeout in seconds, and how often it was set.
     _timers: dict[str, list[Any]] = ItemTable(DICT, timed=True)  # type: ignore[assignment]
 
     def __init__(self, items: Iterable[T] = ()) -> None:
@@ -125,7 +125,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """Deliver an overdue item, or else the oldest; return the fields of its `Delivery`."""
         check_timeout(ack_timeout)
         for receipt, count in overdue:
-            # It may have been acknowledged or extended since the consumer looked.
+            # It may have been acknowledged or extended since the consumer saw it.
             if receipt in self._timers and self._timers[receipt][1] == count:
                 del self._timers[receipt]
                 item, attempts = self._taken.pop(receipt)
@@ -187,24 +187,25 @@ class ReplicatedQueue(Replicated, Generic[T]):
             raise ValueError("get() with an idempotency key cannot wait: it has one result")
         state, path = place_of(self)
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-        given, checked = call.timeout, time.monotonic()
+        own_timeout, checked = call.timeout, time.monotonic()
         while True:
             left = deadline - time.monotonic()
             # A loss of quorum ends the wait no earlier than an empty queue would.
-            call.timeout = given or max(left, state.link.timeout)
-            look = Call(ReplicatedQueue._look._raftd_spec, path, (), {}, timeout=call.timeout)
+            call.timeout = own_timeout or max(left, state.link.timeout)
+            poll = Call(ReplicatedQueue._look._raftd_spec, path, (), {}, timeout=call.timeout)
             if fresh := left <= 0 or time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
-            revision, waiting_items, overdue, due_in = yield Read(look, fresh)
+            revision, waiting_items, overdue, due_in = yield Read(poll, fresh)
             if waiting_items or (redeliver and overdue):
                 if found := (yield from attempt(call, overdue)):
                     return found[0]
-                # Another consumer was quicker, and this member has applied that by now.
+                # Another consumer took the item, and this member has applied its call by now.
                 continue
             if left <= 0:
                 raise QueueEmpty(f"the queue had no item within {timeout:g} s")
             yield Pause(revision, min(left, due_in if redeliver else left, _PAUSE_SECONDS))
 
+    # Clients send this name.
     @readonly
     def _look(self) -> list[Any]:
         """Return the revision, the size, overdue deliveries, and the seconds to the next one."""
@@ -219,7 +220,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
 
     @Marker(cluster_version=2, frees_space=True)
     def ack(self, receipt: str) -> bool:
-        """Remove a delivered item for good.
+        """Remove a delivered item permanently.
 
         Returns:
             False if it was acknowledged before, or has been delivered again since.
@@ -236,7 +237,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
 
     @Marker(cluster_version=2)
     def release(self, receipt: str, delay: float = 0) -> bool:
-        """Have an item delivered again after ``delay`` seconds; return as `ack` does."""
+        """Deliver an item again after ``delay`` seconds; return as `ack` does."""
         if delay != 0:
             check_timeout(delay)
         return self._set_timer(receipt, delay)

@@ -1,4 +1,4 @@
-"""Runs calls and reads on a state. With and without a node, this is the code that does it."""
+"""Runs calls and reads on a state, in the same way with and without a node."""
 
 from collections.abc import Callable
 from threading import get_ident
@@ -17,7 +17,7 @@ from raftd.objects.views import RowView
 from raftd.state_machine.interface import CannotApply
 
 LOCAL_FAULTS: Final = (MemoryError, RecursionError, ImportError, CannotApply)
-"""Exceptions that may concern one member alone, and so are never the result of a call."""
+"""Exceptions that may occur on one member alone, and so are never the result of a call."""
 
 
 def describe_need(command: Command) -> str:
@@ -31,8 +31,8 @@ def describe_need(command: Command) -> str:
 
 def fits(command: Command, signature: str, version: int) -> bool:
     """Return whether a method with this signature and version can apply a call."""
-    wrong = mismatch(signature, len(command.args), tuple(command.kwargs))
-    return not wrong and command.version <= version
+    problem = mismatch(signature, len(command.args), tuple(command.kwargs))
+    return not problem and command.version <= version
 
 
 def find_method(state: State, command: Command) -> tuple[str, Callable[..., Any]]:
@@ -71,7 +71,7 @@ def _was_replaced(state: State, path: str, method: str) -> bool:
         prototype = state.prototypes.get(at)
         if not row.startswith(OBJECT) or (prototype is not None and prototype._raftd_marker != row):
             return True
-    # A collection that a call has made, and another has replaced by one of another kind.
+    # One call has created a collection, and a later one has replaced it by another kind.
     built_in = any(method in layout(kind).methods for kind in BUILT_IN.values())
     return built_in and path not in state.prototypes
 
@@ -143,7 +143,7 @@ def _place(instance: Stateful) -> Place:
 
 
 def _attribute(instance: Stateful, name: str) -> list[Any]:
-    """Return an attribute's marker, or an empty one and its value."""
+    """Return ``[marker, None]`` for an attribute that is an object, else ``["", value]``."""
     state, path = _place(instance)
     row = state.row(join(path, name))
     if row is not None and row.startswith(OBJECT):

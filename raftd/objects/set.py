@@ -26,14 +26,14 @@ else:
 class ReplicatedSet(Replicated, Generic[T]):
     """A set of strings, numbers or tuples of them that all members share.
 
-    ``x in s``, ``len(s)`` and iteration read it. Unlike Python's own it keeps the order of
-    insertion, so a replicated method may iterate over it.
+    ``x in s``, ``len(s)`` and iteration read it. Unlike Python's set, it keeps the order
+    of insertion, so a replicated method may iterate over it.
 
     Args:
-        items: The first items. They count only if the cluster has not stored the set yet.
+        items: The initial items. They are used only if the cluster has not stored the set yet.
     """
 
-    # By their JSON text.
+    # The key of an item is its JSON text.
     items: dict[str, Any] = ItemTable(DICT)  # type: ignore[assignment]
 
     def __init__(self, items: Iterable[T] = ()) -> None:

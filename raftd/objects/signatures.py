@@ -38,7 +38,7 @@ def signature_text(function: Callable[..., Any]) -> str:
 
 @lru_cache(4096)
 def mismatch(text: str, positional: int, keywords: tuple[str, ...]) -> str:
-    """Return why a method with this signature does not take these arguments; empty: it does."""
+    """Return why these arguments do not fit this signature; empty if they do."""
     try:
         _parse(text).bind(*[None] * positional, **dict.fromkeys(keywords))
     except TypeError as error:

@@ -16,7 +16,7 @@ _STATES: Final[WeakSet["State"]] = WeakSet()
 
 
 class State:
-    """Tables, and the Python objects that show them to the program.
+    """Tables, and the Python objects through which the program reads them.
 
     Only the thread that applies calls changes it, while it holds `lock`.
     """
@@ -31,7 +31,7 @@ class State:
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
-        # From a node's first start on: the tables and objects that ``__init__`` had made.
+        # The tables and objects that ``__init__`` created; set when a node first starts.
         self.initial: dict[str, Table] | None = None
         self.prototypes: dict[str, Any] = {}
         # Attributes that have their initial value, which is not in the node's store.
@@ -48,7 +48,7 @@ class State:
         return None if table is None else table.rows.get(name)
 
     def wake(self) -> None:
-        """End the pauses of all who wait for a change."""
+        """Wake all threads and tasks that wait for a change."""
         if self._waiters:
             for waiter in list(self._waiters):
                 waiter()

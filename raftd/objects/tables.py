@@ -17,7 +17,7 @@ DELETED: Final = b"@deleted"
 """Without it, the value that ``__init__`` gives the attribute would return after a restart."""
 
 STAMP: Final = Struct(">QI")
-"""Begins each row of a dict: the call that inserted it and a count, for the order of iteration."""
+"""Begins each row of a dict: the revision of its insertion and a count, which give the order."""
 
 
 class Table:
@@ -28,7 +28,7 @@ class Table:
     def __init__(self, rows: dict[str, bytes] | None = None) -> None:
         self.rows = {} if rows is None else rows
         self.first = 0  # A list's rows are numbered from here.
-        self.snapshot: Any = None  # All items, decoded; until the next change.
+        self.snapshot: Any = None  # A cache of all items, decoded; cleared by each change.
         self.timers: Any = None  # Its `Timers`, if it has any.
 
 

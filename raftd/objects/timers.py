@@ -1,4 +1,4 @@
-"""When the rows of a table are due, by this process's clock. Not part of the replicated state."""
+"""Deadlines of a table's rows, by this process's clock; they are not replicated."""
 
 import heapq
 import time
@@ -8,7 +8,7 @@ from raftd.objects.codec import decode
 from raftd.objects.tables import STAMP
 
 _OVERDUE_MAX: Final = 16
-"""Keys that are reported at once: enough for consumers that look at the same time."""
+"""Most keys that are reported at once; several, so that concurrent consumers each get one."""
 
 
 class Timers:
@@ -16,12 +16,12 @@ class Timers:
 
     def __init__(self, rows: dict[str, bytes]) -> None:
         self._due: dict[str, float] = {}
-        self._heap: list[tuple[float, str]] = []  # Also has times that were replaced.
+        self._heap: list[tuple[float, str]] = []  # Includes outdated deadlines.
         for key, row in rows.items():
-            self.note(key, row)
+            self.restart(key, row)
 
-    def note(self, key: str, row: bytes | None) -> None:
-        """A row was written now, or deleted."""
+    def restart(self, key: str, row: bytes | None) -> None:
+        """Restart the timer of a row that was written; remove it if ``row`` is None."""
         if row is None:
             self._due.pop(key, None)
         else:
@@ -31,7 +31,7 @@ class Timers:
             self._heap = sorted((due, key) for key, due in self._due.items())
 
     def overdue(self, seconds_max: float) -> tuple[list[str], float]:
-        """Return the first keys whose time is over, and the seconds until the next one's is."""
+        """Return the first overdue keys, and the seconds until the next deadline."""
         now, heap = time.monotonic(), self._heap
         found: list[tuple[float, str]] = []
         while heap and heap[0][0] <= now and len(found) < _OVERDUE_MAX:

@@ -109,7 +109,7 @@ class Transaction:
                 slots[name].__set__(instance, value)
             else:
                 values[name] = value
-        # Private attributes are borrowed when they are missed, but these would not be.
+        # Private attributes are copied on first access, but a class attribute would hide these.
         for name in list(vars(original)):
             if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
                 self._borrow(instance, name)
@@ -125,19 +125,19 @@ class Transaction:
             assign(instance, name, copy_containers(private[name]))
 
     def release(self) -> None:
-        """Let go of the working copy, which refers to this, so that both are freed at once."""
+        """Break the reference cycle with the working copy, so that both are freed at once."""
         self._copies.clear()
         self.views.clear()
 
     # --- from objects to rows -----------------------------------------------------------------
 
     def absorb(self, instance: Stateful, path: str) -> None:
-        """Write what an object and those in it hold now.
+        """Write the current attributes of an object, and of the objects in it, to the drafts.
 
         Raises:
             Unstorable: An attribute cannot be stored.
         """
-        # All is read before anything is written: a collection may have moved to another attribute.
+        # Read everything before writing, because a collection may have moved to another attribute.
         attributes: list[_Attribute] = []
         self._collect(instance, path, attributes, {id(instance)}, new=False)
         for view in self.views.values():
@@ -265,10 +265,10 @@ def copy_containers(value: Any) -> Any:
     """Return a copy that shares no built-in container with ``value``; other objects are shared."""
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
-    mine: Any = copy.copy(value)
+    result: Any = copy.copy(value)
     if isinstance(value, dict):
         for key, item in value.items():
-            mine[key] = copy_containers(item)
+            result[key] = copy_containers(item)
     elif isinstance(value, list):
-        mine[:] = map(copy_containers, value)
-    return mine
+        result[:] = map(copy_containers, value)
+    return result

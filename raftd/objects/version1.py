@@ -24,7 +24,7 @@ RECORD_KEY: Final = b""
 
 
 def first_record(state: State) -> bytes:
-    """Return the state that ``__init__`` has made, without what version 1 cannot store."""
+    """Return the initial state, without the attributes that version 1 cannot store."""
     assert state.initial is not None
     slots = layout(type(state.objects[""])).slots
     values: dict[str, Any] = {}
@@ -85,7 +85,7 @@ def apply_call(
         if not getattr(getattr(kind, name, None), "is_replicated", False):
             raise AttributeError(f"{kind.__name__} has no replicated method {name!r}")
         method = getattr(instance, name)
-        if isinstance(method, BoundMethod):  # Python's errors name the module of what was called.
+        if isinstance(method, BoundMethod):  # Python's errors name the callee's module.
             method = MethodType(method.__func__, instance)
         answer = [json.dumps(method(*args, **kwargs)), ""]
         public = {key: value for key, value in sorted(vars(instance).items()) if key[0] != "_"}

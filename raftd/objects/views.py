@@ -17,7 +17,7 @@ class RowView(ItemView):
         stamp: Returns a stamp that is greater than all before it.
     """
 
-    __slots__ = ("_lent", "_stamp", "_string_keys", "_where", "draft")
+    __slots__ = ("_mutable", "_stamp", "_string_keys", "_where", "draft")
 
     _prefix_bytes = 0
 
@@ -29,37 +29,37 @@ class RowView(ItemView):
         self._stamp = stamp
         self._string_keys = string_keys
         # Lists and dicts that the method holds, and may change in place until it returns.
-        self._lent: dict[str, Any] = {}
+        self._mutable: dict[str, Any] = {}
 
     def _read(self, key: str, row: bytes) -> Any:
-        if key in self._lent:
-            return self._lent[key]
+        if key in self._mutable:
+            return self._mutable[key]
         value = decode(row[self._prefix_bytes :])
         if not is_scalar(value):
-            self._lent[key] = value
+            self._mutable[key] = value
         return value
 
     def _write(self, key: str, prefix: bytes, value: Any) -> None:
         if is_scalar(value):
-            self._lent.pop(key, None)
+            self._mutable.pop(key, None)
             self.draft.put(key, prefix + encode(value, self._where))
         else:
-            self._lent[key] = value
+            self._mutable[key] = value
             # The value itself is written by `flush`.
             self.draft.put(key, self.draft.get(key) or prefix + b"null")
 
     def _remove(self, key: str) -> None:
-        self._lent.pop(key, None)
+        self._mutable.pop(key, None)
         self.draft.delete(key)
 
     def flush(self) -> None:
         """Write the values that may have been changed in place."""
-        for key, value in list(self._lent.items()) if self._lent else ():
+        for key, value in list(self._mutable.items()) if self._mutable else ():
             prefix = (self.draft.get(key) or b"")[: self._prefix_bytes]
             self.draft.put(key, prefix + encode(value, self._where, string_keys=self._string_keys))
 
     def clear(self) -> None:
-        self._lent.clear()
+        self._mutable.clear()
         self.draft.clear()
 
     def __len__(self) -> int:
@@ -211,7 +211,7 @@ def _refuse(*_: object, **__: object) -> NoReturn:
 
 
 class FrozenItems(Items):
-    """The same for an object that belongs to a node: a change to it would be lost."""
+    """`Items` of an object that belongs to a node; read-only, because a change would be lost."""
 
     __setitem__ = __delitem__ = __ior__ = _refuse
     clear = pop = popitem = setdefault = update = _refuse

@@ -1,4 +1,4 @@
-"""Notice of the changes of a replicated object."""
+"""Watches for the changes of a replicated object."""
 
 import time
 from collections import deque
@@ -19,11 +19,12 @@ class Change(NamedTuple):
     """One change of a replicated object.
 
     Attributes:
-        revision: Of the call that made it; the same on every member, and greater for later calls.
+        revision: Identifies the call that made the change. It is the same on every member, and
+            greater for later calls.
         kind: ``set``, ``delete``, or ``clear`` for all items of a collection.
         attribute: The path from the watched object, such as ``balance`` or ``stock.items``.
-        key: Of the item in a dict; for a set its JSON text, for a queue a running number. None for
-            a plain attribute.
+        key: The item's key in a dict, its JSON text in a set, or its sequence number in a queue.
+            None for a plain attribute.
         value: The new value, or the item that was deleted.
     """
 
@@ -108,7 +109,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         state, path = place_of(self._target)
         link = state.link
         if link is not self._link and self._link.local:
-            self._read_up_to = 0  # The object was given to a node, whose revisions begin anew.
+            self._read_up_to = 0  # The object was given to a node, whose revisions start over.
         self._link = link
         checked = time.monotonic()
         while not self._pending and not self._closed:
@@ -116,8 +117,8 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             if fresh := time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
             try:
-                look = Call(CHANGES, path, (since,), {}, timeout=_PAUSE_SECONDS)
-                self._read_up_to, changes = yield Read(look, fresh)
+                poll = Call(CHANGES, path, (since,), {}, timeout=_PAUSE_SECONDS)
+                self._read_up_to, changes = yield Read(poll, fresh)
             except AdminError as error:
                 if link.closed:
                     return None

@@ -42,7 +42,7 @@ class Cluster(Generic[M]):
         state_machine: Makes a member's replicated object or state machine: usually its class. Or
             the name of an installed one.
         size: The number of members.
-        objects: The same for the node's ``objects``.
+        objects: A factory for each of the node's ``objects``.
         call_timeout, options: As `raftd.Node`, for every member.
 
     Attributes:
@@ -147,7 +147,7 @@ class Cluster(Generic[M]):
             node._stop(node._node._crash)
 
     def stop(self, id: int) -> None:
-        """End a member in good order."""
+        """Shut a member down gracefully."""
         if (node := self._nodes.pop(self._known(id), None)) is not None:
             node.close()
 
@@ -162,7 +162,7 @@ class Cluster(Generic[M]):
         """Start a member on its data; one that runs is stopped first. `sync` waits for it.
 
         Args:
-            state_machine, objects, options: Other code or options, from now on: for upgrades.
+            state_machine, objects, options: Replace the member's code or options, as in an upgrade.
         """
         self.stop(id)
         code = self._code[id]

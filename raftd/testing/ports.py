@@ -8,7 +8,7 @@ class ReservedPort:
     """A port of the loopback interface.
 
     On Linux a socket stays bound to it without listening. A node can listen there, but the kernel
-    gives the port to nobody who asks for a free one.
+    does not hand the port out as a free one.
 
     Attributes:
         address: ``host:port``.

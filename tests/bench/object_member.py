@@ -15,6 +15,7 @@ from tests.bench.clients import measure
 
 _FILL_BATCH = 500
 _FILL_IN_FLIGHT = 16
+_VERB_SECONDS_MAX = 120
 
 
 class Raftd:
@@ -113,7 +114,8 @@ async def main(system, number, folder, *addresses):
     await member.start(int(number), Path(folder, number), addresses)
     while line := await asyncio.to_thread(sys.stdin.readline):
         verb, arguments = json.loads(line)
-        answer = await {"fill": fill, "run": run, "leads": leads}[verb](member, **arguments)
+        async with asyncio.timeout(arguments.get("seconds", 0) + _VERB_SECONDS_MAX):
+            answer = await {"fill": fill, "run": run, "leads": leads}[verb](member, **arguments)
         print(json.dumps(answer), flush=True)
 
 

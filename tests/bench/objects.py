@@ -112,13 +112,17 @@ def compare(folder, scale, rounds, seconds, say):
         print("PySyncObj is left out: pip install pysyncobj", file=sys.stderr)
         names = ["raftd"]
     sizes, rounds = (FEW, max(math.ceil(MANY * scale), FEW + 1)), min(rounds, _ROUNDS_MAX)
-    found = {
-        (name, items, clients): figures
-        for name in names
-        for items, clients, figures in _measure_system(
-            name, folder / name, sizes, rounds, seconds, say
-        )
-    }
+    found = {}
+    for name in names:
+        try:
+            for items, clients, figures in _measure_system(
+                name, folder / name, sizes, rounds, seconds, say
+            ):
+                found[name, items, clients] = figures
+        except BenchError as error:
+            if name == "raftd":
+                raise
+            print(f"{name} is incomplete: {error}", file=sys.stderr)
     results = {
         f"{name}, {items:,} items, {clients} in flight": figures
         for (name, items, clients), figures in found.items()
@@ -127,8 +131,10 @@ def compare(folder, scale, rounds, seconds, say):
         few, many = (found["raftd", items, clients][_CPU] for items in sizes)
         what = f"CPU of a set, many to few items, {clients} in flight (aim: at most {COST_AIM})"
         results[what] = round(many / few, 2)
-    for items in sizes if len(names) > 1 else ():
-        ours, *theirs = (found[name, items, IN_FLIGHT]["sets/s"] for name in names)
+    for items in sizes:
+        keys = [(name, items, IN_FLIGHT) for name in names]
+        ours, *theirs = (found[key]["sets/s"] for key in keys if key in found)
         what = f"of PySyncObj's best rate, {items:,} items, {IN_FLIGHT} in flight (aim: at least 1)"
-        results[what] = round(ours / max(theirs), 2)
+        if theirs:
+            results[what] = round(ours / max(theirs), 2)
     return results

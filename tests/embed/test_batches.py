@@ -6,6 +6,7 @@ import itertools
 import pytest
 
 import raftd
+from raftd.embed import batcher
 from raftd.objects.batch import BATCH_FEATURE, EMPTY_BATCH
 from raftd.objects.machine import ObjectMachine
 from raftwire.errors import AdminError, Code
@@ -126,6 +127,38 @@ def test_a_cancelled_caller_does_not_disturb_the_others(start):
     assert together(cluster.node(1), run()) == [2]
 
 
+def test_a_burst_is_applied_over_several_turns_of_the_event_loop(start, monkeypatch):
+    monkeypatch.setattr(batcher, "_CALLS_MAX", 5)
+    monkeypatch.setattr(batcher, "_IN_FLIGHT_MAX", 10)
+    cluster = start(raftd.ReplicatedCounter)
+    counter, seen = cluster[1], [0]
+    counter.add(0)
+
+    async def observe():
+        while seen[-1] < 100:
+            await asyncio.sleep(0)
+            seen.append(counter.value)
+
+    totals = together(cluster.node(1), observe(), *(counter.add.aio() for _ in range(100)))
+    assert totals[1:] == list(range(1, 101))
+    assert max(after - before for before, after in itertools.pairwise(seen)) <= 10
+
+
+@pytest.mark.parametrize("end", ["timeout", "close"])
+def test_calls_that_wait_behind_others_end_too(start, monkeypatch, end):
+    monkeypatch.setattr(batcher, "_CALLS_MAX", 1)
+    monkeypatch.setattr(batcher, "_IN_FLIGHT_MAX", 1)
+    cluster = start(raftd.ReplicatedCounter, 2, call_timeout=1 if end == "timeout" else 600)
+    counter, node = cluster[1], cluster.node(1)
+    counter.add.options(timeout=600)(0)
+    cluster.kill(2)
+    calls = [node._node._access.submit(counter.add.aio()) for _ in range(200)]
+    if end == "close":
+        cluster.kill(1)
+    assert {type(call.exception(60)) for call in calls} == {AdminError}
+    assert calls[-1].exception().outcome == "not_applied"
+
+
 @pytest.mark.parametrize("applied", [True, False])
 def test_calls_of_a_batch_with_an_unknown_outcome_run_once(start, applied):
     cluster = start(Ledger)
@@ -187,6 +220,14 @@ def test_a_malformed_batch_changes_nothing(start, calls):
     assert (cluster[1].total, cluster.running) == (0, [1])
 
 
+def test_no_batch_is_proposed_at_cluster_version_1(start):
+    cluster = start(raftd.ReplicatedCounter, max_cluster_version=1)
+    for command in (EMPTY_BATCH, b'["@batch", [1], {}, []]'):
+        with pytest.raises(AdminError, match="needs cluster version 2"):
+            cluster.node(1).propose(command)
+    assert together(cluster.node(1), cluster[1].add.aio(), cluster[1].add.aio()) == [1, 2]
+
+
 def test_concurrent_calls_run_once_through_changes_of_leader(start):
     cluster = start(raftd.ReplicatedCounter, 3)
     counter, totals, stop = cluster[1], [], []
@@ -201,8 +242,8 @@ def test_concurrent_calls_run_once_through_changes_of_leader(start):
 
     running = cluster.node(1)._node._access.submit(run())
     for _ in range(2):
-        cluster.partition(cluster.leader())
-        cluster.wait_for(lambda: len({cluster.node(id).leader for id in (1, 2, 3)} - {0}) > 1)
+        cluster.partition(old := cluster.leader())
+        cluster.wait_for(lambda old=old: cluster.leader() != old)
         cluster.heal()
         enough = len(totals) + 30
         cluster.wait_for(lambda enough=enough: len(totals) > enough)

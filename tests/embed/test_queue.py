@@ -79,7 +79,7 @@ def test_an_unknown_outcome_names_the_key_with_which_to_repeat_the_call(start):
     queue.put_many([1, 2, 3])
     # The followers store the call, and the leader never hears of that.
     member = cluster.node(leader)._node._running()
-    member.consensus.receive = lambda peer, messages: None
+    member.consensus.raw.step = lambda message: None
     with pytest.raises(raftd.AdminError) as caught:
         queue.get.options(timeout=0.2)()
     assert caught.value.outcome == "unknown"
