@@ -15,11 +15,12 @@ queries.py answers the reads of other processes, and listing.py reads whole coll
 
 from raftd.objects.client import ObjectClient
 from raftd.objects.counter import ReplicatedCounter
+from raftd.objects.delivery import Delivery
 from raftd.objects.dict import ReplicatedDict
 from raftd.objects.failures import MethodFailed
 from raftd.objects.methods import BoundMethod, call_version, readonly, replicated
 from raftd.objects.object import Replicated
-from raftd.objects.queue import Delivery, QueueEmpty, ReplicatedQueue
+from raftd.objects.queue import QueueEmpty, ReplicatedQueue
 from raftd.objects.set import ReplicatedSet
 from raftd.objects.watch import Change, ChangesLost, Watch
 

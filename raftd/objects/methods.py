@@ -20,7 +20,17 @@ from raftd.objects.transaction import copy_containers
 from raftwire.limits import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
-    from raftd.objects import result_types as results
+    from raftd.objects.delivery import Delivery
+    from raftd.objects.result_types import (
+        BoolResult,
+        DeliveryResult,
+        DictResult,
+        FloatResult,
+        IntResult,
+        ListResult,
+        OtherResult,
+        StrResult,
+    )
 
 S = TypeVar("S")
 K = TypeVar("K")
@@ -156,33 +166,33 @@ class Method(Generic[P, R]):
     @overload
     def __get__(
         self: "Method[P, bool]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.BoolResult]": ...
+    ) -> "_Typed[P, R, BoolResult]": ...
     @overload
     def __get__(
         self: "Method[P, int]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.IntResult]": ...
+    ) -> "_Typed[P, R, IntResult]": ...
     @overload
     def __get__(
         self: "Method[P, float]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.FloatResult]": ...
+    ) -> "_Typed[P, R, FloatResult]": ...
     @overload
     def __get__(
         self: "Method[P, str]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.StrResult]": ...
+    ) -> "_Typed[P, R, StrResult]": ...
     @overload
     def __get__(
         self: "Method[P, list[V]]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.ListResult[V]]": ...
+    ) -> "_Typed[P, R, ListResult[V]]": ...
     @overload
     def __get__(
         self: "Method[P, dict[K, V]]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.DictResult[K, V]]": ...
+    ) -> "_Typed[P, R, DictResult[K, V]]": ...
     @overload
     def __get__(
-        self: "Method[P, results.Delivery[V]]", instance: object, owner: type
-    ) -> "_Typed[P, R, results.DeliveryResult[V]]": ...
+        self: "Method[P, Delivery[V]]", instance: object, owner: type
+    ) -> "_Typed[P, R, DeliveryResult[V]]": ...
     @overload
-    def __get__(self, instance: object, owner: type) -> "_Typed[P, R, results.OtherResult[R]]": ...
+    def __get__(self, instance: object, owner: type) -> "_Typed[P, R, OtherResult[R]]": ...
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         return self if instance is None else BoundMethod(self, instance)
 

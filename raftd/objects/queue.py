@@ -10,10 +10,11 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic
 
 from raftd.objects.base import ItemTable, Place, Scope, built_in
 from raftd.objects.calls import Call, join
+from raftd.objects.delivery import Delivery as Delivery
 from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftd.objects.local import place_of
 from raftd.objects.methods import Marker, check_timeout, listing, readonly, replicated, waiting
@@ -38,20 +39,6 @@ _PAUSE_SECONDS: Final = 1.0
 
 class QueueEmpty(IndexError):
     """A queue had no item before the timeout."""
-
-
-class Delivery(NamedTuple, Generic[T]):
-    """An item that a consumer has taken from a `ReplicatedQueue`.
-
-    Attributes:
-        item: The value that was put into the queue.
-        receipt: Identifies this delivery, for ``ack``, ``release`` and ``extend``.
-        attempt: 1 for the first delivery of the item.
-    """
-
-    item: T
-    receipt: str
-    attempt: int
 
 
 @built_in

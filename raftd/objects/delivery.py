@@ -1,0 +1,26 @@
+"""The result of `ReplicatedQueue.take`."""
+
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    T = TypeVar("T", default=Any)
+else:
+    from typing import TypeVar
+
+    T = TypeVar("T")
+
+
+class Delivery(NamedTuple, Generic[T]):
+    """An item that a consumer has taken from a `ReplicatedQueue`.
+
+    Attributes:
+        item: The value that was put into the queue.
+        receipt: Identifies this delivery, for ``ack``, ``release`` and ``extend``.
+        attempt: 1 for the first delivery of the item.
+    """
+
+    item: T
+    receipt: str
+    attempt: int
