@@ -11,6 +11,7 @@ from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service.watch import ProgressPacer
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv.ranges import span
+from raftd.state_machine.kv.records import DELETE
 from raftwire.errors import AdminError
 from raftwire.limits import ADMIN_TASKS_MAX, ADMIN_TASKS_READER_MAX
 from raftwire.proto import kv_pb2 as kv
@@ -26,10 +27,14 @@ class ChangeReader:
     """Reads the changes of some keys from a revision on; refuses keys that are not the client's."""
 
     def __init__(self, call: Call, wanted: kv.KvWatch) -> None:
+        keys = kv.KvWatch()
+        keys.CopyFrom(wanted)
+        keys.ClearField("start_revision")  # So that watches of the same keys share their pages.
         request = call.request()
-        request.watch.data = self._request = wanted.SerializeToString()
+        request.watch.data = self._request = keys.SerializeToString()
         call.authorize(request)
         self._backend = call.backend
+        self.span = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
         self.position = wanted.start_revision
         """The first revision that was not read yet."""
         self._woken: asyncio.Future[int] | None = None
@@ -44,7 +49,7 @@ class ChangeReader:
     def read(self) -> kv.KvWatchEvents:
         """Return the next changes; there may be none. Raises HistoryCompacted."""
         backend = self._backend
-        page = backend.machine.changes(backend.reader, self._request, self.position)
+        page = backend.pages.read(backend.member.applier.hosted["kv"], self._request, self.position)
         self.position = page.next
         return kv.KvWatchEvents.FromString(page.data)
 
@@ -56,7 +61,7 @@ class ChangeReader:
             return
         self._woken = backend.member.loop.create_future()
         self.position = await backend.notifier.wait(
-            backend.machine, self._request, self.position, reported=reported, woken=self._woken
+            backend.machine, self.span, self.position, reported=reported, woken=self._woken
         )
 
 
@@ -143,7 +148,7 @@ class WatchStream:
             start_revision=max(start, 1) if start else self._backend.machine.revision + 1,
         )
         reader = ChangeReader(self._call, wanted)
-        first, end = span(wanted.key, wanted.range_end)
+        first, end = reader.span
         if first >= end:
             raise invalid("mvcc: watcher range is empty")
         if request.watch_id and request.watch_id in self._watches:
@@ -179,7 +184,7 @@ class WatchStream:
 
     async def _send_changes(self, watch: _Watch, pacer: ProgressPacer) -> None:
         found = watch.reader.read()
-        events = [each for each in found.events if each.type not in watch.filters]
+        events = [each for each in found.events[:] if each.type not in watch.filters]
         if events:
             await self._send_events(watch, events, found.revision)
         elif watch.progress and pacer.due(watch.reader.position):
@@ -193,7 +198,7 @@ class WatchStream:
         self._backend.stamp(response.header, up_to)
         for number, found in enumerate(events, 1):
             event = response.events.add()
-            if found.type == kv.KvWatchEvent.DELETE:
+            if found.type == DELETE:
                 event.type = pb.Event.DELETE
             copy_pair(found.kv, event.kv)
             if found.HasField("prev"):

@@ -11,6 +11,7 @@ import types
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 ROUND_SECONDS: Final = 0.010
@@ -21,6 +22,9 @@ READER_SHARE: Final = 0.1
 """Share of the event loop's time that one user with read-only access may take."""
 READER_BURST: Final = 0.5
 """Seconds of the event loop's time that such a user may take at once after a pause."""
+
+_WOKEN_LEAST: Final = 8
+"""Waiting tasks that are woken together at least."""
 
 T = TypeVar("T")
 clock = time.perf_counter
@@ -54,8 +58,9 @@ class Rounds:
         self._ends = 0.0
         self._next_due = False
         self._waiting: deque[Callable[[], None]] = deque()
-        # The steps of requests that wait for their turn, in order.
-        self._turns: OrderedDict[object, None] = OrderedDict()
+        # The tasks that wait for their turn, in order, each with the future that wakes it.
+        self._turns: OrderedDict[object, asyncio.Future[None]] = OrderedDict()
+        self._turns_taken = 0  # Since tasks were last woken.
         self.slow_steps = 0
         """Steps of requests that took more than `SLOW_SECONDS` of processor time."""
 
@@ -79,19 +84,40 @@ class Rounds:
 
     def _next(self) -> None:
         self._next_due = False
+        if self._turns:
+            self._wake_tasks()
         if waiting := self._waiting:
             for _ in range(len(waiting)):
                 if self.over():
                     return
                 waiting.popleft()()
 
-    def _pause(self, turn: object, account: Account) -> float | None:
-        """Return how long a step must wait; None if it may run now, being first in line."""
-        if pause := account.pause():
+    def _wake_tasks(self) -> None:
+        """Wake a few more tasks than ran last time; waking all would cost quadratic time."""
+        self.over()  # Schedules the next round, in which they run.
+        if next(iter(self._turns.values())).done():
+            return  # Those woken last have not run yet.
+        count, self._turns_taken = self._turns_taken * 3 // 2 + _WOKEN_LEAST, 0
+        for woken in islice(self._turns.values(), count):
+            if not woken.done():
+                woken.set_result(None)
+
+    async def _wait_for_turn(self, account: Account) -> None:
+        """Return when the user has no pause, no task has waited longer, and the round has time."""
+        turn = object()
+        try:
+            while True:
+                if pause := account.pause():
+                    self._turns.pop(turn, None)
+                    await asyncio.sleep(pause)
+                elif not self.over() and next(iter(self._turns), turn) is turn:
+                    self._turns_taken += 1
+                    return
+                else:
+                    woken = self._turns[turn] = self._loop.create_future()
+                    await woken
+        finally:
             self._turns.pop(turn, None)
-            return pause
-        self._turns.setdefault(turn)
-        return None if next(iter(self._turns)) is turn and not self.over() else 0.0
 
     def measured(self, step: Callable[[], T], account: Account) -> T:
         """Return what ``step`` returns; charge its time to the user that it is for."""
@@ -99,22 +125,20 @@ class Rounds:
         try:
             return step()
         finally:
-            account.charge(clock() - started)
-            self.slow_steps += time.thread_time() - worked > SLOW_SECONDS
+            seconds = clock() - started
+            account.charge(seconds)
+            if seconds > SLOW_SECONDS:  # Reading the processor time is a system call.
+                self.slow_steps += time.thread_time() - worked > SLOW_SECONDS
 
     @types.coroutine
     def run(self, work: Coroutine[Any, Any, T], account: Account) -> Generator[Any, Any, T]:
         """Run a request that may take long, each of its steps in its turn."""
         step: Callable[[], Any] = partial(work.send, None)
         while True:
-            turn = object()
             try:
-                while (pause := self._pause(turn, account)) is not None:
-                    yield from asyncio.sleep(pause).__await__()
+                yield from self._wait_for_turn(account).__await__()
             except BaseException as error:
                 step = partial(work.throw, error)
-            finally:
-                self._turns.pop(turn, None)
             try:
                 waits_for = self.measured(step, account)
             except StopIteration as done:

@@ -23,6 +23,7 @@ from raftwire.frame import FrameDecoder
 _BUFFER_BYTES_MAX: Final = limits.ADMIN_QUEUED_BYTES_MAX // 2
 """Answers in a connection's own buffer, and in that of its transport."""
 
+_PIPELINE_MAX: Final = limits.ADMIN_PIPELINE_MAX
 _OWNER: Final = User(0, 0, "rw")
 
 
@@ -108,19 +109,24 @@ class AdminConnection(Caller, asyncio.Protocol):
 
     def _serve(self) -> None:
         """Serve reads and requests until there are no more, or a limit is reached."""
-        frames, limited = self._frames, self.account.limited
+        frames = self._frames
         try:
-            while self._ready or (frames and self._unanswered < limits.ADMIN_PIPELINE_MAX):
-                if self._scheduled or self.gone or self._blocked:
+            while self._ready or (frames and self._unanswered < _PIPELINE_MAX):
+                if self._blocked or self.gone:
                     break
                 if len(self._out) > _BUFFER_BYTES_MAX:
-                    self.flush()
-                elif self._rounds.over() or (limited and self.account.pause()):
+                    self.flush()  # It schedules the rest.
+                    break
+                if self._rounds.over():
                     self._schedule()
-                elif limited:
+                    break
+                if not self.account.limited:
+                    self._serve_next()
+                elif not self.account.pause():
                     self._rounds.measured(self._serve_next, self.account)
                 else:
-                    self._serve_next()
+                    self._schedule()
+                    break
         except MessageError as error:
             self._malformed(error)
         except Exception as error:
@@ -201,7 +207,8 @@ class AdminConnection(Caller, asyncio.Protocol):
 
     async def drain(self) -> None:
         """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
-        self.flush()
+        if len(self._out) > _BUFFER_BYTES_MAX:
+            self.flush()
         if self._blocked is not None:
             # Shielded: other streams of this client wait for it too, and this one may be cancelled.
             await asyncio.shield(self._blocked)
@@ -249,7 +256,6 @@ class Connections:
         self._connections: set[AdminConnection] = set()
         self._loop = service.member.loop
         self._unflushed: list[AdminConnection] = []
-        self._flush_due = False
 
     @property
     def frame_bytes_max(self) -> int:
@@ -310,14 +316,9 @@ class Connections:
 
     def flush_soon(self, connection: AdminConnection) -> None:
         """Write a client's queued answers at the next `flush`, at the latest in the next round."""
+        if not self._unflushed:
+            self._loop.call_soon(self.flush)
         self._unflushed.append(connection)
-        if not self._flush_due:
-            self._flush_due = True
-            self._loop.call_soon(self._flush_in_time)
-
-    def _flush_in_time(self) -> None:
-        self._flush_due = False
-        self.flush()
 
     def flush(self) -> None:
         """Write the queued answers of all clients."""

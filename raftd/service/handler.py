@@ -70,7 +70,8 @@ class Caller(ABC):
 
 Handler = Callable[[Caller, Request], Coroutine[Any, Any, Message] | AsyncIterator[Message]]
 """Returns the reply to a request, or yields it in parts. A reply is the message that a response has
-under the same name as the request, or the whole response of another member."""
+under the same name as the request, or the whole response of another member. A handler that yields
+must await between its parts, so that each is a step of its own."""
 
 
 def seconds_of(request: Request) -> float:

@@ -111,6 +111,7 @@ class LogService(HandlerGroup):
                     commit=log.committed,
                     applied=log.applied,
                 )
+                await asyncio.sleep(0)
             elif position < end():
                 await asyncio.sleep(0)
             elif not read.follow or (read.to_index and position >= read.to_index):

@@ -117,6 +117,7 @@ class ProcessService:
                     ]
                 )
             if len(found) == _EVENTS_PER_ANSWER:
+                await asyncio.sleep(0)
                 continue
             if not request.events.follow:
                 return

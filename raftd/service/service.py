@@ -7,7 +7,7 @@ with its client; see `Service.handlers`.
 import asyncio
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeGuard
 
@@ -196,27 +196,10 @@ class Service:
         served = self.handlers[body](caller, request)
         if isinstance(served, Coroutine):
             caller.send(_answer_with(request.id, body, await served))
-            return
-        # Each answer is a step of its own, even if the client reads quickly.
-        endless = body == "watch" or request.log_read.follow or request.events.follow
-        previous: Response | None = None
-        async for reply in served:
-            response = _answer_with(request.id, body, reply)
-            response.more = True
-            if previous is not None:
-                caller.send(previous)
-                await caller.drain()
-            await asyncio.sleep(0)
-            previous = response
-            if endless:
-                # There is no last answer to mark, so none is held back.
-                caller.send(response)
-                previous = None
-                del reply, response  # It may be large, and the client slow.
-                await caller.drain()
-        if previous is not None:
-            previous.more = False
-            caller.send(previous)
+        elif body == "watch" or request.log_read.follow or request.events.follow:
+            await _send_endlessly(caller, request.id, body, served)
+        else:
+            await _send_all(caller, request.id, body, served)
 
     # --- proposals and reads ------------------------------------------------------------------
 
@@ -411,6 +394,33 @@ def _for_leader(request: Request, seconds: float) -> Request:
     copy.CopyFrom(request)
     copy.id, copy.no_forward, copy.deadline_ms = 1, True, int(seconds * 900)
     return copy
+
+
+async def _send_endlessly(
+    caller: Caller, request_id: int, body: str, replies: AsyncIterator[Message]
+) -> None:
+    """Send each reply of a stream at once; none is marked as the last."""
+    async for reply in replies:
+        response = _answer_with(request_id, body, reply)
+        response.more = True
+        caller.send(response)
+        del reply, response  # It may be large, and the client slow.
+        await caller.drain()
+
+
+async def _send_all(
+    caller: Caller, request_id: int, body: str, replies: AsyncIterator[Message]
+) -> None:
+    """Send each reply once it is known whether it is the last."""
+    previous: Response | None = None
+    async for reply in replies:
+        if previous is not None:
+            previous.more = True
+            caller.send(previous)
+            await caller.drain()
+        previous = _answer_with(request_id, body, reply)
+    if previous is not None:
+        caller.send(previous)
 
 
 def _answer_with(request_id: int, body: str, reply: Message) -> Response:

@@ -22,6 +22,9 @@ from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb
 
+Span = tuple[bytes, bytes]
+"""The stored keys ``[start, end)``."""
+
 _UNREPORTED_MAX: Final = 500
 _UNREPORTED_SECONDS: Final = 1.0
 """How far, and for how long, a reader may advance without a progress report."""
@@ -33,19 +36,20 @@ _PROGRESS_SECONDS: Final = 10.0
 """After this time, watches whose keys have not changed send a progress report."""
 
 
-class WatchService(HandlerGroup):
-    def __init__(self, service: Service) -> None:
-        super().__init__(service)
-        self._notifier = WatchNotifier(service.member)
+class SharedPages:
+    """Lets the many clients that watch the same keys share one read of the history."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
         # Small pages that were read at the applied index, by machine, watch and position.
         self._pages: dict[tuple[str, bytes, int], ChangePage] = {}
-        self._pages_index = 0
+        self._index = 0
 
-    def _page(self, hosted: HostedMachine, watch: bytes, position: int) -> ChangePage:
-        """Return a watch's next changes; many clients that watch the same keys share one read."""
+    def read(self, hosted: HostedMachine, watch: bytes, position: int) -> ChangePage:
+        """Return a watch's next changes, as `StateMachine.changes` does."""
         index, key = self._member.applier.index, (hosted.name, watch, position)
-        if index != self._pages_index:
-            self._pages, self._pages_index = {}, index
+        if index != self._index:
+            self._pages, self._index = {}, index
         page = self._pages.get(key)
         if page is None:
             page = hosted.machine.changes(hosted.reader, watch, position)
@@ -54,6 +58,13 @@ class WatchService(HandlerGroup):
             if small and len(self._pages) < _SHARED_PAGES_MAX and hosted.name in BUILT_IN:
                 self._pages[key] = page
         return page
+
+
+class WatchService(HandlerGroup):
+    def __init__(self, service: Service) -> None:
+        super().__init__(service)
+        self._notifier = WatchNotifier(service.member)
+        self._pages = SharedPages(service.member)
 
     def handlers(self) -> dict[str, Handler]:
         return {"watch": self._watch}
@@ -64,9 +75,10 @@ class WatchService(HandlerGroup):
         machine, position = hosted.machine, -1
         pacer, watch = ProgressPacer(self._member), request.watch.data
         confirmed = False
+        span: Span | None = None
         while True:
             try:
-                page = self._page(hosted, watch, position)
+                page = self._pages.read(hosted, watch, position)
             except HistoryAhead as error:
                 if confirmed:
                     raise compacted_error(error) from None
@@ -80,15 +92,19 @@ class WatchService(HandlerGroup):
             if not page.empty or pacer.due(position):
                 pacer.reported(position)
                 reply = [pb.WatchReply(data=page.data, index=applier.index)]
+                waits_next = isinstance(machine, KvMachine) and not page.more
                 del page  # It may be large, and the client slow.
                 yield reply.pop()
+                if not waits_next:
+                    await asyncio.sleep(0)
             elif page.more:
                 await asyncio.sleep(0)
             elif (removed := removed_error(self._member)) is not None:
                 raise removed
             elif isinstance(machine, KvMachine):
+                span = span or watched(watch)[1:]
                 position = await self._notifier.wait(
-                    machine, watch, position, reported=pacer.is_reported(position)
+                    machine, span, position, reported=pacer.is_reported(position)
                 )
                 pacer.make_due()
             else:
@@ -170,7 +186,7 @@ class WatchNotifier:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        # The waiting watches, by the stored keys [start, end) that they watch: one key, or a range.
+        # The waiting watches, by their keys: one key, or a range.
         self._single: _Waiting = {}
         self._ranges: _Waiting = {}
         self._position = 0  # No change before this revision matches any of them.
@@ -186,7 +202,7 @@ class WatchNotifier:
     async def wait(
         self,
         machine: KvMachine,
-        request: bytes,
+        span: Span,
         position: int,
         *,
         reported: bool,
@@ -195,12 +211,12 @@ class WatchNotifier:
         """Return where to continue, once there is something to read or to report.
 
         Args:
-            request: The ``KvWatch``.
+            span: The keys of the watch.
             position: The next revision now, or a later one; see `ProgressPacer.wait_for_change`.
             reported: The client has been sent that position.
             woken: A new future, which is done from the moment when the watch no longer waits.
         """
-        _, start, end = watched(request)
+        start, end = span
         waiting = self._single if end == start + b"\x00" else self._ranges
         if not (self._single or self._ranges):
             self._position = self._reported = machine.revision + 1
@@ -209,15 +225,15 @@ class WatchNotifier:
         if not reported:
             self._wake_later()
         woken = woken or self._member.loop.create_future()
-        others = waiting.setdefault((start, end), set())
+        others = waiting.setdefault(span, set())
         others.add(woken)
         try:
             # The watch may be ahead of this notifier.
             return max(position, await woken)
         finally:
             others.discard(woken)
-            if not others and waiting.get((start, end)) is others:
-                del waiting[start, end]
+            if not others and waiting.get(span) is others:
+                del waiting[span]
             if self._task and not (self._single or self._ranges):
                 self._task.cancel()
                 self._task = None
@@ -254,10 +270,10 @@ class WatchNotifier:
             _wake(waiting, list(waiting), self._position)
 
 
-_Waiting = dict[tuple[bytes, bytes], set[asyncio.Future[int]]]
+_Waiting = dict[Span, set[asyncio.Future[int]]]
 
 
-def _wake(waiting: _Waiting, spans: Iterable[tuple[bytes, bytes]], position: int) -> None:
+def _wake(waiting: _Waiting, spans: Iterable[Span], position: int) -> None:
     for span in spans:
         for woken in waiting.pop(span, ()):
             if not woken.done():

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import uvloop
 
+from raftd.service import budget
 from raftd.service.budget import READER_BURST, Account, Rounds
 from raftd.service.unix_socket import AdminConnection, AdminServer
 from raftwire.admin import Request
@@ -174,3 +175,27 @@ def test_cancelling_one_stream_of_a_slow_client_does_not_end_its_others() -> Non
         node.mine.close()
 
     run(streams())
+
+
+def test_the_cost_of_waiting_for_a_turn_does_not_grow_with_the_tasks(monkeypatch) -> None:
+    tasks, now, order = 3000, [0.0], []
+    monkeypatch.setattr(budget, "clock", lambda: now[0])
+
+    class Counted(Account):
+        checks = 0
+
+        def pause(self) -> float:
+            self.checks += 1
+            return 0.0
+
+    async def work(number: int) -> None:
+        order.append(number)
+        now[0] += budget.ROUND_SECONDS / 50
+
+    async def waits() -> None:
+        rounds, account = Rounds(asyncio.get_running_loop()), Counted(limited=False)
+        await asyncio.gather(*(rounds.run(work(number), account) for number in range(tasks)))
+        assert order == list(range(tasks))
+        assert account.checks < 5 * tasks
+
+    run(waits())

@@ -18,6 +18,7 @@ from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv import machine as kv_module, ranges as ranges_module, txn as txn_module
 from raftd.state_machine.kv.machine import KvMachine
+from raftd.state_machine.kv.ranges import watched
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import LogStore
 from raftwire import kv as wire
@@ -547,7 +548,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         watches += [KvWatch(key=b"7", range_end=b"8"), KvWatch(key=b"x", prefix=True)]
         waiting = {
             loop.create_task(
-                bell.wait(bench.machine, each.SerializeToString(), 12, reported=True)
+                bell.wait(bench.machine, watched(each.SerializeToString())[1:], 12, reported=True)
             ): each.key
             for each in watches
         }
@@ -555,7 +556,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         bench.run(put(b"0", b""))
         bench.run(put(b"7", b""), delete(b"0"), put(b"71", b""))
         seven = KvWatch(key=b"7").SerializeToString()
-        late = loop.create_task(bell.wait(bench.machine, seven, 16, reported=True))
+        late = loop.create_task(bell.wait(bench.machine, watched(seven)[1:], 16, reported=True))
         await asyncio.sleep(0)
         changes.put_nowait(None)
         woken, rest = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -564,7 +565,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         assert {await each for each in rest} == {16}
         assert await late == 16  # It has read everything before.
         # Changes that came before it waited did not concern it: its client is told all the same.
-        assert await bell.wait(bench.machine, seven, 16, reported=False) == 16
+        assert await bell.wait(bench.machine, watched(seven)[1:], 16, reported=False) == 16
 
     monkeypatch.setattr("raftd.service.watch._PROGRESS_SECONDS", 0.01)
     asyncio.run(watch())
