@@ -22,7 +22,7 @@ _READS = ("query", "changes", "digest")
 class StateMachineMethods(Stateful):
     """The methods of a state machine, and ``attach``.
 
-    Type checkers do not see them, so a class may use their names for methods of its own.
+    Their type is Any, so a class may use their names for methods of its own.
     """
 
     def _as_state_machine(self) -> StateMachine:
@@ -31,7 +31,24 @@ class StateMachineMethods(Stateful):
         own = {name: getattr(self, name) for name in (*_HOOKS, *_READS) if _overrides(self, name)}
         return cast(StateMachine, _Overridden(machine, own)) if own else machine
 
-    if not TYPE_CHECKING:
+    if TYPE_CHECKING:
+        advance: Any
+        apply: Any
+        attach: Any
+        changes: Any
+        cluster_version_needed: Any
+        digest: Any
+        features: Any
+        finish: Any
+        frees_space: Any
+        lacks: Any
+        make_room: Any
+        name: Any
+        open: Any
+        query: Any
+        recorded: Any
+        restored: Any
+    else:
         advance = StateMachine.advance
         changes = StateMachine.changes
         digest = StateMachine.digest

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
     class _Items(dict[str, V]):
         def __call__(self) -> ItemsView[str, V]: ...
 
+    class _ItemsAttribute(Generic[V]):
+        def __get__(self, instance: object, owner: type) -> _Items[V]: ...
+        def __set__(self, instance: object, value: dict[str, V]) -> None: ...
+
 else:
     from typing import TypeVar
 
@@ -44,11 +48,11 @@ class ReplicatedDict(Replicated, Generic[V]):
         items: All items as a dict, which outside a replicated method is a copy.
     """
 
-    items: _Items[V] = ItemTable(DICT)  # type: ignore[assignment]
+    items: _ItemsAttribute[V] = ItemTable(DICT)  # type: ignore[assignment]
 
     def __init__(self, items: Mapping[str, V] | None = None) -> None:
         first = {} if items is None else {_key(key): value for key, value in items.items()}
-        self.items = Items(first)  # type: ignore[assignment]
+        self.items = Items(first)
 
     @replicated
     def set(self, key: str, value: V) -> None:

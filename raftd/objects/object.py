@@ -48,7 +48,7 @@ class Replicated(StateMachineMethods):
     def __init_subclass__(cls, version: int | None = None, **options: Any) -> None:
         super().__init_subclass__(**options)
         if "name" not in vars(cls) and isinstance(getattr(cls, "name", None), str):
-            cls.name = cls.__name__  # type: ignore[attr-defined]
+            cls.name = cls.__name__
         if version is not None:
             check_version(version)
             cls._raftd_version = version

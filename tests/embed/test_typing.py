@@ -47,6 +47,13 @@ class Till(raftd.Replicated):
     @raftd.replicated
     def find(self) -> str | None: return None
 
+class Prices(raftd.ReplicatedDict):
+    def __init__(self) -> None:
+        self.items = {"tea": 1}
+
+def describe(machine: raftd.StateMachine = Till()) -> str:
+    return f"{machine.name} {Till().name}"
+
 async def awaited(till: Till, counter: raftd.ReplicatedCounter, d: raftd.ReplicatedDict) -> int:
     await d.set("key", await d.pop("key") + await raftd.ReplicatedQueue().get())
     await asyncio.gather(asyncio.create_task(counter.add()), d.set("key", 1), till.find())
