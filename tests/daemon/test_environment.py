@@ -137,7 +137,8 @@ def test_commands_of_root_keep_the_owner_of_the_data(tmp_path: Path) -> None:
 def test_unreadable_settings_are_reported_in_one_line(tmp_path: Path) -> None:
     file = tmp_path / "1.toml"
     # Imported first, as the user may not be able to read this Python installation.
-    code = "import os, raftd.check_config, raftd.cli; os.setuid(65534); raftd.cli.main()"
+    imports = "import os, tomllib, raftd.check_config, raftd.cli"
+    code = f"{imports}; os.setuid(65534); raftd.cli.main()"
     for mode, text in ((0o600, ""), (0o644, f'[node]\nid = 1\ndata_dir = "{tmp_path}/data"\n')):
         file.write_text(text + '[cluster.peers]\n1 = "127.0.0.1:1"\n')
         file.chmod(mode)
