@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from raftd.legacy.directory import open_store_blocking, prepare
-from raftd.offline import recover
+from raftd.offline import recover, recover_apply
 from raftd.offline.check import check, check_database
 from raftd.offline.opening import check_node_id, opened
 from raftd.offline.protocol import Arguments, Result, conversion_progress
@@ -72,11 +72,11 @@ def apply(arguments: Arguments) -> Result:
 
     def check_before_migration(store: LogStore) -> None:
         if store.kv.side_read(SIDE_RECOVERING) is None:
-            recover.check_store(store, plan)
+            recover_apply.check_store(store, plan)
 
     kv = open_store_blocking(path, check_before_migration, conversion_progress())
     try:
-        done = recover.apply(kv, plan, backup)
+        done = recover_apply.apply(kv, plan, backup)
     finally:
         kv.close()
     for file in path.glob("snapshots/*"):

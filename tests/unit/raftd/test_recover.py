@@ -12,12 +12,12 @@ from raftd.offline.recover import (
     Plan,
     RecoveryRefused,
     Report,
-    apply,
     collect,
     common_prefix,
     make_plan,
     recovered,
 )
+from raftd.offline.recover_apply import apply
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.log_check import check_log
