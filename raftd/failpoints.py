@@ -56,7 +56,7 @@ _STEPS: Final = {
 
 CHANGES: Final = {
     "change.propose": "a change was validated and is about to be appended",
-    "change.seen": "a configuration is in force; links and waiting requests do not know it yet",
+    "change.seen": "a configuration is applied; links and waiting requests do not know it yet",
 } | {
     f"{kind}.{step}": f"the entry of {kind!r} {happens}"
     for kind in _KINDS.values()

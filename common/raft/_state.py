@@ -340,11 +340,11 @@ class State(Generic[StorageT]):
         return not self.config.skip_bcast_commit or self.has_pending_conf()
 
     def is_in_membership_change(self) -> bool:
-        """Return whether two configurations are in force."""
+        """Return whether the configuration is joint."""
         return self.prs.is_in_membership_change()
 
     def pending_membership_change(self) -> ConfState | None:
-        """Return the joint configuration in force; None when there is only one."""
+        """Return the current joint configuration; None when there is only one."""
         return self.prs.to_conf_state() if self.prs.is_in_membership_change() else None
 
     def snap(self) -> Snapshot | None:

@@ -168,7 +168,7 @@ class RawNode(Generic[StorageT]):
                 `propose_finalize` or `propose_rollback`.
             successor: Who leads afterwards if this leader is no voter of the target; None: the
                 best-matched new voter.
-            expected_config_index: Refuse unless the configuration in force was made by the entry
+            expected_config_index: Refuse unless the current configuration was made by the entry
                 at this index; 0: any.
             promote: Learners of the target that become voters when they have caught up.
             context: Kept with the entry.

@@ -149,7 +149,7 @@ class KeyValueStore(Protocol):
 
         Args:
             start, end: Half-open range; ``end`` None: to the last key.
-            limit: At most so many pairs; 0: all.
+            limit: The maximum number of pairs; 0: all.
             reverse: From the last to the first.
 
         Raises:

@@ -68,7 +68,7 @@ _BY_KIND: Final = {
         "a node waits to be added": "A node started with --join has announced itself.",
         "left out of the cluster": "This node is not in the configuration of another member.",
         "removed from the cluster": "This node is not a member any more and can be stopped.",
-        "cluster settings changed": "The leader's settings are in force on all members.",
+        "cluster settings changed": "The leader's settings now apply to all members.",
         "a change of membership became impossible": "A planned change was cancelled.",
         "cluster settings not changed": "The leader's settings were refused.",
     },

@@ -90,7 +90,7 @@ class ProgressSet:
         return self.configuration.voters | self.next_configuration.voters
 
     def learner_ids(self) -> frozenset[int]:
-        """Return the members that vote in no configuration in force."""
+        """Return the members that vote in neither half of the configuration."""
         if self.next_configuration is None:
             return self.configuration.learners
         both = self.configuration.learners | self.next_configuration.learners
@@ -173,7 +173,7 @@ class ProgressSet:
     # -- Changing the configuration as a whole -----------------------------------------------
 
     def is_in_membership_change(self) -> bool:
-        """Return whether two configurations are in force."""
+        """Return whether the configuration is joint."""
         return self.next_configuration is not None
 
     def replace_configuration(self, target: Configuration, fresh: Callable[[], Progress]) -> None:
@@ -187,7 +187,7 @@ class ProgressSet:
         self._keep_exactly(target.ids(), fresh)
 
     def begin_membership_change(self, target: Configuration, fresh: Callable[[], Progress]) -> None:
-        """Enter the joint state of the configuration in force and `target`.
+        """Enter the joint state of the current configuration and `target`.
 
         Members of both keep their progress; new ids start with `fresh()`. Nothing is changed if
         this raises.
@@ -264,7 +264,7 @@ class ProgressSet:
         self._keep_exactly(everyone, fresh)
 
     def to_conf_state(self) -> ConfState:
-        """Return the configuration in force in the form that is stored and sent.
+        """Return the current configuration in the form that is stored and sent.
 
         While joint, `voters` are C_new's and `voters_outgoing` C_old's, as in etcd and the crate's
         0.7; `learners_outgoing` and `awaiting_promotion_outgoing` are what a rollback restores.
@@ -311,7 +311,7 @@ class ProgressSet:
         self._changed()
 
     def deciding_voters(self) -> frozenset[int]:
-        """Return all nodes whose vote counts under the rule in force."""
+        """Return all nodes whose vote counts under the current rule."""
         return frozenset().union(*self.quorum_rule)
 
     def maximal_committed_index(self) -> tuple[int, bool]:
