@@ -229,3 +229,13 @@ def test_a_node_that_stops_says_goaway():
         assert cluster[1].terminate() == 0
         assert peer.outcome()["grpc-status"] == "14"
         assert peer.until(events.ConnectionTerminated).error_code == ErrorCodes.NO_ERROR
+
+
+def test_repeated_headers_are_encoded_and_decoded_once():
+    encoder, decoder = CachingEncoder(), CachingDecoder(HEADER_BYTES_MAX)
+    headers = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+    # The first block adds to the table, and the second only refers to it.
+    _, second, third = blocks = [encoder.encode(headers) for _ in range(3)]
+    assert third is second
+    _, second, third = (decoder.decode(block, raw=True) for block in blocks)
+    assert third is second
