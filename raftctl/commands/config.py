@@ -32,7 +32,7 @@ def show(
     diff_default: bool = option("--diff-default", "Only settings that differ from their default."),
     keys: tuple[str, ...] = argument("[KEY]..."),
 ) -> None:
-    """Show the settings in force, all or those whose key starts with KEY.
+    """Show the current settings, all or those whose key starts with KEY.
 
     A settings file that has changed since takes effect with a reload or a restart.
     """
