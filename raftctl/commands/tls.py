@@ -75,7 +75,7 @@ tls = Group(
 def init(
     session: Session,
     cluster: str = option(
-        "--cluster NAME", "Name of the cluster, for certificates only.", NAME, required=True
+        "--cluster NAME", "Name of the cluster in its certificates.", NAME, required=True
     ),
     folder: Path = option(
         "--dir", "Where to write ca.crt and ca.key.", FOLDER, default=Path("tls")
