@@ -324,7 +324,14 @@ class Applier:
         """Put all unsaved changes, and the applied position, into ``batch``.
 
         The caller writes the batch before it stages more.
+
+        Raises:
+            InvariantViolation: The last `stage` failed, and may have applied part of an entry.
         """
+        if self._context.index > self.index:
+            raise InvariantViolation(
+                "the state cannot be saved after an entry failed", {"index": self._context.index}
+            )
         self._finish()
         for records in self._records():
             records.flush(batch)
@@ -555,9 +562,9 @@ def _conf_context(entry: eraftpb.Entry) -> bytes:
         raise _unknown_entry(entry.index, str(error)) from None
 
 
-def _unknown_entry(index: int, what: str) -> ApplyError:
+def _unknown_entry(index: int, reason: str) -> ApplyError:
     return ApplyError(
-        f"committed entry {index} cannot be applied: {what}; a newer raftd may have proposed it,"
+        f"committed entry {index} cannot be applied: {reason}; a newer raftd may have proposed it,"
         " and passing over it would make this node differ from the others; run the version that"
         " the other members run"
     )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raft import InvariantViolation
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import CommandRefused, MachineError
 from raftd.state_machine.kv.records import keys_of
@@ -28,6 +29,9 @@ def test_a_failure_after_a_write_stops_the_node(error):
     applier = Applier(store, FailsOnce(), no_conf)
     with pytest.raises(MachineError, match="failed at entry 2"):
         applier.stage(store.new_batch(), [proposal(2, b"")])
+    # A snapshot or a compaction may still try this before the process ends.
+    with pytest.raises(InvariantViolation, match="cannot be saved"):
+        applier.save(store.new_batch())
 
 
 def test_changes_can_be_watched_before_and_after_they_are_saved():
