@@ -198,6 +198,7 @@ class Daemon:
         try:
             await self._open(member, admin, ports)
             heap.settle()
+            heap.release_regularly(self._loop)
             self.log.info(
                 "serving",
                 version=__version__,

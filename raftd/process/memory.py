@@ -6,6 +6,7 @@ that size and returns it, and the kernel clears every page again: with 1 MB valu
 of a node's CPU.
 """
 
+import asyncio
 import contextlib
 import ctypes
 import gc
@@ -20,6 +21,7 @@ _TRIM_BYTES: Final = 16 * MIB
 """Free memory at the end of the heap that is kept."""
 _MMAP_BYTES: Final = 4 * MIB
 """Larger blocks are mapped one by one, as usual."""
+_RELEASE_SECONDS: Final = 10.0
 
 
 def set_up() -> None:
@@ -32,10 +34,19 @@ def set_up() -> None:
 
 
 def settle() -> None:
-    """Release what only the start needed, and exempt the rest from garbage collection."""
+    """Collect the garbage of the start, and exempt the rest from later collections."""
     gc.collect()
     gc.freeze()
+
+
+def release_regularly(loop: asyncio.AbstractEventLoop) -> None:
+    """Return free pages to the kernel, now and every few seconds.
+
+    By itself the allocator returns only those at the end of the heap. A burst of large values
+    would leave the process twice as large for the rest of its life.
+    """
     _call_glibc("malloc_trim", 0)
+    loop.call_later(_RELEASE_SECONDS, release_regularly, loop)
 
 
 def _call_glibc(name: str, *arguments: int) -> None:
