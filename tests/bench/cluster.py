@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-import os
+import functools
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-import raftd
-import raftwire
 from raftctl.ports import free_port
 from raftwire import AdminError, Client
 from raftwire.proto.admin_pb2 import StatusReply
 from tests.bench.certificates import CA, CLIENT_CA, of_node
 from tests.bench.machine import BenchError, kill, start, wait_for
+from tests.harness.processes import environment
 
 ELECTION_TIMEOUT_S = 1.0
 """raftd's default, and etcd's."""
 
 
-def environment() -> dict[str, str]:
-    """The environment of processes that are to import what this one imports."""
-    out = {k: v for k, v in os.environ.items() if not k.startswith(("RAFTD_", "RAFTCTL_"))}
-    roots = dict.fromkeys(str(Path(module.__path__[0]).parent) for module in (raftd, raftwire))
-    out["PYTHONPATH"] = os.pathsep.join(roots)
-    return out
+@functools.cache
+def _compile_daemon() -> None:
+    """Store the daemon's bytecode, as installing does: compiling adds to a node's memory."""
+    modules = "import raftd.cli, raftd.check_config, raftd.daemon"
+    subprocess.run([sys.executable, "-c", modules], env=environment(), check=True)
 
 
 class Cluster:
@@ -59,6 +57,7 @@ class Cluster:
 
     def __enter__(self) -> Self:
         self.folder.mkdir(parents=True, exist_ok=True)
+        _compile_daemon()
         try:
             for id_ in self.ids:
                 self.start(id_)

@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftwire import Client
-from tests.bench.cluster import Cluster, environment
+from tests.bench.cluster import Cluster
 from tests.bench.machine import BenchError, cpu_seconds, peak_rss_mb
 from tests.bench.rows import Say
+from tests.harness.processes import environment
 
 MEMORY_MB: Final = 200
 """For the node, and for each command."""
