@@ -50,7 +50,7 @@ class Pages:
                 return Answer(200, b"alive\n")
             case "/livez":
                 return Answer(
-                    503, b"the node stands still: no ticks, or a disk that does not answer\n"
+                    503, b"the node has stalled: no ticks, or a disk that does not answer\n"
                 )
             case "/metrics":
                 return Answer(200, self._metrics().encode(), _METRICS_KIND)
