@@ -56,9 +56,8 @@ class Relays:
         self._next += 1
         number = relay.id = self._next
         if not self._send(peer_id, PeerFrame(relay=relay)):
-            raise AdminError(
-                Code.MEMBER_UNREACHABLE, f"node {peer_id} cannot be reached; nothing was changed"
-            )
+            outcome = "" if reads else "; nothing was changed"
+            raise AdminError(Code.MEMBER_UNREACHABLE, f"node {peer_id} cannot be reached{outcome}")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Response] = loop.create_future()
 
