@@ -127,7 +127,7 @@ _TARGET = {
     "voters": option("--voters IDS", "All voters after the change.", NODE_IDS, required=True),
     "learners": option(
         "--learners IDS",
-        "All learners after the change, or 'none'. Without this option, the learners stay.",
+        "All learners after the change, or 'none'; others leave. Without it, all learners stay.",
         NODE_IDS,
     ),
     "addrs": option(
@@ -247,7 +247,7 @@ def change(session: Session, /, **fields: Any) -> None:
     """Change to new voters and learners; the same as begin and finalize.
 
     New voters first join as learners and catch up, then one joint change replaces the old
-    configuration. Members that are in neither list leave the cluster. On a terminal it asks before
+    configuration. Voters that are in neither list leave the cluster. On a terminal it asks before
     members leave; in a script it warns.
     """
     _run_change(session, "change", "DONE", **fields)
