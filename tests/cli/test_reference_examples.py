@@ -105,8 +105,8 @@ def test_raftwire(node):
     socket = node.folder / "1.sock"
     (synopsis,) = blocks("raftwire.3.md", "Synopsis", "python")
     # The page of raftctl uses the same idempotency key for other data.
-    names = {}
-    exec(re.sub(r"/run/raftd/\d.sock", str(socket), synopsis).replace("-17", "-18"), names)
+    program, names = synopsis.replace("order-17", "order-18"), {}
+    exec(re.sub(r"/run/raftd/\d.sock", str(socket), program), names)
     assert names["reply"].index
     transfer = f"python {MAN}/examples/transfer.py {socket}"
     assert run(node, transfer) == "True\naccounts/ann 20\naccounts/bob 30\n"
