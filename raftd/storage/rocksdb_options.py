@@ -12,19 +12,20 @@ from raftwire.limits import KIB, MIB
 _LOOKED_UP: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS)
 """The families that hold state machines' records, which are read by single keys."""
 
-_MEMTABLE_BYTES: Final = 2 * MIB
+_MEMTABLE_BYTES: Final = 4 * MIB
 _CACHE_BYTES: Final = MIB
 """Initial sizes of one memtable and of the block cache, per column family; see `MemoryBudget`.
 The kernel caches the files too, and reading a block from there takes only a few microseconds."""
-_LOG_MEMTABLE_BYTES: Final = MIB
+_LOG_MEMTABLE_BYTES: Final = 2 * MIB
 """For the log and META, which are seldom read."""
 _BUDGET_BYTES_PER_KEY: Final = 16
 _BUDGET_BYTES_MAX: Final = 16 * MIB
 """How both sizes grow with the keys of a column family."""
 _MEMTABLES_MAX: Final = 6
 """Per column family. Writes stall at this number, which only a burst or a slow disk reaches."""
-_LEVEL_0_BYTES: Final = 16 * MIB
-"""Flushed data that is compacted together, at least: each time the next level is rewritten."""
+_LEVEL_0_BYTES: Final = 64 * MIB
+"""Flushed data that is compacted together, at least. Each flush touches both ends of the history,
+so each compaction rewrites all of it. More tables in level 0 would slow down every scan."""
 _DELETED_RUN: Final = (4096, 2048, 0.0)
 """A table is compacted if 2,048 of 4,096 consecutive keys in it are deleted."""
 _WAL_BYTES_MAX: Final = 64 * MIB

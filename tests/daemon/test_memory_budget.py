@@ -21,11 +21,11 @@ def sizes(store, family):
 def test_only_a_column_family_with_many_keys_gets_more_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(rocksdb_options, "_BUDGET_BYTES_PER_KEY", MIB // 100)
     with closing(RocksStore.create(tmp_path / "data")) as store:
-        for count, expected in ((100, (1, 2)), (400, (4, 4)), (10_000, (16, 16))):
+        for count, expected in ((100, (1, 4)), (800, (8, 8)), (10_000, (16, 16))):
             batch = store.new_batch()
             batch.put_all(STATE, [(b"%d %d" % (count, key), b"") for key in range(count)])
             store.write(batch)
             store.tune()
             assert sizes(store, STATE) == tuple(size * MIB for size in expected)
-        assert sizes(store, SESSIONS) == (MIB, 2 * MIB)
+        assert sizes(store, SESSIONS) == (MIB, 4 * MIB)
         assert store.get(STATE, b"100 7") == b""
