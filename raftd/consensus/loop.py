@@ -352,7 +352,9 @@ class RaftLoop(NodeContext):
         self.counters.turns += 1
         proposals = self.proposals
         try:
-            if proposals.forwards or proposals.waiting.held:
+            if (proposals.forwards or proposals.waiting.held) and not (
+                self._flushing and self._batch_may_wait()
+            ):
                 if self.raft.term != self._led_term:
                     self._note_election()
                 proposals.turn()
@@ -365,6 +367,15 @@ class RaftLoop(NodeContext):
                 proposals.update_window()
         except BaseException as error:
             self._abort(error)
+
+    def _batch_may_wait(self) -> bool:
+        """Return whether a leader lets new proposals collect until its running flush has ended.
+
+        While the last batch is not committed, the followers' disks are busy with it too, so the
+        next one would wait there instead. One batch costs all members less than several.
+        """
+        log = self.raft.raft_log
+        return self.is_leader and log.committed < log.last_index() and self.proposals.batch_is_small
 
     def _turn_with_reads(self) -> None:
         if self._leases:
@@ -446,6 +457,8 @@ class RaftLoop(NodeContext):
         self._guard(lambda: self._durable(mark, seconds))
         if self._driver.unsynced and not self._flushing:
             self._guard(self._flush)
+        if self.proposals.forwards or self.proposals.waiting.held:
+            self.schedule()
 
     def _durable(self, mark: int, seconds: float) -> None:
         self.flush_times.add(seconds)

@@ -42,6 +42,10 @@ _ORIGIN: Final = Struct(">QQQ")
 _FORWARD_BYTES_MAX: Final = 4 * MIB
 """Of the commands in one frame; this leaves enough of the frame for their contexts."""
 
+_BATCH_BYTES: Final = MIB // 4
+_BATCH_FORWARDS: Final = 16
+"""A leader lets its next batch grow to so many bytes of its own clients, or frames of followers."""
+
 _DATA: Final = attrgetter("data")
 
 _REFUSALS: Final = {
@@ -96,6 +100,11 @@ class Proposals(AdmittedRequests):
     def held(self) -> int:
         """Number of proposals that no leader has received yet."""
         return len(self.waiting.held)
+
+    @property
+    def batch_is_small(self) -> bool:
+        """Whether so little waits for the next turn that appending it later saves work."""
+        return self.waiting.held_bytes < _BATCH_BYTES and len(self.forwards) < _BATCH_FORWARDS
 
     # --- from clients and followers -----------------------------------------------------------
 
