@@ -147,7 +147,7 @@ class Wiring(ABC):
         return self.applier.named(machine).machine.frees_space(command)
 
     def configuration_changed(self, state: ConfState) -> None:
-        """Another configuration is in force."""
+        """A new configuration has been applied."""
         self._log.info(
             "configuration",
             voters=sorted(state.voters),

@@ -44,7 +44,7 @@ class Config:
         max_election_tick: Exclusive upper bound of that timeout; 0: twice `election_tick`.
         read_only_option: How a leader makes sure that it still leads before it answers a read.
             `LeaseBased` must be set on all members, with the same `election_tick`: a follower that
-            answers heartbeats promises to help no other node to be elected for so many ticks. The
+            answers heartbeats promises to help no other node to be elected for this many ticks. The
             lease is two ticks shorter; that holds if in an election timeout no clock gains a tick
             on another. It needs `check_quorum` and an `election_tick` of 3 or more. The application
             must call `RawNode.expire_lease` when time may have passed without ticks, and on a

@@ -92,7 +92,7 @@ class RefusedByPeer(HelloRefused):
     """The other side answered our hello with a refusal.
 
     Attributes:
-        config: The configuration in force there, if it does not hold us; None: not said.
+        config: The peer's configuration, if it was sent because it lacks this node; else None.
     """
 
     def __init__(self, reply: HelloReply) -> None:

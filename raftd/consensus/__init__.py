@@ -1,1 +1,1 @@
-"""One member of a group: the loop that owns the Raft core, and what waits on it."""
+"""The loop that owns the Raft core, and the proposals and reads that wait for it."""

@@ -29,7 +29,7 @@ _QUICKEST_SECONDS: Final = 5.0
 _WINDOW_LEAST: Final = 256
 """Least window, however slow the cluster is: several times what one client pipelines."""
 CROWD: Final = _WINDOW_LEAST // 8
-"""From so many waiting requests on, the window is updated in each turn instead of each tick."""
+"""From this many waiting requests on, the window is updated in each turn instead of each tick."""
 _EARLY: Final = 0.25
 """Part of the target after which a long queue counts as an overload."""
 _CALM_SECONDS: Final = 1.0

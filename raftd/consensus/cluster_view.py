@@ -54,7 +54,7 @@ class Members(Protocol):
         """Return all members in ascending order."""
 
     def voter_ids(self) -> frozenset[int]:
-        """Return the voters of all configurations in force."""
+        """Return the voters, of both halves if the configuration is joint."""
 
     def learner_ids(self) -> frozenset[int]:
         """Return the members that do not vote."""
@@ -250,7 +250,7 @@ class ClusterView:
         return self.outside and not was
 
     def update_links(self) -> None:
-        """Update `quorum_linked`: a majority of each configuration in force must be connected."""
+        """Update `quorum_linked`: a majority of the voters (both halves if joint) must be connected."""
         state = self._raft.prs.to_conf_state()
         self.quorum_linked = all(
             2 * sum(1 for member in voters if member == self.id or self.reachable(member))

@@ -71,7 +71,7 @@ class Owner(Protocol):
         """Return whether a command only removes data: it is accepted while the disk is full."""
 
     def configuration_changed(self, state: ConfState) -> None:
-        """Another configuration is in force; also called once at the start."""
+        """A new configuration has been applied; also called once at the start."""
 
     def ticked(self) -> None:
         """A tick has passed."""

@@ -84,7 +84,7 @@ class Flusher:
 
 
 SETTLE_BYTES: Final = 8 * 1024 * 1024
-"""A large file is flushed after each so many bytes: one flush at its end would delay every other
+"""A large file is flushed at intervals of this size: one flush at its end would delay every other
 write for long."""
 
 

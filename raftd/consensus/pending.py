@@ -18,7 +18,7 @@ from raftd.state_machine.applier import Applied
 from raftwire.errors import AdminError, Code
 
 HOLD_ELECTIONS: Final = 3
-"""A request is refused as not applied if it finds no leader within so many election timeouts."""
+"""A request is refused as not applied if it finds no leader within this many election timeouts."""
 
 _SLOT_SECONDS: Final = 0.05
 

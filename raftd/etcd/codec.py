@@ -28,7 +28,7 @@ DEPTH_MAX: Final = 32
 _STEP_BYTES: Final = 32 * KIB
 """JSON that is written in one step, unless a single pair has more."""
 
-# So many digits show that a number is too large; reading all of them would take long.
+# This many digits show that a number is too large; reading all of them would take long.
 _DECODER: Final = json.JSONDecoder(parse_int=lambda digits: int(digits[:21]))
 _NOT_SPACE: Final = re.compile(r"\S")
 _NUMBER: Final = re.compile(r"-?\d{1,20}", re.ASCII)

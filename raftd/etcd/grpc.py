@@ -30,7 +30,7 @@ from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
 
 RESETS_MAX: Final = 2 * STREAMS_MAX
 RESETS_SECONDS: Final = 10.0
-"""A connection is closed if it resets more unanswered calls than this within so many seconds."""
+"""A connection is closed if it resets more unanswered calls than this within this many seconds."""
 
 QUEUED_BYTES_MAX: Final = 256 * KIB
 """Responses of a stream that wait for its client; beyond it no more are made, and no more of its
@@ -41,7 +41,7 @@ _WRITE_BYTES: Final = 128 * KIB
 """Bytes that are parsed, and that are sent, in one step. Tiny frames take the most time."""
 
 _WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
-"""A window is opened again once so many of its bytes have been consumed."""
+"""A window is opened again once this many of its bytes have been consumed."""
 
 _STEP_MESSAGES: Final = 100
 _SHORT_BYTES: Final = 8 * KIB

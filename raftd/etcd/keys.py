@@ -32,12 +32,12 @@ ANSWER_BYTES_MAX: Final = 16 * MIB
 """Keys and values in one answer."""
 
 BULK_PAIRS: Final = 1000
-"""A read of so many pairs is logged, as writes are."""
+"""A read of this many pairs is logged, as writes are."""
 
 _PAIR_COST: Final = 1 * KIB
 _OPERATION_COST: Final = 8 * KIB
 _STEP_COST: Final = 256 * KIB
-"""The work of one step, in bytes copied: a pair, or an operation of a transaction, adds so many."""
+"""The work of one step, in bytes copied: a pair, or an operation of a transaction, adds this many."""
 
 _READ_ATTEMPTS: Final = 3
 

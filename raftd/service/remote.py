@@ -29,7 +29,7 @@ BULK_BYTES: Final = 8 * limits.KIB
 
 _CHECK_SECONDS: Final = 1.0
 _FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
-"""So many bytes of an unfinished frame extend its deadline by a second."""
+"""This many bytes of an unfinished frame extend its deadline by a second."""
 
 
 class PortConnection(Protocol):

@@ -31,7 +31,7 @@ class Limits:
     head_bytes: int = 8 * KIB
     body_bytes: int = 0
     request: float = 5.0  # From the first byte of a request, or the connection, to its last.
-    body_rate: int = 4 * KIB  # So many bytes of a body extend that time by a second.
+    body_rate: int = 4 * KIB  # This many bytes of a body extend that time by a second.
     idle: float = 15.0  # Between two requests.
     write: float = 10.0  # For the client to read more of its queued answers.
     held_bytes: int = 128 * MIB  # Of requests and answers in flight, of all clients together.
