@@ -10,7 +10,7 @@ from raft.eraftpb import ConfState
 from raftd.config.daemon_config import DaemonConfig
 from raftd.legacy.directory import open_store
 from raftd.member import Member
-from raftd.membership.join import find_group
+from raftd.membership.join import find_cluster
 from raftd.offline import recover
 from raftd.service.log import LogService
 from raftd.service.maintenance import DataService
@@ -188,7 +188,7 @@ async def _join(
         version=__version__,
         advertise=config.advertise,
     )
-    reply = await find_group(config.join, mine, log, security)
+    reply = await find_cluster(config.join, mine, log, security)
     machine_named(reply.state_machine)
     identity = Identity(reply.cluster_id, config.node_id, reply.state_machine, created_ms=now_ms())
 

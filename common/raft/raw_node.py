@@ -388,10 +388,10 @@ class RawNode(Generic[StorageT]):
         self.advance_append_async(rd)
         self.on_persist_ready(rd.number)
         raft, log = self.raft, self.raft.raft_log
-        told = self._commit
+        reported = self._commit
         # Messages may have been stepped since the Ready: the commit index may lie beyond what is on
         # disk, and their answers leave with the next Ready.
-        committed = max(told, min(log.committed, log.persisted))
+        committed = max(reported, min(log.committed, log.persisted))
         self._commit = committed
         all_on_disk = (
             self._role[:2] == (raft.term, raft.vote)
@@ -405,7 +405,7 @@ class RawNode(Generic[StorageT]):
             messages += persisted
         else:
             raft.msgs[:0] = persisted
-        commit_index = committed if committed > told else None
+        commit_index = committed if committed > reported else None
         return LightReady(commit_index, self._take_committed(), messages)
 
     def advance_append_async(self, rd: Ready) -> None:

@@ -78,7 +78,7 @@ class Reports(Protocol):
     def unreached(self) -> dict[int, set[int]]:
         """Return for each member the others that it does not reach."""
 
-    def hurry(self) -> None:
+    def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
 
 
@@ -250,7 +250,7 @@ class ClusterView:
         return self.outside and not was
 
     def update_links(self) -> None:
-        """Update `quorum_linked`: a majority of the voters (both halves if joint) must be connected."""
+        """Update `quorum_linked`: a majority (of both halves, if joint) must be connected."""
         state = self._raft.prs.to_conf_state()
         self.quorum_linked = all(
             2 * sum(1 for member in voters if member == self.id or self.reachable(member))
@@ -262,7 +262,7 @@ class ClusterView:
         for member in self._linked - linked:
             self.sync.forget(member)
         if linked != self._linked and self.reports is not None:
-            self.reports.hurry()
+            self.reports.report_soon()
         self._linked = linked
 
     def missing(self) -> dict[int, str]:

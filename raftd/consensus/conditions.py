@@ -64,7 +64,7 @@ class Conditions:
         self._differing: set[int] = set()
         self._extra_report: Timer | None = None
         self._stopped = False
-        self.tell: Callable[[], None] = lambda: None
+        self.send_reports: Callable[[], None] = lambda: None
         """Sends `own` to all members."""
         node.cluster.reports = self
 
@@ -82,7 +82,7 @@ class Conditions:
             self._node.cluster.sync.heard(peer_id, condition.applied, condition.stalled_index)
             self._node.wake()
 
-    def hurry(self) -> None:
+    def report_soon(self) -> None:
         """Send extra reports during the next second, so that health reflects a change quickly."""
         if self._extra_report is not None:
             self._extra_report.cancel()
@@ -90,7 +90,7 @@ class Conditions:
 
     def _report_after(self, pause: float) -> None:
         def report() -> None:
-            self.tell()
+            self.send_reports()
             self._report_after(2 * pause)
 
         due = pause < _CHECK_SECONDS / 2 and not self._stopped

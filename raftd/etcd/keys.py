@@ -37,7 +37,7 @@ BULK_PAIRS: Final = 1000
 _PAIR_COST: Final = 1 * KIB
 _OPERATION_COST: Final = 8 * KIB
 _STEP_COST: Final = 256 * KIB
-"""The work of one step, in bytes copied: a pair, or an operation of a transaction, adds this many."""
+"""The work of one step in bytes copied, and the bytes counted for each pair or operation."""
 
 _READ_ATTEMPTS: Final = 3
 

@@ -23,8 +23,8 @@ class AddressBook:
         self.own_address = own_address
         self.replicated: dict[int, str] = {}  # The addresses that the cluster has agreed on.
         self._given = given
-        self.said: dict[int, str] = {}  # From each member's last handshake.
-        self.seen: dict[int, str] = {}  # That port, at the IP address the member connected from.
+        self.reported: dict[int, str] = {}  # From each member's last handshake.
+        self.observed: dict[int, str] = {}  # That port, at the IP address it connected from.
         self._announced: dict[int, tuple[str, float]] = {}
 
     def hint(self, node_id: int, address: str, host: str) -> bool:
@@ -35,11 +35,12 @@ class AddressBook:
         """
         host = f"[{host}]" if ":" in host else host
         seen = host and f"{host}:{address.rpartition(':')[2]}"
-        if not address or (self.said.get(node_id), self.seen.get(node_id)) == (address, seen):
+        known = self.reported.get(node_id), self.observed.get(node_id)
+        if not address or known == (address, seen):
             return False
-        if len(self.said) >= MEMBERS_MAX and node_id not in self.said:
+        if len(self.reported) >= MEMBERS_MAX and node_id not in self.reported:
             return False
-        self.said[node_id], self.seen[node_id] = address, seen
+        self.reported[node_id], self.observed[node_id] = address, seen
         return True
 
     def announced(self, announce: Announce, now: float) -> bool:
@@ -69,7 +70,7 @@ class AddressBook:
         """Return a node's preferred address; empty if unknown."""
         if node_id == self.own_id:
             return self.replicated.get(node_id, self.own_address)
-        for known in (self.replicated, self._recent_announcements(now), self.said):
+        for known in (self.replicated, self._recent_announcements(now), self.reported):
             if node_id in known:
                 return known[node_id]
         return ""
@@ -84,14 +85,14 @@ class AddressBook:
         node's replies arrive. For the same reason, a node without a configuration connects to every
         node that it has heard of.
         """
-        ids = member_ids(state) or {*self.replicated, *self.said}
+        ids = member_ids(state) or {*self.replicated, *self.reported}
         ids |= set(others) - set(state.removed)
         return {
             node_id: tuple(dict.fromkeys(found))
             for node_id in sorted(ids - {self.own_id})
-            if (found := [address for address in self._all(node_id, now) if address])
+            if (found := [address for address in self._candidates(node_id, now) if address])
         }
 
-    def _all(self, node_id: int, now: float) -> tuple[str, ...]:
-        agreed, seen = self.find(node_id, now), self.seen.get(node_id, "")
-        return agreed, self.said.get(node_id, ""), self._given.get(node_id, ""), seen
+    def _candidates(self, node_id: int, now: float) -> tuple[str, ...]:
+        agreed, seen = self.find(node_id, now), self.observed.get(node_id, "")
+        return agreed, self.reported.get(node_id, ""), self._given.get(node_id, ""), seen

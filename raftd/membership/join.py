@@ -20,7 +20,7 @@ _PERMANENT_REFUSALS: Final = frozenset(
 """Refusals that retrying cannot fix."""
 
 
-async def find_group(
+async def find_cluster(
     addresses: tuple[str, ...], mine: Expectations, log: Log, security: Security
 ) -> HelloReply:
     """Ask the nodes at ``addresses`` for their cluster, and return the first answer.

@@ -42,7 +42,7 @@ def propose_new_addresses(
         if link is None or not (node.is_leader or peer_id in for_followers):
             continue
         found = link.found_elsewhere(replicated)
-        if found and found == book.said.get(peer_id):
+        if found and found == book.reported.get(peer_id):
             node.log.info("a member has moved", peer=peer_id, addr=found, former=replicated)
             command = ControlCommand(set_addr=SetAddr(id=peer_id, addr=found))
             node.proposals.submit(command, _TIMEOUT_SECONDS)

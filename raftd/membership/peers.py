@@ -25,7 +25,7 @@ from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import Dialer, OnFrame, Patience, dial, dial_first
+from raftd.transport.dial import Dialer, OnFrame, Timeouts, dial, dial_first
 from raftd.transport.inbound import Connection, Inbound, Session
 from raftd.transport.links import Outbound
 from raftd.transport.tls import Security
@@ -105,7 +105,7 @@ class Peers:
         self._addresses = applier.addresses
         self.book.replicated = dict(self._addresses)
         self.outbound = outbound(
-            self, log, security=security, patience=Patience.between_members(config.election_timeout)
+            self, log, security=security, timeouts=Timeouts.between_members(config.election_timeout)
         )
         self.inbound = Inbound(self, log, security)
         # Bound directly, because every message passes through them.
@@ -150,7 +150,7 @@ class Peers:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
         self.conditions = conditions
-        conditions.tell = self._send_reports
+        conditions.send_reports = self._send_reports
         self.versions = versions
         self._request_server = requests
 
@@ -250,7 +250,7 @@ class Peers:
             kind=Hello.RESTORED,
             to=peer_id,
             security=self._security,
-            patience=self.outbound.patience,
+            timeouts=self.outbound.timeouts,
         )
         _, dialer, reply = await dial_first([*dict.fromkeys(filter(None, addresses))], connect)
         dialer.abort()
@@ -343,7 +343,7 @@ class Peers:
         self.versions.reconsider()  # The settings may have been reloaded.
         self._send_reports()
         for link in self.outbound.links():
-            link.listen(self.heard.get(link.peer_id, 0.0))
+            link.check_silence(self.heard.get(link.peer_id, 0.0))
         lost_by_leader = self.conditions.unreached().get(self.node.raft.leader_id, ())
         propose_new_addresses(self.node, self.book, self.outbound, lost_by_leader)
 
@@ -401,7 +401,7 @@ class Peers:
             Hello.PROBE,
             peer_id,
             security=self._security,
-            patience=self.outbound.patience,
+            timeouts=self.outbound.timeouts,
         )
         dialer.abort()
 
@@ -432,7 +432,7 @@ class Peers:
             self.update_links()
         link = self.outbound.link(hello.node_id)
         if link is not None:
-            link.hurry()
+            link.dial_now()
         is_snapshot = hello.kind == Hello.SNAPSHOT
         if hello.kind == Hello.PROBE or (is_snapshot and self.node.raft.ignores(hello.node_id)):
             return Session()
@@ -452,8 +452,8 @@ class Peers:
             self._data_made,
             self._incarnations,
             self._replaced,
-            self.book.said,
-            self.book.seen,
+            self.book.reported,
+            self.book.observed,
             self.vetted,
         ):
             for peer_id in table.keys() - kept:
@@ -496,7 +496,7 @@ class Peers:
         if requests is not None:
             requests.lost()
 
-    def digest(self) -> None:
+    def process_queued(self) -> None:
         """Step the messages that wait for the next turn."""
         self.node.take_turn()
 

@@ -172,7 +172,7 @@ class PlannedChange:
     def _step(self, request: MemberChangeRequest, now: ConfState) -> None:
         node = self._node
         if now.voters_outgoing:
-            ready = self._follow(frozenset(now.voters), frozenset()) or request.unsafe
+            ready = self._caught_up(frozenset(now.voters), frozenset()) or request.unsafe
             if request.kind == Kind.FINALIZE and ready and not node.raft.leave_joint.requested:
                 context = self._context(MemberInfo(ends_plan=True))
                 node.call(lambda: node.raw.propose_finalize(context))
@@ -191,11 +191,11 @@ class PlannedChange:
             first = Target(frozenset(now.voters), frozenset(now.learners) | non_members)
             self._propose(first, MemberInfo(addrs={k: request.addrs[k] for k in non_members}))
             return
-        if self._follow(target.voters, new) or request.unsafe:
+        if self._caught_up(target.voters, new) or request.unsafe:
             info = MemberInfo(addrs=request.addrs, ends_plan=True)
             self._propose(target, info, request.successor)
 
-    def _follow(self, voters: frozenset[int], new: frozenset[int]) -> bool:
+    def _caught_up(self, voters: frozenset[int], new: frozenset[int]) -> bool:
         """Return whether all new voters and a majority have caught up; update ``waits_for``."""
         lags = {node_id: lag for node_id in sorted(voters) if (lag := self.lag(node_id))}
         ready = len(voters) - len(lags) >= majority(len(voters))

@@ -88,7 +88,7 @@ class PeerSession(Session):
         if link is not None:
             self._link_state = link.state
             if not link.state.reachable:
-                link.speaks()
+                link.heard_again()
 
     def _refused(self, refused: ForwardRefused) -> None:
         if not self._peers.node.raft.ignores(self._peer_id):

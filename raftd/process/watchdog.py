@@ -52,7 +52,7 @@ class Watchdog:
         else:
             self.withheld += 1
         self._notifier.status(node.cluster.summary())
-        member.security.look(now)
+        member.security.check(now)
         if found := self._slow("disk", node.flush_times, self._config.slow_fsync, now):
             self._log.warning("slow disk", **found)
         if found := self._slow("apply", member.apply_times, self._config.slow_apply, now):

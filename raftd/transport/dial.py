@@ -37,7 +37,7 @@ def _clamp(value: float, low: float, high: float) -> float:
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class Timeouts:
     """The timeouts of a connection, in seconds.
 
     The defaults suit a one-off connection. Links between members derive theirs from the election
@@ -52,7 +52,7 @@ class Patience:
     pause_max: float = 2.0  # The longest average delay between attempts.
 
     @classmethod
-    def between_members(cls, election_timeout: float) -> "Patience":
+    def between_members(cls, election_timeout: float) -> "Timeouts":
         """Return the timeouts of a member link, which are shorter than an election takes."""
         defaults = cls()
         return cls(
@@ -73,7 +73,7 @@ class Patience:
             pause = min(pause * 2, self.pause_max)
 
 
-ONCE: Final = Patience()
+ONCE: Final = Timeouts()
 """The timeouts of a one-off connection that is not retried."""
 
 
@@ -121,10 +121,10 @@ class Dialer(asyncio.Protocol):
         to: int,
         on_frame: Callable[[bytes], None] | None = None,
         security: Security = PLAINTEXT,
-        patience: Patience = ONCE,
+        timeouts: Timeouts = ONCE,
     ) -> None:
         loop = asyncio.get_running_loop()
-        self._patience = patience
+        self._timeouts = timeouts
         self._mine = mine
         self._to = to
         self._hello = encode_frame(make_hello(mine, to, kind).SerializeToString())
@@ -143,7 +143,7 @@ class Dialer(asyncio.Protocol):
         """Check the peer's certificate and send the hello."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
         self.transport = transport
-        tune(transport, self._patience.unanswered)
+        tune(transport, self._timeouts.unanswered)
         try:
             self._admission = self._security.admit(transport, self._to, self._refuse)
         except SecurityError as error:
@@ -227,7 +227,7 @@ async def dial(
     to: int = 0,
     on_frame: Callable[[bytes], None] | None = None,
     security: Security = PLAINTEXT,
-    patience: Patience = ONCE,
+    timeouts: Timeouts = ONCE,
 ) -> tuple[Dialer, HelloReply]:
     """Connect and send a hello; return the connection and the reply.
 
@@ -242,9 +242,9 @@ async def dial(
     # Certificates identify nodes by id, so there is no host name to check.
     name = None if context is None else ""
     try:
-        async with asyncio.timeout(patience.connect):
+        async with asyncio.timeout(timeouts.connect):
             _, dialer = await loop.create_connection(
-                lambda: Dialer(mine, kind, to, on_frame, security, patience),
+                lambda: Dialer(mine, kind, to, on_frame, security, timeouts),
                 host,
                 port,
                 ssl=context,
@@ -257,9 +257,9 @@ async def dial(
             "closed during the TLS handshake, as by a node without --tls-cert"
         ) from None
     except TimeoutError:
-        raise TimeoutError(f"no connection within {patience.connect:g} s") from None
+        raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
     try:
-        async with asyncio.timeout(patience.hello):
+        async with asyncio.timeout(timeouts.hello):
             return dialer, await dialer.accepted
     except TimeoutError:
         dialer.abort()

@@ -12,7 +12,7 @@ from typing import Final, Protocol, cast
 
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import tune
-from raftd.transport.listen import listen as listen
+from raftd.transport.listen import listen
 from raftd.transport.local_users import refuse_other_users
 from raftd.transport.tls import (
     HANDSHAKE_SECONDS,
@@ -72,7 +72,7 @@ class Receiver(Protocol):
     def session(self, hello: Hello, connection: "Connection") -> Session:
         """Return the session that handles a new connection's frames."""
 
-    def digest(self) -> None:
+    def process_queued(self) -> None:
         """Process all frames that the sessions have queued."""
 
 
@@ -152,7 +152,7 @@ class Connection(asyncio.Protocol):
         inbound.queued_bytes += sum(map(len, frames))
         if inbound.queued_bytes > _QUEUED_BYTES_MAX:
             inbound.queued_bytes = 0
-            inbound.receiver.digest()
+            inbound.receiver.process_queued()
         self._count_unfinished()
 
     def _count_unfinished(self) -> None:
@@ -271,7 +271,7 @@ class Inbound:
         self.security = security
         self.held = 0  # Total bytes of partial frames.
         self.queued_bytes = 0
-        """Bytes of complete frames received since the last `Receiver.digest`."""
+        """Bytes of complete frames received since the last `Receiver.process_queued`."""
         self._held_max = held_max
         self._log = log
         self._tasks: set[asyncio.Task[None]] = set()

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from raft.eraftpb import ConfState, Message, MsgSnapshot
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import ONCE, Dialer, Patience, dial, dial_first, in_words
+from raftd.transport.dial import ONCE, Dialer, Timeouts, dial, dial_first, in_words
 from raftd.transport.tls import PLAINTEXT, Security
 from raftwire import limits
 from raftwire.encoding import varint
@@ -190,7 +190,7 @@ class Link:
         transport = self._transport
         return 0 if transport is None else transport.get_write_buffer_size()
 
-    def hurry(self) -> None:
+    def dial_now(self) -> None:
         """Skip the backoff and dial now, because the peer has just connected to this node."""
         if self._dialer is None:
             self._wake.set()
@@ -208,7 +208,7 @@ class Link:
 
     async def _run(self) -> None:
         outbound = self._outbound
-        pauses = outbound.patience.pauses(outbound.random)
+        pauses = outbound.timeouts.pauses(outbound.random)
         while True:
             if self._dialer is not None and (
                 self.dialed == self.addresses[0] or self._tried == self.addresses
@@ -219,7 +219,7 @@ class Link:
                 continue
             try:
                 await self._connect()
-                pauses = outbound.patience.pauses(outbound.random)
+                pauses = outbound.timeouts.pauses(outbound.random)
             except Exception as error:
                 # Retry after any error.
                 hint = error.hint if isinstance(error, HelloRefused) else ""
@@ -245,7 +245,7 @@ class Link:
                 Hello.RAFT,
                 self.peer_id,
                 security=outbound.security,
-                patience=outbound.patience,
+                timeouts=outbound.timeouts,
             ),
         )
         assert dialer.transport is not None
@@ -276,7 +276,7 @@ class Link:
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)
 
-    def listen(self, heard: float) -> None:
+    def check_silence(self, heard: float) -> None:
         """Check once a second whether the peer is silent. ``heard`` is the time of its last frame.
 
         The connection of a stopped or stalled process stays open, so only silence reveals it. The
@@ -289,7 +289,7 @@ class Link:
         if self._silent_checks == _SILENT_CHECKS and self.state.reachable:
             self._not_reached("connected, but silent", _SILENT_ADVICE)
 
-    def speaks(self) -> None:
+    def heard_again(self) -> None:
         """Mark the link as up again after a frame from the peer."""
         if self._dialer is not None:
             self._reached()
@@ -373,11 +373,11 @@ class Outbound:
         log: Log,
         *,
         security: Security = PLAINTEXT,
-        patience: Patience = ONCE,
+        timeouts: Timeouts = ONCE,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.owner = owner
-        self.patience = patience
+        self.timeouts = timeouts
         self.log = log
         self.security = security
         self.random = random.Random()  # noqa: S311  (only for jitter)

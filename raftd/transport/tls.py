@@ -233,7 +233,7 @@ class Security:
         self._use(material)
         self._close_disallowed()
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Reload changed files, close disallowed connections, and warn of expiring certificates.
 
         Call this once a second, with the event loop's time.

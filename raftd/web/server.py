@@ -10,7 +10,7 @@ from functools import partial
 from http import HTTPStatus
 
 from raftd.telemetry.logger import Log
-from raftd.transport.inbound import listen
+from raftd.transport.listen import listen
 from raftd.transport.tls import PLAINTEXT, Security
 from raftd.web.connection import HTTP1, HTTP2, RAFTWIRE, Connection, ConnectionPool, Limits
 from raftd.web.http1 import Answer, Handler, Http1, Pending, Request, last_answer

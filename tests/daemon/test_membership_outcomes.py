@@ -46,11 +46,11 @@ async def complete(member, reply, **request):
 def test_a_change_that_becomes_ready_during_its_abort_is_not_made(tmp_path, monkeypatch):
     async def test(member):
         planned = member.membership.planned
-        monkeypatch.setattr(planned, "_follow", lambda *_: False)
+        monkeypatch.setattr(planned, "_caught_up", lambda *_: False)
         await record(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
 
         def command(request):
-            monkeypatch.setattr(planned, "_follow", lambda *_: True)
+            monkeypatch.setattr(planned, "_caught_up", lambda *_: True)
             planned.close()
             asyncio.get_running_loop().call_soon(planned._poll)
             return PlannedChange.command(planned, request)
@@ -68,7 +68,7 @@ def test_a_change_that_becomes_ready_during_its_abort_is_not_made(tmp_path, monk
 def test_a_finalize_that_was_rolled_back_fails_although_the_voters_match(tmp_path, monkeypatch):
     async def test(member):
         await carry_out(member, kind=Change.BEGIN, voters=[1], learners=[2], addrs={2: unused()})
-        monkeypatch.setattr(member.membership.planned, "_follow", lambda *_: False)
+        monkeypatch.setattr(member.membership.planned, "_caught_up", lambda *_: False)
         finalizing = await record(member, kind=Change.FINALIZE)
         await record(member, kind=Change.ABORT)
         with pytest.raises(AdminError, match="ended by another request"):
@@ -80,7 +80,7 @@ def test_a_finalize_that_was_rolled_back_fails_although_the_voters_match(tmp_pat
 @pytest.mark.parametrize("kind", [Change.ABORT, Change.SET_ADDR])
 def test_the_expected_configuration_is_always_checked(tmp_path, monkeypatch, kind):
     async def test(member):
-        monkeypatch.setattr(member.membership.planned, "_follow", lambda *_: False)
+        monkeypatch.setattr(member.membership.planned, "_caught_up", lambda *_: False)
         await record(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
         request = {"kind": kind, "id": 1, "addr": unused(), "unsafe": True, "expect_config": 999}
         with pytest.raises(AdminError, match="not 999"):
@@ -108,11 +108,11 @@ def test_the_address_of_a_member_that_is_removed_meanwhile_is_not_set(tmp_path, 
     async def test(member):
         planned = member.membership.planned
         await carry_out(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
-        monkeypatch.setattr(planned, "_follow", lambda *_: False)
+        monkeypatch.setattr(planned, "_caught_up", lambda *_: False)
         removing = await record(member, kind=Change.REMOVE, id=2)
 
         async def slow_probe(node_id, address):
-            monkeypatch.setattr(planned, "_follow", lambda *_: True)
+            monkeypatch.setattr(planned, "_caught_up", lambda *_: True)
             await complete(member, removing, kind=Change.REMOVE, id=2)
 
         monkeypatch.setattr(member.membership._reach, "check", slow_probe)

@@ -121,8 +121,8 @@ plant(
     "members that have all moved look for each other where they were",
     "liveness",
     (
-        "raftd.membership.addresses:AddressBook._all",
-        'self.said.get(node_id, ""), self._given.get(node_id, "")',
+        "raftd.membership.addresses:AddressBook._candidates",
+        'self.reported.get(node_id, ""), self._given.get(node_id, "")',
         '"", ""',
     ),
     needs={**_ENGINE, "more_faults": {"move": 300.0}},

@@ -83,7 +83,7 @@ plant(
     "I14 I6",
     (
         "raft.raw_node:RawNode.advance_append",
-        "max(told, min(log.committed, log.persisted))",
+        "max(reported, min(log.committed, log.persisted))",
         "max(told, log.committed)",
     ),
     needs={**_LIGHT, "crash_place": "light_sent", "more_faults": {"crash_at_point": 40.0}},

@@ -659,7 +659,7 @@ plant(
     "membership",
     (
         "raftd.membership.planned:PlannedChange._step",
-        "if self._follow(target.voters, new) or request.unsafe:",
+        "if self._caught_up(target.voters, new) or request.unsafe:",
         "if True:",
     ),
     needs=_PLANS,

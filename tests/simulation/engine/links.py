@@ -57,7 +57,7 @@ class SimLink(Link):
         self._waits = False
         self._node.world.up_changed = True
 
-    def hurry(self) -> None:
+    def dial_now(self) -> None:
         """Connect soon."""
         if not self.state.reachable:
             self._node.world.up_changed = True
@@ -73,10 +73,10 @@ class SimLink(Link):
         settled = self.state.reachable and self._tried == self.addresses
         return self.dialed if settled and self.dialed != address in self.addresses else ""
 
-    def listen(self, heard: float) -> None:
+    def check_silence(self, heard: float) -> None:
         """Do nothing: the schedule says which links work."""
 
-    def speaks(self) -> None:
+    def heard_again(self) -> None:
         """Do nothing; see `listen`."""
 
     def close(self) -> None:
@@ -104,7 +104,7 @@ class SimLink(Link):
 
     def _retry(self) -> None:
         self._waits = False
-        self.hurry()
+        self.dial_now()
 
     def _greet(self, peer: EngineNode) -> None:
         mine, found = self._owner.mine(), list[tuple[HelloReply, Accepted | None]]()

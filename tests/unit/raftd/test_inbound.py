@@ -13,7 +13,8 @@ from raft.eraftpb import Entry, Message, MsgAppend
 from raftd.config.daemon_config import load
 from raftd.membership.peers import Peers
 from raftd.telemetry.logger import new_log
-from raftd.transport.inbound import Connection, Inbound, Session, listen
+from raftd.transport.inbound import Connection, Inbound, Session
+from raftd.transport.listen import listen
 from raftd.transport.tls import PLAINTEXT
 from raftwire.frame import encode_frame
 from raftwire.limits import CONNECTIONS_OF_PEER_MAX, MEMBERS_MAX, MIB
@@ -26,7 +27,7 @@ WAITS = Announce(id=5, addr="h:1")
 
 
 class Members(Session):
-    """A daemon that keeps all frames until `digest`."""
+    """A daemon that keeps all frames until `process_queued`."""
 
     def __init__(self) -> None:
         self.waiting = 0
@@ -45,7 +46,7 @@ class Members(Session):
         self.most = max(self.most, self.waiting)
         return True
 
-    def digest(self) -> None:
+    def process_queued(self) -> None:
         self.waiting = 0
 
     def lost(self) -> None:
@@ -76,10 +77,16 @@ class Silent(asyncio.Transport):
 def hello(node_id: int) -> bytes:
     return encode_frame(
         Hello(
-            magic=MAGIC, protocol_min=1, protocol_max=1, cluster_id=CLUSTER_ID, node_id=node_id,
-            to_node_id=1, incarnation=1, kind=Hello.RAFT,
+            magic=MAGIC,
+            protocol_min=1,
+            protocol_max=1,
+            cluster_id=CLUSTER_ID,
+            node_id=node_id,
+            to_node_id=1,
+            incarnation=1,
+            kind=Hello.RAFT,
         ).SerializeToString()
-    )  # fmt: skip
+    )
 
 
 def test_large_frames_that_are_complete_at_the_same_time_are_handled_one_by_one() -> None:
@@ -217,13 +224,13 @@ async def claim_many_ids() -> None:
     for node_id in range(3, 3 + 4 * MEMBERS_MAX):
         _, session = await connect(peers, 7, node_id)
         session.lost()
-    for said in (peers.heard, peers._data_made, peers._incarnations, peers.book.said):
+    for said in (peers.heard, peers._data_made, peers._incarnations, peers.book.reported):
         assert 2 in said
         assert node_id in said
         assert len(said) <= MEMBERS_MAX
 
 
-def test_what_peers_that_are_gone_have_said_is_forgotten() -> None:
+def test_state_of_disconnected_peers_is_forgotten() -> None:
     asyncio.run(claim_many_ids())
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from raft.eraftpb import ConfState
 from raftd.membership.addresses import AddressBook
-from raftd.transport.dial import ONCE, Dialer, Patience, dial
+from raftd.transport.dial import ONCE, Dialer, Timeouts, dial
 from raftd.transport.links import Outbound
 from raftwire.frame import encode_frame
 from raftwire.peer import Expectations, Hello, HelloReply
@@ -27,19 +27,19 @@ def _same(dialer: Dialer) -> Dialer:
 
 @pytest.mark.parametrize("election_timeout", [0.2, 0.5, 1.0, 3.0, 30.0])
 def test_no_timeout_is_longer_than_an_election(election_timeout: float) -> None:
-    patience = Patience.between_members(election_timeout)
-    pauses = list(itertools.islice(patience.pauses(random.Random(1)), 100))
+    timeouts = Timeouts.between_members(election_timeout)
+    pauses = list(itertools.islice(timeouts.pauses(random.Random(1)), 100))
     assert max(pauses) <= max(election_timeout, 0.15)
     # Pauses are random, and the first is short.
     assert len(set(pauses)) == len(pauses)
     assert pauses[0] < 0.08
-    assert patience.connect <= max(0.5, election_timeout)
-    assert patience.unanswered <= max(0.5, election_timeout)
-    assert patience.hello <= max(1.0, 2 * election_timeout)
+    assert timeouts.connect <= max(0.5, election_timeout)
+    assert timeouts.unanswered <= max(0.5, election_timeout)
+    assert timeouts.hello <= max(1.0, 2 * election_timeout)
     # Shorter than for a single attempt, but long enough for a busy peer.
-    assert 0.5 <= patience.connect <= ONCE.connect
-    assert 0.5 <= patience.unanswered <= ONCE.unanswered
-    assert 1.0 <= patience.hello <= ONCE.hello
+    assert 0.5 <= timeouts.connect <= ONCE.connect
+    assert 0.5 <= timeouts.unanswered <= ONCE.unanswered
+    assert 1.0 <= timeouts.hello <= ONCE.hello
     assert max(pauses) <= 1.5 * ONCE.pause_max
 
 
@@ -48,8 +48,8 @@ def test_unacknowledged_bytes_close_the_connection_in_time() -> None:
         server = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         found = []
-        for patience in (ONCE, Patience.between_members(0.7)):
-            dialer = Dialer(MINE, Hello.RAFT, 1, patience=patience)
+        for timeouts in (ONCE, Timeouts.between_members(0.7)):
+            dialer = Dialer(MINE, Hello.RAFT, 1, timeouts=timeouts)
             transport, _ = await asyncio.get_running_loop().create_connection(
                 functools.partial(_same, dialer), "127.0.0.1", port
             )
@@ -73,7 +73,7 @@ def test_a_peer_that_does_not_answer_the_hello_is_disconnected() -> None:
         started = loop.time()
         with pytest.raises(TimeoutError, match="no answer to the hello"):
             await dial(
-                f"127.0.0.1:{port}", MINE, Hello.RAFT, 1, patience=Patience.between_members(0.3)
+                f"127.0.0.1:{port}", MINE, Hello.RAFT, 1, timeouts=Timeouts.between_members(0.3)
             )
         server.close()
         return loop.time() - started

@@ -84,7 +84,7 @@ class Members(Session):
         self.frames.append(frame)
         return True
 
-    def digest(self) -> None:
+    def process_queued(self) -> None:
         pass
 
     def lost(self) -> None:
@@ -340,22 +340,22 @@ def test_changed_files_are_loaded_and_invalid_ones_ignored(authority: Authority)
     told = Lines()
     one = tls(authority.issue("raftd://blue/1", file="1"), told=told, tls_reload="10s")
     first = one.server
-    one.look(11.0)
+    one.check(11.0)
     assert one.server is first
     authority.issue("raftd://blue/1", file="1")
-    one.look(15.0)
+    one.check(15.0)
     assert one.server is first, "the files were read before --tls-reload"
-    one.look(22.0)
+    one.check(22.0)
     assert one.server is not first
     good = one.server
     authority.issue("raftd://blue/7", file="1")
-    one.look(33.0)
+    one.check(33.0)
     assert one.server is good
     assert "certificate of node 7" in one.error
-    one.look(44.0)
+    one.check(44.0)
     assert [event for event, _ in told.lines].count("certificates not loaded") == 1
     authority.issue("raftd://blue/1", file="1")
-    one.look(55.0)
+    one.check(55.0)
     assert one.error == ""
     assert one.server is not good
 
@@ -380,10 +380,10 @@ def test_a_list_that_arrives_before_the_key_is_used_once_the_key_is_there(
             mine = Expectations(node_id=2, cluster_id=CLUSTER_ID, incarnation=2)
             said, _ = await dial(listening.address, mine, Hello.RAFT, 1, security=two)
             replace_all_but_the_key()
-            one.look(2.0)
+            one.check(2.0)
             assert "key values mismatch" in one.error
             key_file.with_suffix(".new").rename(key_file)
-            one.look(4.0)
+            one.check(4.0)
             assert one.error == ""
             async with asyncio.timeout(5):
                 await said.closed
@@ -404,9 +404,9 @@ def test_a_connection_ends_with_its_certificate(
         async with Listening(one) as listening:
             mine = Expectations(node_id=2, cluster_id=CLUSTER_ID, incarnation=2)
             said, _ = await dial(listening.address, mine, Hello.RAFT, 1, security=two)
-            one.look(100.0)
+            one.check(100.0)
             days = 2
-            one.look(200.0)
+            one.check(200.0)
             async with asyncio.timeout(5):
                 await said.closed
 
@@ -420,7 +420,7 @@ def test_a_connection_ends_with_its_certificate(
         (20, 3, "client CA certificate", "raftctl-tls(1)"),
     ],
 )
-def test_an_end_in_sight_is_told_once_a_day(
+def test_approaching_expiry_is_logged_once_a_day(
     authority: Authority, days: int, clients_days: int, which: str, advice: str
 ) -> None:
     told = Lines()
@@ -428,7 +428,7 @@ def test_an_end_in_sight_is_told_once_a_day(
     files = authority.issue("raftd://blue/1", file="1", days=days)
     one = tls(files, told=told, client_ca=str(clients.file))
     for now in (1.0, 2.0, 3600.0, 90_000.0):
-        one.look(now)
+        one.check(now)
     warnings = [values for event, values in told.lines if event == "certificate expires soon"]
     assert [values["days"] for values in warnings] == [2, 2]
     assert warnings[0]["which"] == which
