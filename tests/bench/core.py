@@ -45,9 +45,14 @@ class Group:
         self._waiting: deque[Message] = deque()
         for id_ in ids:
             config = Config(
-                id=id_, election_tick=10, heartbeat_tick=1, applied=1, max_size_per_msg=1 << 20,
-                max_inflight_msgs=256, batch_append=True,
-            )  # fmt: skip
+                id=id_,
+                election_tick=10,
+                heartbeat_tick=1,
+                applied=1,
+                max_size_per_msg=1 << 20,
+                max_inflight_msgs=256,
+                batch_append=True,
+            )
             storage = MemStorage.new_with_conf_state((ids, []))
             self.nodes[id_] = RawNode(config, storage, rng=random.Random(id_))
         self.leader = self.nodes[1]

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from raftwire.proto.admin_pb2 import (
     Configuration,
     Error,
     Health,
     HealthReason,
+    MemberChangeReply,
     PeerStatus,
     ProgressReply,
     ProgressRow,
+    Quorum,
     Request,
     Response,
     StatusReply,
@@ -143,3 +146,16 @@ def progress() -> ProgressReply:
             ),
         ],
     )
+
+
+def changed(after: Configuration, **more: Any) -> Response:
+    reply = MemberChangeReply(
+        index=981,
+        term=7,
+        before=config(1, 2, 3, index=980),
+        after=after,
+        quorum_before=Quorum(voters=3, needed=2, reachable=3, tolerance=1),
+        quorum_after=Quorum(voters=2, needed=2, reachable=2, tolerance=0),
+        **more,
+    )
+    return Response(member_change=reply)

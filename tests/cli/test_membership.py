@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftwire.proto.admin_pb2 import (
@@ -11,30 +9,15 @@ from raftwire.proto.admin_pb2 import (
     Error,
     Majority,
     Member,
-    MemberChangeReply,
     MemberChangeRequest,
     MemberListReply,
     MemberStatusReply,
-    Quorum,
     Response,
 )
 from tests.cli.conftest import Ctl
-from tests.cli.fake import FakeNode, config, joint
+from tests.cli.fake import FakeNode, changed, config, joint
 
 Kind = MemberChangeRequest
-
-
-def changed(after: Configuration, **more: Any) -> Response:
-    reply = MemberChangeReply(
-        index=981,
-        term=7,
-        before=config(1, 2, 3, index=980),
-        after=after,
-        quorum_before=Quorum(voters=3, needed=2, reachable=3, tolerance=1),
-        quorum_after=Quorum(voters=2, needed=2, reachable=2, tolerance=0),
-        **more,
-    )
-    return Response(member_change=reply)
 
 
 def sent(node: FakeNode) -> list[MemberChangeRequest]:

@@ -80,7 +80,7 @@ def test_log_tail_continues_after_a_restart_of_its_node(cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize("command", ["log tail -f -n 1", "events -f"])
-def test_what_follows_ends_with_its_reader(cluster: Cluster, command: str) -> None:
+def test_a_following_command_exits_when_its_pipe_closes(cluster: Cluster, command: str) -> None:
     line = f"{sys.executable} -m raftctl -s {cluster[1].socket} {command} | head -1"
     shell = ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"]
     assert subprocess.run(shell, env=environment(), timeout=30, check=False).returncode == 141

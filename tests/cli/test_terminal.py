@@ -12,8 +12,7 @@ import pytest
 
 from raftwire.proto.admin_pb2 import MemberStatusReply, ProgressRow, Request, Response
 from tests.cli import fake
-from tests.cli.fake import FakeNode, config
-from tests.cli.test_membership import changed
+from tests.cli.fake import FakeNode, changed, config
 from tests.harness.processes import environment
 
 

@@ -61,7 +61,7 @@ def test_an_empty_prefix_is_not_taken_for_all_keys():
     assert run_ctl("tls", "issue-client", "app", "--prefix", "").code == 2
 
 
-def test_the_days_are_kept_and_told_truly():
+def test_renewal_keeps_and_reports_the_validity_period():
     assert "good for 3 days" in run_ctl("tls", "issue", "1", "--days", "3d").out
     assert "good for 3 days" in run_ctl("tls", "issue", "1", "--renew").out
     ran = run_ctl("tls", "issue", "1", "--renew", "--days", "9999")

@@ -112,8 +112,11 @@ def start_ctl(cluster: Cluster, node_id: int, *arguments: str) -> subprocess.Pop
     """Start raftctl against a node without waiting for it."""
     return subprocess.Popen(
         [sys.executable, "-m", "raftctl", "-s", str(cluster[node_id].socket), "--yes", *arguments],
-        env=environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
+        env=environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
 
 
 def history(cluster: Cluster, node_id: int) -> list[LogEntry]:

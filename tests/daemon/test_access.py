@@ -110,9 +110,14 @@ def test_mode_0666_serves_all_users() -> None:
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
     with running_cluster(
-        1, "--admin-mode", "0666", "--admin-group", str(OPERATORS),
-        "--admin-readonly-group", str(WATCHERS),
-    ) as cluster:  # fmt: skip
+        1,
+        "--admin-mode",
+        "0666",
+        "--admin-group",
+        str(OPERATORS),
+        "--admin-readonly-group",
+        str(WATCHERS),
+    ) as cluster:
         cluster.folder.chmod(0o755)
         yield cluster
 

@@ -75,9 +75,15 @@ class Target:
     def hello(self, **changes: object) -> Hello:
         """Return a hello that is good but for ``changes``."""
         fields: dict[str, object] = {
-            "magic": MAGIC, "protocol_min": 1, "protocol_max": 2, "cluster_id": self.cluster_id,
-            "node_id": self.attacker, "to_node_id": self.id, "incarnation": 7, "kind": Hello.RAFT,
-        }  # fmt: skip
+            "magic": MAGIC,
+            "protocol_min": 1,
+            "protocol_max": 2,
+            "cluster_id": self.cluster_id,
+            "node_id": self.attacker,
+            "to_node_id": self.id,
+            "incarnation": 7,
+            "kind": Hello.RAFT,
+        }
         return Hello(**{**fields, **changes})  # type: ignore[arg-type]
 
     def connect(self) -> socket.socket:
@@ -187,7 +193,7 @@ def hello(**changes: object) -> Bytes:
 
 #: Name: the first bytes on a connection, and the reason they are refused for.
 FIRST: dict[str, tuple[Bytes, str]] = {
-    # 42: other protocols and noise.
+    # Other protocols and noise.
     "garbage": (plain(b"\x99" + _RANDOM.randbytes(2**20)), "bad_frame"),
     "SSH": (plain(b"SSH-2.0-OpenSSH_9.2\r\n"), "bad_frame"),
     "TLS": (
@@ -200,12 +206,12 @@ FIRST: dict[str, tuple[Bytes, str]] = {
         "other_protocol",
     ),
     "HTTP/2": (plain(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), "other_protocol"),
-    # 43: lengths.
+    # Lengths.
     "length 0": (lengths(0), "bad_frame"),
     "length 1": (lengths(1, b"\x00"), "bad_message"),
     "length one over": (lengths(HELLO_BYTES_MAX + 1), "bad_frame"),
     "a full hello of zeros": (lengths(HELLO_BYTES_MAX, bytes(HELLO_BYTES_MAX)), "bad_message"),
-    # 45: bytes that are no hello.
+    # Bytes that are no hello.
     "nested groups": (framed(b"\x0b" * 500 + b"\x0c" * 500), "bad_message"),
     "text that is not UTF-8": (
         lambda target: encode_frame(target.hello().SerializeToString() + b"\x4a\x02\xff\xfe"),
@@ -216,7 +222,7 @@ FIRST: dict[str, tuple[Bytes, str]] = {
         "bad_message",
     ),
     "no magic": (hello(magic=b""), "bad_message"),
-    # 47: sender and recipient.
+    # Sender and recipient.
     "another cluster": (hello(cluster_id=bytes(16)), "cluster_mismatch"),
     "its own id": (lambda t: encode_frame(t.hello(node_id=t.id).SerializeToString()), "same_id"),
     "id 0": (hello(node_id=0), "invalid_request"),
@@ -252,7 +258,7 @@ LATER: dict[str, tuple[Bytes, str]] = {
     "HTTP": (plain(b"GET / HTTP/1.1\r\n\r\n"), "bad_frame"),
     "another hello": (hello(), "bad_message"),
     "nested groups": (framed(b"\x0b" * 5000 + b"\x0c" * 5000), "bad_message"),
-    # 45: two bytes on the wire, hundreds in memory.
+    # Two bytes on the wire, hundreds in memory.
     "4,097 entries": (
         lambda _: encode_frame(
             PeerFrame(
@@ -316,9 +322,12 @@ def offer(**changes: object) -> Callable[[Target], PeerFrame]:
     def make(target: Target) -> PeerFrame:
         frame = PeerFrame()
         values: dict[str, object] = {
-            "id": FILE, "size": 100, "sha256": bytes(32), "term": target.term,
+            "id": FILE,
+            "size": 100,
+            "sha256": bytes(32),
+            "term": target.term,
             "message": snapshot(index=10**6, term=1)(target).SerializeToString(),
-        }  # fmt: skip
+        }
         frame.offer.MergeFrom(type(frame.offer)(**{**values, **changes}))  # type: ignore[arg-type]
         return frame
 

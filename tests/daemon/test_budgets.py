@@ -61,9 +61,16 @@ REQUESTS: dict[str, list[Request]] = {
 @pytest.fixture(scope="module")
 def node() -> Iterator[Node]:
     with running_cluster(
-        1, "--state-machine", "kv", "--compact-entries", "200000",
-        "--admin-mode", "0666", "--admin-readonly-group", str(WATCHERS),
-    ) as made:  # fmt: skip
+        1,
+        "--state-machine",
+        "kv",
+        "--compact-entries",
+        "200000",
+        "--admin-mode",
+        "0666",
+        "--admin-readonly-group",
+        str(WATCHERS),
+    ) as made:
         made.folder.chmod(0o755)
         with made.client(timeout=60) as client:
             puts = (

@@ -363,7 +363,7 @@ def test_a_range_of_many_keys_is_of_one_moment_also_of_an_old_one(ports: Ports) 
     assert (status, answer["code"]) == (400, 11), "the history does not keep so much of a delete"
 
 
-def test_a_watch_continues_where_it_is_told_and_never_in_silence(ports: Ports) -> None:
+def test_a_watch_resumes_at_the_given_revision_or_fails(ports: Ports) -> None:
     key = b64("w")
     revisions = [
         int(ports.post("kv/put", {"key": key, "value": b64(str(n))})[1]["header"]["revision"])

@@ -195,9 +195,19 @@ def test_a_node_that_died_while_an_address_changed_knows_the_new_one(three: Clus
 # --- snapshots and compaction --------------------------------------------------------------------
 
 SMALL = (
-    "--state-machine", "kv", "--snapshot-entries", "40", "--snapshot-keep", "1",
-    "--compact-entries", "10", "--compact-trailing", "20", "--history-entries", "20",
-)  # fmt: skip
+    "--state-machine",
+    "kv",
+    "--snapshot-entries",
+    "40",
+    "--snapshot-keep",
+    "1",
+    "--compact-entries",
+    "10",
+    "--compact-trailing",
+    "20",
+    "--history-entries",
+    "20",
+)
 
 
 @pytest.mark.parametrize("place", BUILDING)

@@ -31,7 +31,7 @@ Damage = Callable[[Path], None]
 
 @pytest.fixture(scope="module")
 def alone() -> Iterator[Cluster]:
-    """A node that was killed under load; its data has tables and a journal, and an older copy."""
+    """A node that was killed under load; its data has tables and a wal, and an older copy."""
     with running_cluster(1, "--state-machine", "kv", "--cluster-token", "ours") as cluster:
         node = cluster[1]
         with node.client(30.0) as client:
@@ -74,7 +74,7 @@ def cut(path: Path, left: float) -> None:
     os.truncate(path, int(path.stat().st_size * left))
 
 
-def journals(data: Path) -> None:
+def wal_files(data: Path) -> None:
     for path in (data / "db").glob("*.log"):
         path.unlink()
 
@@ -98,22 +98,22 @@ def newer_format(data: Path) -> None:
 
 
 REFUSED: dict[str, tuple[Damage, int, str]] = {
-    "13 a flipped bit in the journal": (
+    "a flipped bit in the WAL": (
         lambda data: flip(largest(data, "*.log"), 0.5), CORRUPT, "files are missing or damaged",
     ),
-    "15 a table cut short": (lambda data: cut(largest(data, "*.sst"), 0.5), CORRUPT, "damaged"),
-    "15 a table gone": (lambda data: largest(data, "*.sst").unlink(), CORRUPT, "missing"),
-    "15 a flipped bit in MANIFEST": (
+    "a table cut short": (lambda data: cut(largest(data, "*.sst"), 0.5), CORRUPT, "damaged"),
+    "a table gone": (lambda data: largest(data, "*.sst").unlink(), CORRUPT, "missing"),
+    "a flipped bit in MANIFEST": (
         lambda data: flip(largest(data, "MANIFEST-*"), 0.5), CORRUPT, "damaged",
     ),
-    "15 MANIFEST gone": (lambda data: largest(data, "MANIFEST-*").unlink(), CORRUPT, "missing"),
-    "15 CURRENT empty": (lambda data: cut(data / "db" / "CURRENT", 0), CORRUPT, "damaged"),
-    "15 CURRENT gone": (lambda data: (data / "db" / "CURRENT").unlink(), CORRUPT, "CURRENT"),
-    "17 the journal gone": (journals, IDENTITY, "less than bounds.json recorded"),
-    "17 the database gone": (lambda data: shutil.rmtree(data / "db"), CORRUPT, "gone"),
-    "17 an older copy put back": (older, IDENTITY, "less than bounds.json recorded"),
-    "18 a newer format": (newer_format, IDENTITY, "start the newer one"),
-    "18 no identity": (lambda data: (data / "identity.json").unlink(), IDENTITY, "identity.json"),
+    "MANIFEST gone": (lambda data: largest(data, "MANIFEST-*").unlink(), CORRUPT, "missing"),
+    "CURRENT empty": (lambda data: cut(data / "db" / "CURRENT", 0), CORRUPT, "damaged"),
+    "CURRENT gone": (lambda data: (data / "db" / "CURRENT").unlink(), CORRUPT, "CURRENT"),
+    "the WAL gone": (wal_files, IDENTITY, "less than bounds.json recorded"),
+    "the database gone": (lambda data: shutil.rmtree(data / "db"), CORRUPT, "gone"),
+    "an older copy put back": (older, IDENTITY, "less than bounds.json recorded"),
+    "a newer format": (newer_format, IDENTITY, "start the newer one"),
+    "no identity": (lambda data: (data / "identity.json").unlink(), IDENTITY, "identity.json"),
 }  # fmt: skip
 
 
@@ -158,9 +158,9 @@ def read_all(node: Node) -> None:
         list(client.log_read())
 
 
-def test_12_a_torn_end_of_the_journal_is_dropped(node: Node) -> None:
-    journal = largest(node.data_dir, "*.log")
-    os.truncate(journal, journal.stat().st_size - 7)
+def test_a_torn_end_of_the_wal_is_dropped(node: Node) -> None:
+    wal = largest(node.data_dir, "*.log")
+    os.truncate(wal, wal.stat().st_size - 7)
     (node.data_dir / SYNC_MARK_FILE).unlink()  # As if the last sync had not returned.
     node.start()
     assert answers(node), node.last_lines()
@@ -172,7 +172,7 @@ def test_12_a_torn_end_of_the_journal_is_dropped(node: Node) -> None:
 
 
 @pytest.mark.parametrize("at", [0.05, 0.3, 0.6, 0.9])
-def test_14_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> None:
+def test_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> None:
     flip(largest(node.data_dir, "*.sst"), at)
     node.start()
     try:
@@ -187,7 +187,7 @@ def test_14_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> 
     assert "add it again" in node.last_lines(), "the advice is missing"
 
 
-def test_16_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
+def test_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
     """RocksDB may open it with an older list of files; then bounds.json shows the loss."""
     cut(largest(node.data_dir, "MANIFEST-*"), 0.7)
     node.start()
@@ -228,7 +228,7 @@ def test_an_io_error_at_the_start_is_not_called_damage(
     read_all(node)
 
 
-def test_23_a_directory_of_another_user_or_read_only(node: Node) -> None:
+def test_a_directory_of_another_user_or_read_only(node: Node) -> None:
     if os.geteuid() != 0:
         pytest.skip("only root may give files away and mount")
     os.chown(node.data_dir, 12345, -1)

@@ -18,7 +18,7 @@ import yaml
 import raftd
 from raftctl.commands.tls_authority import describe
 from raftctl.ports import free_port
-from tests.daemon.test_web import Watched
+from tests.daemon.watched import Watched
 from tests.harness.needs import needs
 from tests.harness.processes import environment, running_cluster, wait_for
 from tests.repo.tree import ROOT

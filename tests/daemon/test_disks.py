@@ -155,7 +155,7 @@ def test_a_full_disk_stops_its_node_and_nothing_is_lost(role: str) -> None:
         check_written(written, cluster.check_equal())
 
 
-def test_below_min_free_disk_proposals_are_refused_until_there_is_room() -> None:
+def test_below_min_free_disk_proposals_are_refused_until_space_is_freed() -> None:
     with Cluster(1, "--min-free-disk", "16MiB") as cluster, small_disk(cluster[1], 64):
         cluster.start()
         with cluster[1].client() as client:
@@ -183,7 +183,7 @@ def test_below_min_free_disk_proposals_are_refused_until_there_is_room() -> None
 @pytest.mark.parametrize(
     ("puts", "least", "leave"), [(6, "0", 3 * 2**20), (24, "16MiB", 24 * 2**20)]
 )
-def test_without_room_for_a_snapshot_the_node_still_serves(
+def test_without_space_for_a_snapshot_the_node_still_serves(
     puts: int, least: str, leave: int
 ) -> None:
     """The snapshot reaches the end of the disk, or --min-free-disk."""
@@ -204,7 +204,7 @@ def test_without_room_for_a_snapshot_the_node_still_serves(
             assert client.snapshot_create().snapshot.bytes > puts * 900_000
 
 
-def test_a_snapshot_is_sent_again_when_the_receiver_has_room() -> None:
+def test_a_snapshot_is_sent_again_when_the_receiver_has_space() -> None:
     options = ("--state-machine", "kv", "--min-free-disk", "0", "--compact-entries", "1")
     with (
         running_cluster(1, *options, "--compact-trailing", "2") as cluster,
@@ -216,9 +216,14 @@ def test_a_snapshot_is_sent_again_when_the_receiver_has_room() -> None:
         with SnapshotProxy(port) as proxy:
             node = cluster.nodes[2] = Node(2, f"127.0.0.1:{proxy.port}", cluster.folder)
             node.arguments = [
-                    "--join", cluster[1].address, "--listen", f"127.0.0.1:{port}",
-                    "--advertise", node.address, *cluster.options,
-                ]  # fmt: skip
+                "--join",
+                cluster[1].address,
+                "--listen",
+                f"127.0.0.1:{port}",
+                "--advertise",
+                node.address,
+                *cluster.options,
+            ]
             with small_disk(node, 96):
                 node.start()
                 wait_for("the new node to answer", lambda: node.status() is not None)

@@ -84,10 +84,23 @@ def test_each_line_in_the_journal_has_its_priority(tmp_path: Path) -> None:
     def run(*arguments: str) -> int:
         with file.open("w") as journal:
             return subprocess.run(
-                [sys.executable, "-c", code, "--id", "1", "--data-dir", str(tmp_path / "data"),
-                 "--admin-socket", str(tmp_path / "1.sock"), *arguments],
-                env=environment(), stderr=journal, timeout=60, check=False,
-            ).returncode  # fmt: skip
+                [
+                    sys.executable,
+                    "-c",
+                    code,
+                    "--id",
+                    "1",
+                    "--data-dir",
+                    str(tmp_path / "data"),
+                    "--admin-socket",
+                    str(tmp_path / "1.sock"),
+                    *arguments,
+                ],
+                env=environment(),
+                stderr=journal,
+                timeout=60,
+                check=False,
+            ).returncode
 
     assert run("--bootstrap", "never", "--peers", "1=127.0.0.1:1") == 4
     assert file.read_text().startswith('<2>{"')
@@ -144,8 +157,12 @@ def test_unreadable_settings_are_reported_in_one_line(tmp_path: Path) -> None:
         file.chmod(mode)
         done = subprocess.run(
             [sys.executable, "-c", code, "--config", str(file), "--check-config"],
-            env=environment(), capture_output=True, text=True, cwd="/", check=False,
-        )  # fmt: skip
+            env=environment(),
+            capture_output=True,
+            text=True,
+            cwd="/",
+            check=False,
+        )
         assert done.returncode == 2
         assert done.stderr.startswith("raftd: "), done.stderr
         assert len(done.stderr.splitlines()) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftwire.errors import AdminError, Code
-from tests.daemon.test_web import Watched
+from tests.daemon.watched import Watched
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import Cluster, wait_for
 
@@ -33,7 +33,7 @@ def test_one_full_disk_of_three_stops_no_writes() -> None:
         assert "--min-free-disk" in reason.advice
 
 
-def test_every_interface_reports_a_cluster_without_room() -> None:
+def test_every_interface_reports_full_disks() -> None:
     with Watched(1) as cluster:
         cluster[1].arguments += FULL
         cluster.start()

@@ -52,10 +52,16 @@ class Enemy:
     def hello(self) -> bytes:
         return encode_frame(
             Hello(
-                magic=MAGIC, protocol_min=1, protocol_max=2, cluster_id=self.cluster_id,
-                node_id=self.node_id, to_node_id=self.to, incarnation=1, kind=Hello.RAFT,
+                magic=MAGIC,
+                protocol_min=1,
+                protocol_max=2,
+                cluster_id=self.cluster_id,
+                node_id=self.node_id,
+                to_node_id=self.to,
+                incarnation=1,
+                kind=Hello.RAFT,
             ).SerializeToString()
-        )  # fmt: skip
+        )
 
     async def greet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Say hello and wait for the answer: what comes before it has a low limit."""
@@ -229,7 +235,7 @@ def test_a_node_that_is_no_member_does_not_lead_when_the_leader_is_gone() -> Non
             assert client.status().term < 1000
 
 
-def test_memory_is_bounded_and_the_group_goes_on() -> None:
+def test_memory_is_bounded_and_the_cluster_keeps_serving() -> None:
     with running_cluster(3, "--election-timeout", "10s") as cluster:
         with cluster.client() as client:
             for n in range(200):

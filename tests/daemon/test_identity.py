@@ -123,9 +123,11 @@ def test_the_stored_members_win_over_peers_and_the_difference_is_logged(cluster:
     node.terminate()
     arguments = node.arguments
     node.arguments = [
-        "--cluster-token", "one",
-        "--peers", f"1={cluster[1].address},3={node.address},9=127.0.0.1:9",
-    ]  # fmt: skip
+        "--cluster-token",
+        "one",
+        "--peers",
+        f"1={cluster[1].address},3={node.address},9=127.0.0.1:9",
+    ]
     before = node.log_path.stat().st_size
     node.start()
     cluster.settle()

@@ -21,9 +21,14 @@ def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
             lease = client.kv.grant(4)
             client.kv.put("held", "x", lease=lease)
 
-            def recorded():
+            def recorded(since_term=0):
                 entries = client.log_read(types=["control"])
-                return any(entry.description == "lease_deadlines" for entry in entries)
+                return sum(
+                    e.description == "lease_deadlines" and e.term >= since_term for e in entries
+                )
+
+            def gone():
+                return client.kv.get("held") is None
 
             wait_for("the deadline to be recorded", recorded)
             cluster.catch_up()
@@ -34,8 +39,10 @@ def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
 
             def gone_after_an_election():
                 client.transfer_leader(cluster.follower())
-                time.sleep(0.5)  # The length of a term, far less than the lease.
-                return client.kv.get("held") is None
+                term = client.status().term
+                # Two readings of the lease clock are a second apart: far less than the lease.
+                wait_for("the lease clock to advance", lambda: gone() or recorded(term) >= 2)
+                return gone()
 
             wait_for("the lease to end", gone_after_an_election)
             assert time.monotonic() - granted >= 4

@@ -325,7 +325,7 @@ REMOVALS = {
 
 
 @pytest.mark.parametrize("how", REMOVALS)
-def test_a_holder_is_told_before_its_next_renewal(way, how):
+def test_a_holder_is_notified_before_its_next_renewal(way, how):
     told = threading.Event()
     with way.client(Client) as client:
         lock = client.lock("cache", ttl=3600, on_lost=told.set)
@@ -339,7 +339,7 @@ def test_a_holder_is_told_before_its_next_renewal(way, how):
             lock.release()
 
 
-def test_an_asyncio_holder_is_told_before_its_next_renewal(way):
+def test_an_asyncio_holder_is_notified_before_its_next_renewal(way):
     async def main():
         told = asyncio.Event()
 

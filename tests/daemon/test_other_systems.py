@@ -28,7 +28,7 @@ sys.addaudithook(hide)
 """
 
 
-def test_a_node_without_what_only_linux_has(tmp_path: Path) -> None:
+def test_a_node_runs_without_linux_specific_calls(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(AS_ELSEWHERE)
     with Cluster(1, "--state-machine", "kv") as cluster:
         node = cluster[1]

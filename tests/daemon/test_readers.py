@@ -72,9 +72,16 @@ def test_revisions_that_a_restored_backup_lacks_are_refused(short_dir: Path) -> 
             node.terminate()
             node.data_dir.rename(node.folder / "old")
             raftctl(
-                "snapshot", "restore", saved, "--id", "1", "--data-dir", node.data_dir,
-                "--peers", f"1={node.address}",
-            )  # fmt: skip
+                "snapshot",
+                "restore",
+                saved,
+                "--id",
+                "1",
+                "--data-dir",
+                node.data_dir,
+                "--peers",
+                f"1={node.address}",
+            )
             cluster.start()
             with node.client() as client:
                 now = client.kv.put("a", "new")

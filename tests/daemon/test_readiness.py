@@ -6,7 +6,7 @@ import os
 import pytest
 
 from raftwire import AdminError
-from tests.daemon.test_web import Watched
+from tests.daemon.watched import Watched
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import running_cluster, wait_for
 from tests.torture.proxy import CUT

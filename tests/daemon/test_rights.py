@@ -365,7 +365,7 @@ def test_a_connection_ends_when_its_certificate_expires():
         ("", "CERTIFICATE_REQUIRED", "peer did not return a certificate"),
     ],
 )
-def test_a_refused_client_is_told_logged_and_counted(cluster, name, alert, reason):
+def test_a_refused_client_gets_the_reason_and_is_logged_and_counted(cluster, name, alert, reason):
     Authority(cluster.tls, "other").issue("raftd-client://blue/admin/x", file="client-stranger")
     before = cluster[3].status().counters["refused_client_connections"]
     with cluster.frames(name, 3) as frames, pytest.raises(ssl.SSLError, match=alert):
@@ -530,7 +530,7 @@ def test_the_prefix_holds_over_grpc(cluster):
     assert "expired" in etcdctl("a-writer", "lease", "timetolive", "--keys", lease).stdout
 
 
-def test_health_and_doctor_judge_a_certificate_by_its_lifetime():
+def test_expiry_warnings_are_relative_to_the_certificate_lifetime():
     with Secured(1) as one:
         raftctl("tls", "issue", "1", "--renew", "--days", "3", "--dir", one.tls)
         one.start()

@@ -282,7 +282,7 @@ def test_a_torn_tail_is_dropped(data_dir: Path, cut: int) -> None:
     store.close()
 
 
-def test_a_journal_lost_after_a_clean_stop_is_refused(data_dir: Path) -> None:
+def test_a_wal_lost_after_a_clean_stop_is_detected(data_dir: Path) -> None:
     store = bootstrap(RocksStore.create(data_dir))
     batch = store.new_batch()
     store.append(batch, entries(2, 10))

@@ -21,7 +21,7 @@ from raftwire import admin
 from raftwire.frame import encode_frame
 from raftwire.peer import PeerFrame, Relay
 from raftwire.proto.kv_pb2 import KvCommand, KvPut, KvQuery, KvRange, KvWatch
-from tests.daemon.test_tls import arguments, make_certificates
+from tests.daemon.issuing import arguments, make_certificates
 from tests.harness.false_peer import FalsePeer
 from tests.harness.processes import Cluster, Node, wait_for
 from tests.harness.users import WATCHERS, become_nobody

@@ -255,7 +255,7 @@ def test_compaction(subject: Subject) -> None:
     assert indexes(subject.storage.entries(8, 10)) == [(8, 5), (9, 5)]
 
 
-def test_hard_state_comes_back(subject: Subject) -> None:
+def test_the_hard_state_survives_a_restart(subject: Subject) -> None:
     subject.append(entries(1, 4))
     wanted = HardState(term=7, vote=2, commit=3)
     subject.set_hard_state(wanted)

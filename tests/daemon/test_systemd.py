@@ -169,9 +169,7 @@ def test_the_unit_and_the_daemon_agree() -> None:
     # The rest of the file system is read-only, and --log-file would be refused.
     assert unit["LogsDirectory"] == ["raftd"]
     assert int(unit["TimeoutStopSec"][0].removesuffix("s")) > 10
-    environ = dict(
-        pair.split("=", 1) for line in unit["Environment"] for pair in line.split()
-    )  # fmt: skip
+    environ = dict(pair.split("=", 1) for line in unit["Environment"] for pair in line.split())
     environ = {name: value.replace("%i", "1") for name, value in environ.items()}
     file = environ.pop("RAFTD_CONFIG")
     assert file == "/etc/raftd/1.toml"
@@ -200,9 +198,20 @@ def test_it_runs_without_memory_that_is_writable_and_executable() -> None:
     with Cluster(1) as cluster:
         node = cluster[1]
         command = [
-            sys.executable, "-c", DENY_WRITE_EXECUTE, sys.executable, "-m", "raftd", "--id", "1",
-            "--data-dir", str(node.data_dir), "--admin-socket", str(node.socket), *node.arguments,
-        ]  # fmt: skip
+            sys.executable,
+            "-c",
+            DENY_WRITE_EXECUTE,
+            sys.executable,
+            "-m",
+            "raftd",
+            "--id",
+            "1",
+            "--data-dir",
+            str(node.data_dir),
+            "--admin-socket",
+            str(node.socket),
+            *node.arguments,
+        ]
         with node.log_path.open("ab") as log:
             node.process = subprocess.Popen(
                 command, env=environment(), stdout=log, stderr=log, start_new_session=True

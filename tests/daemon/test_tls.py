@@ -6,28 +6,13 @@ import contextlib
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
+from tests.daemon.issuing import arguments, make_certificates
 from tests.harness.ctl import run_ctl
 from tests.harness.false_peer import FalsePeer
 from tests.harness.processes import DEADLINE, Cluster
-
-
-def make_certificates(folder: Path, *ids: int, cluster: str = "blue") -> None:
-    if not (folder / "ca.crt").exists():
-        assert run_ctl("tls", "init", "--cluster", cluster, "--dir", str(folder)).code == 0
-    names = [str(node_id) for node_id in ids]
-    assert run_ctl("tls", "issue", *names, "--dir", str(folder), "--renew").code == 0
-
-
-def arguments(folder: Path, node_id: int) -> list[str]:
-    return [
-        "--tls-cert", str(folder / f"node-{node_id}.crt"),
-        "--tls-key", str(folder / f"node-{node_id}.key"),
-        "--tls-ca", str(folder / "ca.crt"),
-    ]  # fmt: skip
 
 
 @pytest.fixture
@@ -121,8 +106,10 @@ def test_connections_with_a_revoked_certificate_are_closed() -> None:
         assert status is not None
         assert status.tls.crl_not_after_ms / 1000 > time.time() + 390 * 86400
         certificate = (
-            str(stolen / "node-2.crt"), str(stolen / "node-2.key"), str(stolen / "ca.crt")
-        )  # fmt: skip
+            str(stolen / "node-2.crt"),
+            str(stolen / "node-2.key"),
+            str(stolen / "ca.crt"),
+        )
         with FalsePeer(2, node, status.cluster_id, certificate) as thief:
             assert thief.hello().ok
             # This connection sends its hello after the revocation.

@@ -1,7 +1,7 @@
 """Snapshots between real nodes: delayed, interrupted, damaged, replaced, and complete at the end.
 
-A proxy before the receiver decides for each piece whether it is passed on, so a test reaches the
-same point of a transfer on any machine. The tests count the pieces that were passed on.
+A proxy before the receiver decides for each chunk whether it is passed on, so a test reaches the
+same point of a transfer on any machine. The tests count the chunks that were passed on.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from tests.harness.snapshot_proxy import Cut, SnapshotProxy
 KV = ("--state-machine", "kv")
 SHORT_LOG = ("--compact-entries", "10", "--compact-trailing", "30", "--history-entries", "10")
 PUTS = 40
-PIECE = 256 * 1024
-"""Bytes of a piece."""
+CHUNK = 256 * 1024
+"""Bytes of a chunk."""
 
 
 def fill(client: Client, puts: int = PUTS, name: str = "big") -> None:
@@ -47,9 +47,14 @@ class Joining:
             node_id, f"127.0.0.1:{self.proxy.port}", cluster.folder
         )
         self.node.arguments = [
-            "--join", ",".join(cluster[contact].address for contact in contacts),
-            "--listen", f"127.0.0.1:{port}", "--advertise", self.node.address, *cluster.options,
-        ]  # fmt: skip
+            "--join",
+            ",".join(cluster[contact].address for contact in contacts),
+            "--listen",
+            f"127.0.0.1:{port}",
+            "--advertise",
+            self.node.address,
+            *cluster.options,
+        ]
         self.node.start()
         wait_for("the new node to answer", lambda: self.node.status() is not None)
         self._before = {id_: len(log_lines(node)) for id_, node in cluster.nodes.items()}
@@ -84,7 +89,7 @@ def joining(cluster: Cluster, *contacts: int) -> Iterator[Joining]:
 
 @pytest.fixture(scope="module")
 def alone() -> Iterator[Cluster]:
-    """A cluster of one node, whose snapshot has several pieces."""
+    """A cluster of one node, whose snapshot has several chunks."""
     with running_cluster(1, *KV, *SHORT_LOG) as cluster:
         with cluster[1].client(30.0) as client:
             fill(client)
@@ -119,9 +124,9 @@ def whole(cluster: Cluster, leader: Node, node: Node) -> None:
 def once(proxy: SnapshotProxy) -> int:
     """Fail unless each byte was passed on exactly once, in order; return their number."""
     expected = 0
-    for piece in proxy.pieces:
-        assert piece.offset == expected, f"{piece} after {expected} bytes"
-        expected = piece.end
+    for sent in proxy.chunks:
+        assert sent.offset == expected, f"{sent} after {expected} bytes"
+        expected = sent.end
     return expected
 
 
@@ -130,12 +135,12 @@ def snapshot_bytes(client: Client) -> int:
 
 
 def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> None:
-    # Attempt: the piece at which it is cut, and whether in the middle of that piece.
+    # Attempt: the chunk at which it is cut, and whether in the middle of that chunk.
     cuts = {1: (0, False), 2: (2, False), 3: (2, True), 4: (5, True), 5: (5, False), 6: (7, False)}
 
     def rule(attempt: int, frame: PeerFrame, payload: bytes) -> bytes:
-        piece, inside = cuts.get(attempt, (10**6, False))
-        if frame.HasField("chunk") and frame.chunk.offset >= piece * PIECE:
+        number, inside = cuts.get(attempt, (10**6, False))
+        if frame.HasField("chunk") and frame.chunk.offset >= number * CHUNK:
             framed = len(payload).to_bytes(4, "big") + payload
             raise Cut(framed[: len(framed) // 2] if inside else b"")
         return payload
@@ -148,13 +153,13 @@ def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> N
         assert proxy.attempts == len(cuts) + 1
         assert once(proxy) == snapshot_bytes(client)
         reached = [0, 0, 2, 2, 5, 5, 7]
-        assert [proxy.resumed[n] for n in range(1, 8)] == [n * PIECE for n in reached]
+        assert [proxy.resumed[n] for n in range(1, 8)] == [n * CHUNK for n in reached]
         whole(cluster, cluster[1], node)
         assert joiner.logged("snapshot made") == 1
         joiner.wait_until_sent()
 
 
-@pytest.mark.parametrize("where", ["offer", "piece", "checksum"])
+@pytest.mark.parametrize("where", ["offer", "chunk", "checksum"])
 def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
     def rule(attempt: int, frame: PeerFrame, payload: bytes) -> bytes:
         if attempt > 1:
@@ -162,12 +167,12 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
         damaged = PeerFrame.FromString(payload)
         if where == "offer" and frame.HasField("offer"):
             damaged.offer.size += 1
-        elif frame.HasField("chunk") and frame.chunk.offset == 3 * PIECE:
+        elif frame.HasField("chunk") and frame.chunk.offset == 3 * CHUNK:
             if where == "checksum":
                 damaged.chunk.crc32 ^= 1 << 20
             else:
                 data = bytearray(frame.chunk.data)
-                data[PIECE // 2] ^= 1
+                data[CHUNK // 2] ^= 1
                 damaged.chunk.data = bytes(data)
         return damaged.SerializeToString()
 
@@ -177,9 +182,9 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
         client.member_add_learner(node.id, node.address)
         wait_for("the new node to catch up", lambda: caught_up(client, node))
         assert proxy.attempts == 2
-        assert proxy.resumed[2] == (0 if where == "offer" else 3 * PIECE)
-        taken = [p for p in proxy.pieces if p.attempt == 2 or p.offset < 3 * PIECE]
-        assert sum(piece.size for piece in taken) == snapshot_bytes(client)
+        assert proxy.resumed[2] == (0 if where == "offer" else 3 * CHUNK)
+        taken = [p for p in proxy.chunks if p.attempt == 2 or p.offset < 3 * CHUNK]
+        assert sum(sent.size for sent in taken) == snapshot_bytes(client)
         assert joiner.logged("snapshot not sent") == 1
         whole(cluster, cluster[1], node)
 
@@ -188,19 +193,19 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
 def test_a_file_that_is_damaged_during_its_transfer_is_sent_again(
     alone: Cluster, side: str
 ) -> None:
-    """Each piece has a correct checksum; only the hash of the file shows the damage."""
+    """Each chunk has a correct checksum; only the hash of the file shows the damage."""
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
-        proxy.hold_from = 4 * PIECE
+        proxy.hold_from = 4 * CHUNK
         client.member_add_learner(node.id, node.address)
-        wait_for("four pieces", lambda: part_bytes(node) == 4 * PIECE)
+        wait_for("four chunks", lambda: part_bytes(node) == 4 * CHUNK)
         if side == "sender":
             newest = client.snapshot_list().snapshots[0].id
             rotten = next((cluster[1].data_dir / "snapshots").glob(f"{newest}*"))
             position = -100_000
         else:
             node.kill()
-            rotten, position = files(node, ".part")[0], 2 * PIECE
+            rotten, position = files(node, ".part")[0], 2 * CHUNK
         content = bytearray(rotten.read_bytes())
         content[position] ^= 0x40
         rotten.write_bytes(content)
@@ -225,7 +230,7 @@ def test_the_log_is_kept_for_a_slow_transfer_and_no_longer() -> None:
         before = client.status()
         with joining(cluster) as joiner:
             node, proxy = joiner.node, joiner.proxy
-            proxy.hold_from = 4 * PIECE
+            proxy.hold_from = 4 * CHUNK
             client.member_add_learner(node.id, node.address)
             seen = []
 
@@ -252,10 +257,10 @@ def test_the_log_is_kept_for_a_slow_transfer_and_no_longer() -> None:
             size = once(proxy)
             assert all(0 < row.snapshot_bytes <= row.snapshot_bytes_total == size for row in seen)
             assert all(row.rate_bytes_per_s > 0 for row in seen)
-            # The rate is limited from the first piece on, also after the pause.
-            first = proxy.pieces[0]
-            for piece in proxy.pieces[:4]:
-                assert piece.offset <= (piece.at - first.at) * rate + PIECE
+            # The rate is limited from the first chunk on, also after the pause.
+            first = proxy.chunks[0]
+            for sent in proxy.chunks[:4]:
+                assert sent.offset <= (sent.at - first.at) * rate + CHUNK
             # There was no election, and the log is compacted again.
             after = client.status()
             assert (after.term, after.leader) == (before.term, before.leader)
@@ -273,9 +278,9 @@ def test_above_a_limit_the_log_is_not_kept_and_a_newer_snapshot_is_sent() -> Non
         fill(client)
         with joining(cluster) as joiner:
             node, proxy = joiner.node, joiner.proxy
-            proxy.hold_from = 4 * PIECE
+            proxy.hold_from = 4 * CHUNK
             client.member_add_learner(node.id, node.address)
-            wait_for("four pieces", lambda: part_bytes(node) == 4 * PIECE)
+            wait_for("four chunks", lambda: part_bytes(node) == 4 * CHUNK)
             index = client.snapshot_list().snapshots[0].index
             old = files(node, ".part")
             # More than the limit, which is eight times --compact-trailing-bytes.
@@ -296,12 +301,12 @@ def test_above_a_limit_the_log_is_not_kept_and_a_newer_snapshot_is_sent() -> Non
 
 
 @pytest.mark.parametrize("side", ["sender", "receiver"])
-def test_after_kill_9_no_piece_is_sent_again(alone: Cluster, side: str) -> None:
+def test_after_kill_9_no_chunk_is_sent_again(alone: Cluster, side: str) -> None:
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy
-        proxy.hold_from = 5 * PIECE
+        proxy.hold_from = 5 * CHUNK
         client.member_add_learner(node.id, node.address)
-        wait_for("five pieces", lambda: part_bytes(node) == 5 * PIECE)
+        wait_for("five chunks", lambda: part_bytes(node) == 5 * CHUNK)
         size = snapshot_bytes(client)
         for number in range(100):
             client.kv.put(f"meanwhile-{number}", "x")
@@ -321,8 +326,8 @@ def test_after_kill_9_no_piece_is_sent_again(alone: Cluster, side: str) -> None:
             victim.start()
         proxy.hold_from = None
         wait_for("the new node to catch up", lambda: caught_up(client, node), 60.0)
-        assert once(proxy) == size, "a piece was sent twice"
-        assert [offset for n, offset in proxy.resumed.items() if n > attempts] == [5 * PIECE]
+        assert once(proxy) == size, "a chunk was sent twice"
+        assert [offset for n, offset in proxy.resumed.items() if n > attempts] == [5 * CHUNK]
         assert joiner.logged("snapshot made") == 1
         whole(cluster, cluster[1], node)
 
@@ -336,10 +341,10 @@ def test_another_leader_takes_over_a_transfer(how: str) -> None:
         others = [node_id for node_id in (1, 2, 3) if node_id != leader]
         with joining(cluster, *others) as joiner:
             node, proxy = joiner.node, joiner.proxy
-            proxy.hold_from = 3 * PIECE
+            proxy.hold_from = 3 * CHUNK
             with cluster[leader].client(30.0) as client:
                 client.member_add_learner(node.id, node.address)
-                wait_for("four pieces", lambda: part_bytes(node) == 3 * PIECE)
+                wait_for("four chunks", lambda: part_bytes(node) == 3 * CHUNK)
                 old = files(node, ".part")
                 if how == "handed over":
                     client.transfer_leader(others[0])

@@ -34,62 +34,11 @@ from raftd.web.connection import ConnectionPool
 from raftd.web.overview import is_public, public_event
 from raftd.web.pages import load_page
 from raftd.web.server import Answer, HttpServer, Limits, Request
+from tests.daemon.watched import Watched, Web
 from tests.harness.ctl import run_ctl
 from tests.harness.needs import needs
 from tests.harness.processes import Cluster, wait_for
 from tests.repo.tree import ROOT
-
-
-class Web:
-    """One node's HTTP port."""
-
-    def __init__(self, port: int) -> None:
-        self.port = port
-
-    def get(self, path: str, method: str = "GET") -> tuple[int, bytes, dict[str, str]]:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=10)
-        with contextlib.closing(connection):
-            connection.request(method, path)
-            answer = connection.getresponse()
-            return answer.status, answer.read(), dict(answer.getheaders())
-
-    def status(self, path: str) -> int:
-        try:
-            return self.get(path)[0]
-        except OSError:
-            return 0
-
-    def metrics(self) -> dict[tuple[str, ...], float]:
-        """Return the value of every sample by name and label values."""
-        status, body, _ = self.get("/metrics")
-        assert status == 200
-        return {
-            (sample.name, *sample.labels.values()): sample.value
-            for family in text_string_to_metric_families(body.decode())
-            for sample in family.samples
-        }
-
-    def raw(self, data: bytes) -> bytes:
-        with socket.create_connection(("127.0.0.1", self.port), timeout=10) as sock:
-            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-                sock.sendall(data)
-            answer = b""
-            with contextlib.suppress(ConnectionResetError):
-                while piece := sock.recv(65536):
-                    answer += piece
-            return answer
-
-
-class Watched(Cluster):
-    """Nodes that serve HTTP."""
-
-    def __init__(self, size: int, *options: str) -> None:
-        super().__init__(size, *options)
-        self.web: dict[int, Web] = {}
-        for node in self.nodes.values():
-            port = free_port()
-            self.web[node.id] = Web(port)
-            node.arguments += ["--metrics-listen", f"127.0.0.1:{port}"]
 
 
 @pytest.fixture(scope="module")
@@ -480,15 +429,22 @@ def browse(url: str, profile: Path, *options: str) -> str:
     """Open a page in a browser for some seconds; return its markup."""
     done = subprocess.run(
         [
-            "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
-            f"--user-data-dir={profile}", "--enable-logging=stderr", "--virtual-time-budget=5000",
-            *options, url,
+            "chromium",
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            f"--user-data-dir={profile}",
+            "--enable-logging=stderr",
+            "--virtual-time-budget=5000",
+            *options,
+            url,
         ],
         capture_output=True,
         text=True,
         timeout=120,
         check=False,
-    )  # fmt: skip
+    )
     if done.returncode != 0:
         pytest.skip(f"chromium does not run here: {done.stderr[-500:]}")
     # The page causes no error and does not violate its own policy.

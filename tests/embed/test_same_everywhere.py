@@ -173,7 +173,7 @@ def test_private_attributes_are_read_and_stored_once_changed(subject):
     assert subject.look("len(self._set)") == 0
 
 
-def test_what_cannot_be_stored_is_named_and_changes_nothing(subject):
+def test_an_unstorable_value_is_reported_and_changes_nothing(subject):
     for code, words in {
         "setattr(self, 'value', {1})": r"Subject\.value .* set",
         "self.of.update(a=[b'x'])": r"Subject\.of .* bytes",

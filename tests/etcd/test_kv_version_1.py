@@ -121,7 +121,7 @@ def test_results_refusals_and_records_are_those_of_the_release(monkeypatch):
         (pb.KvCommandV0(delete_range={"prefix": True}), 2),
     ],
 )
-def test_what_version_1_would_misread_needs_version_2(command, version):
+def test_commands_that_version_1_would_misread_need_version_2(command, version):
     assert KvMachine().cluster_version_needed(command.SerializeToString()) == version
 
 

@@ -22,9 +22,11 @@ def main(arguments: list[str] | None = None) -> int:
     names = [target.name for target in TARGETS]
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument(
-        "--seconds", type=float, default=float(os.environ.get("SECONDS_EACH", "30")),
+        "--seconds",
+        type=float,
+        default=float(os.environ.get("SECONDS_EACH", "30")),
         help="time for each target",
-    )  # fmt: skip
+    )
     parser.add_argument("--targets", default="all", help=f"a list of: {', '.join(names)}")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     options = parser.parse_args(arguments)

@@ -260,12 +260,22 @@ class Requests(Target):
 
     def seeds(self) -> list[bytes]:
         calls: list[admin.Call[Any]] = [
-            admin.status(), admin.propose(kv.put("a", "b"), "key"), admin.query(kv.get("a")),
-            admin.log_read(1, 5), admin.member_change("begin", voters=[1, 2, 4], addrs={4: "h:4"}),
-            admin.wait_for("leader"), admin.compact(3), admin.transfer_leader(2),
-            admin.loglevel("debug", 5), admin.watch(kv.watch("a")), admin.outcome("key"),
-            admin.verify(), admin.events(since=1), admin.read_index(), admin.snapshot_create(),
-        ]  # fmt: skip
+            admin.status(),
+            admin.propose(kv.put("a", "b"), "key"),
+            admin.query(kv.get("a")),
+            admin.log_read(1, 5),
+            admin.member_change("begin", voters=[1, 2, 4], addrs={4: "h:4"}),
+            admin.wait_for("leader"),
+            admin.compact(3),
+            admin.transfer_leader(2),
+            admin.loglevel("debug", 5),
+            admin.watch(kv.watch("a")),
+            admin.outcome("key"),
+            admin.verify(),
+            admin.events(since=1),
+            admin.read_index(),
+            admin.snapshot_create(),
+        ]
         found: list[bytes] = []
         for number, call in enumerate(calls):
             request = type(call.request)()
@@ -367,9 +377,15 @@ class LiveCore(Target):
     def _state(target_node: Any) -> tuple[object, ...]:
         core = target_node.raft
         return (
-            core.term, core.vote, core.leader_id, core.state, core.raft_log.committed,
-            target_node.log(), str(core.prs.to_conf_state()), target_node.node.has_ready(),
-        )  # fmt: skip
+            core.term,
+            core.vote,
+            core.leader_id,
+            core.state,
+            core.raft_log.committed,
+            target_node.log(),
+            str(core.prs.to_conf_state()),
+            target_node.node.has_ready(),
+        )
 
 
 class Changes(Target):
@@ -612,8 +628,17 @@ class Configuration(Target):
 
 
 TARGETS: Final[tuple[type[Target], ...]] = (
-    Frames, Hellos, Frame, Requests, LiveCore, Changes, Forwards, Records, Snapshots, Configuration,
-)  # fmt: skip
+    Frames,
+    Hellos,
+    Frame,
+    Requests,
+    LiveCore,
+    Changes,
+    Forwards,
+    Records,
+    Snapshots,
+    Configuration,
+)
 
 
 def inputs(target: Target, rng: random.Random, pool: list[bytes]) -> bytes:

@@ -1,4 +1,4 @@
-"""Builders of what tests start with: entries, messages, storages, cores and members."""
+"""Builders of test inputs: entries, messages, storages, cores and members."""
 
 from __future__ import annotations
 

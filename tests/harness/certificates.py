@@ -82,5 +82,10 @@ class Authority:
         certificate = self.folder / f"{file}.crt"
         certificate.write_bytes(made.public_bytes(serialization.Encoding.PEM))
         return [
-            "--tls-cert", str(certificate), "--tls-key", str(key_file), "--tls-ca", str(self.file),
-        ]  # fmt: skip
+            "--tls-cert",
+            str(certificate),
+            "--tls-key",
+            str(key_file),
+            "--tls-ca",
+            str(self.file),
+        ]

@@ -98,7 +98,7 @@ class Conf:
         return self.voters | self.learners | (self.new_voters or frozenset()) | self.new_learners
 
     def canonical(self) -> tuple[tuple[int, ...], ...]:
-        """Return what the `ConfState` of this configuration must have."""
+        """Return the expected fields of this configuration's `ConfState`."""
         groups: tuple[Iterable[int], ...]
         if self.new_voters is None:
             groups = (self.voters, self.learners, (), (), ())
@@ -240,7 +240,7 @@ class KvModel:
         self.results: dict[int, bytes] = {}
         """The result of the proposal at each index."""
         self.first: dict[bytes, int] = {}
-        """The index of the first entry with each client key."""
+        """The index of the first entry with each idempotency key."""
         self.placed: dict[tuple[bytes, Spec], int] = {}
         """The same for each operation: clients may use a key for several."""
         self.revisions: list[tuple[int, dict[bytes, bytes]]] = [(0, {})]
@@ -267,7 +267,7 @@ class KvModel:
         return {key: value for key, value in found.items() if value}
 
     def sessions(self, index: int) -> dict[bytes, int]:
-        """Return the index of the first entry of each client key that is known at `index`."""
+        """Return the index of the first entry of each idempotency key that is known at `index`."""
         return {key: first for key, first in self.first.items() if first <= index}
 
     def apply(self, index: int, term: int, session: bytes, op: Spec | None, now: float) -> None:
@@ -333,7 +333,7 @@ class KvModel:
 
 
 class NodeView:
-    """What the checks know about the log and role of one node."""
+    """The checker's model of one node's log and role."""
 
     __slots__ = (
         "applied",
@@ -938,7 +938,7 @@ class Checker:
             )
 
     def sessions_are(self, node_id: int, index: int, known: set[bytes]) -> None:
-        """Check the client keys in the state of a node at `index`."""
+        """Check the idempotency keys in the state of a node at `index`."""
         expected = self.model.sessions(index)
         if known != expected.keys():
             raise Violation(

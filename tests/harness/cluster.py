@@ -66,7 +66,7 @@ class Op:
     """One operation of a client, which may need several attempts.
 
     Attributes:
-        session: The client key; empty for a read.
+        session: The idempotency key; empty for a read.
         kind: "get", or the kind of a `Spec`.
         key, value, expected: Its arguments.
         client: The number of the client.
@@ -133,7 +133,7 @@ class World:
         """Whether a node has started or stopped in this step, which changes the links."""
         self.remote = Remote(self)
         self.ops: dict[tuple[bytes, bytes], Op] = {}
-        """Writes by client key and command."""
+        """Writes by idempotency key and command."""
         self.history: list[Op] = []
         self.step = 0
         self.outbox: list[tuple[SimNode, Message]] = []

@@ -1,4 +1,4 @@
-"""An admin socket whose requests a function answers."""
+"""A fake admin socket that answers requests with a handler function."""
 
 from __future__ import annotations
 

@@ -87,10 +87,16 @@ class FalsePeer:
         """
         sock = sock or self.connection
         hello = Hello(
-            magic=MAGIC, protocol_min=1, protocol_max=2, cluster_id=self._cluster_id,
-            node_id=self.node_id, to_node_id=self.target.id, incarnation=77, kind=kind,
+            magic=MAGIC,
+            protocol_min=1,
+            protocol_max=2,
+            cluster_id=self._cluster_id,
+            node_id=self.node_id,
+            to_node_id=self.target.id,
+            incarnation=77,
+            kind=kind,
             advertise=self.address,
-        )  # fmt: skip
+        )
         sock.sendall(encode_frame(hello.SerializeToString()))
         return HelloReply.FromString(next(_frames(sock)))
 
@@ -133,9 +139,12 @@ class FalsePeer:
             frames = _frames(sock)
             next(frames)
             reply = HelloReply(
-                ok=True, protocol=2, cluster_id=self._cluster_id, node_id=self.node_id,
+                ok=True,
+                protocol=2,
+                cluster_id=self._cluster_id,
+                node_id=self.node_id,
                 incarnation=77,
-            )  # fmt: skip
+            )
             sock.sendall(encode_frame(reply.SerializeToString()))
             for frame in frames:
                 parsed = PeerFrame.FromString(frame)

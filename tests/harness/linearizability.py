@@ -63,7 +63,7 @@ def _search(ops, budget):
         while begun < len(ops) and ops[begun].invoked <= horizon:
             waiting, horizon, begun = (*waiting, begun), min(horizon, ends[begun]), begun + 1
         if horizon == math.inf:
-            return True  # What is left was never answered, and can come last.
+            return True  # The remaining operations were never answered, so they can come last.
         if (state := (begun, waiting, value)) in seen:
             continue
         seen.add(state)

@@ -280,7 +280,7 @@ class MemoryStore:
 
     @property
     def recovered(self) -> Position:
-        """The position of the journal when the store was opened."""
+        """The position of the WAL when the store was opened."""
         return self._recovered
 
     def position(self) -> Position:

@@ -128,9 +128,17 @@ class Node:
         """Start it, without waiting until it is ready."""
         assert not self.running, f"node {self.id} is already running"
         arguments = [
-            "--id", str(self.id), "--data-dir", str(self.data_dir),
-            "--admin-socket", str(self.socket), "--log-format", "json", *self.arguments, *more,
-        ]  # fmt: skip
+            "--id",
+            str(self.id),
+            "--data-dir",
+            str(self.data_dir),
+            "--admin-socket",
+            str(self.socket),
+            "--log-format",
+            "json",
+            *self.arguments,
+            *more,
+        ]
         with self.log_path.open("ab") as log:
             environ = environment() | self.variables
             if not self.prefix and self.variables.keys() <= {failpoints.VARIABLE}:

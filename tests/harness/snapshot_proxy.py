@@ -30,8 +30,8 @@ Rule = Callable[[int, PeerFrame, bytes], bytes]
 
 
 @dataclass(frozen=True)
-class Piece:
-    """A piece of a snapshot that was forwarded unchanged."""
+class ForwardedChunk:
+    """A chunk of a snapshot that was forwarded unchanged."""
 
     attempt: int
     offset: int
@@ -41,7 +41,7 @@ class Piece:
 
     @property
     def end(self) -> int:
-        """The offset after the piece."""
+        """The offset after the chunk."""
         return self.offset + self.size
 
 
@@ -50,8 +50,8 @@ class SnapshotProxy:
 
     Attributes:
         rule: May be changed at any time; None: forward everything.
-        hold_from: Pieces from this offset wait until it is None or the connection is cut.
-        pieces: The pieces that were forwarded unchanged.
+        hold_from: Chunks from this offset wait until it is None or the connection is cut.
+        chunks: The chunks that were forwarded unchanged.
         resumed: By attempt, the offset from which the receiver continues.
         attempts: The number of snapshot connections.
     """
@@ -60,7 +60,7 @@ class SnapshotProxy:
         self._target = target
         self.rule: Rule | None = None
         self.hold_from: int | None = None
-        self.pieces: list[Piece] = []
+        self.chunks: list[ForwardedChunk] = []
         self.resumed: dict[int, int] = {}
         self.attempts = 0
         self.holding = False
@@ -82,11 +82,11 @@ class SnapshotProxy:
 
     @property
     def carried(self) -> int:
-        """The size of the forwarded pieces in bytes."""
-        return sum(piece.size for piece in self.pieces)
+        """The size of the forwarded chunks in bytes."""
+        return sum(sent.size for sent in self.chunks)
 
     def cut(self) -> None:
-        """Cut all connections, and drop the pieces that wait."""
+        """Cut all connections, and drop the chunks that wait."""
         self._cuts += 1
         for sock in list(self._open):
             with contextlib.suppress(OSError):
@@ -149,8 +149,8 @@ class SnapshotProxy:
                 node.sendall(_framed(passed))
                 if frame.HasField("chunk") and passed == payload:
                     chunk = frame.chunk
-                    self.pieces.append(
-                        Piece(attempt, chunk.offset, len(chunk.data), time.monotonic())
+                    self.chunks.append(
+                        ForwardedChunk(attempt, chunk.offset, len(chunk.data), time.monotonic())
                     )
         except Cut as cut:
             node.sendall(cut.rest)
@@ -186,17 +186,17 @@ def _frame(sock: socket.socket) -> bytes:
 def _exactly(sock: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
-        piece = sock.recv(size - len(data))
-        if not piece:
+        chunk = sock.recv(size - len(data))
+        if not chunk:
             raise ConnectionResetError
-        data += piece
+        data += chunk
     return bytes(data)
 
 
 def _pump(source: socket.socket, target: socket.socket) -> None:
     try:
-        while piece := source.recv(64 * 1024):
-            target.sendall(piece)
+        while chunk := source.recv(64 * 1024):
+            target.sendall(chunk)
     except OSError:
         pass
     finally:

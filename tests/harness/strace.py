@@ -41,10 +41,24 @@ class Strace:
         only = [word for path in paths for word in ("-P", str(path))]
         call = inject.split(":", 1)[0]
         self._process = subprocess.Popen(
-            ["strace", "-f", "-qq", "-p", str(node.pid), "-o", self._trace, *only,
-             "-e", f"trace={call}", "-e", f"inject={inject}"],
-            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-        )  # fmt: skip
+            [
+                "strace",
+                "-f",
+                "-qq",
+                "-p",
+                str(node.pid),
+                "-o",
+                self._trace,
+                *only,
+                "-e",
+                f"trace={call}",
+                "-e",
+                f"inject={inject}",
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         wait_for("strace to be attached", self._attached, 10.0)
 
     def _attached(self) -> bool:

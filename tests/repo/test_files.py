@@ -114,7 +114,7 @@ def test_scripts_are_executable() -> None:
                     assert os.access(path, os.X_OK), f"{path.relative_to(ROOT)} is not executable"
 
 
-def test_what_is_installed_has_the_versions_that_were_tested() -> None:
+def test_deployment_pins_the_tested_versions() -> None:
     def versions(path: str) -> dict[str, str]:
         return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / path).read_text(), re.MULTILINE))
 

@@ -48,9 +48,7 @@ def walk(group: Group, rng: random.Random, length: int) -> list[tuple[int, State
     return way
 
 
-def test_a_way_through_the_search_is_what_plain_nodes_do(
-    settings: Settings, rng: random.Random
-) -> None:
+def test_a_search_path_replays_on_plain_nodes(settings: Settings, rng: random.Random) -> None:
     """Nodes that are never copied nor looked up come to the same states by the same events."""
     for _ in range(10):
         group = Group(settings)
@@ -84,7 +82,7 @@ class Doubting(Model):
         return number
 
 
-def test_what_the_comparison_leaves_out_makes_no_difference(settings: Settings) -> None:
+def test_fields_ignored_by_state_comparison_have_no_effect(settings: Settings) -> None:
     """Two nodes that count as the same do the same, whatever happens to them."""
     model = Doubting(settings)
     group = Group(settings, model=model)
@@ -172,7 +170,7 @@ def test_every_network_is_searched_to_the_same_end() -> None:
     assert committed[0] == committed[1]
 
 
-def test_a_violation_is_told_as_the_way_to_it() -> None:
+def test_a_violation_is_reported_with_its_path() -> None:
     """The shortest way, each event with the state of the node after it."""
     group = Group(Settings(voters=(1,), learners=(2,), targets=(((2,), (1,)),)))
     elected(group)

@@ -35,7 +35,7 @@ def test_every_rule_is_broken_once() -> None:
     }
 
 
-def test_what_no_search_finds_is_said_to_be_harmless() -> None:
+def test_undetected_mutants_are_listed_as_harmless() -> None:
     assert {one.name for one in HUNTS if not one.breaks} == {"e", "h1", "i1"}
     for one in HUNTS:
         assert bool(one.mutant.caught_by) == bool(one.breaks)

@@ -46,7 +46,7 @@ TRIO = Settings(voters=(1, 2, 3), learners=(4, 5), targets=(((3, 4, 5), ()),), m
     ],
     ids=["a change from one node to another", "new majority dead", "and the leader"],
 )
-def test_nothing_breaks_at_all_in_a_small_group(
+def test_a_small_cluster_has_no_violation(
     settings: Settings, start: Start, sees: set[str], never: set[str]
 ) -> None:
     """Everything that can happen within the bounds, if answers arrive at once or never."""

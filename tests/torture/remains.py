@@ -55,8 +55,18 @@ def _unreadable(folder: str, names: list[str]) -> list[str]:
 
 
 def _operation(what: str, op: Op) -> str:
-    fields = ("kind", "client", "session", "key", "value", "expected", "invoked", "returned",
-              "result", "index")  # fmt: skip
+    fields = (
+        "kind",
+        "client",
+        "session",
+        "key",
+        "value",
+        "expected",
+        "invoked",
+        "returned",
+        "result",
+        "index",
+    )
     return json.dumps({"": what} | {name: _plain(getattr(op, name)) for name in fields})
 
 

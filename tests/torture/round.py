@@ -68,10 +68,13 @@ class Round:
         self.size = rng.choice((3, 3, 3, 5))
         self.election = rng.choice((0.5, 1.0))
         self.options = [
-            "--election-timeout", f"{int(self.election * 1000)}ms",
-            "--heartbeat", f"{int(self.election * 100)}ms",
-            "--min-free-disk", "0",
-        ]  # fmt: skip
+            "--election-timeout",
+            f"{int(self.election * 1000)}ms",
+            "--heartbeat",
+            f"{int(self.election * 100)}ms",
+            "--min-free-disk",
+            "0",
+        ]
         if rng.random() < 0.5:
             # The log is cut while it is written, so that who lags needs a snapshot.
             self.options += ["--compact-entries", "200", "--compact-trailing", "2000"]
@@ -305,10 +308,14 @@ class Round:
             replies = scene.statuses()
             seen = {i: f"{reply.role} in {reply.config}" for i, reply in replies.items()}
             shown = {str(reply.config) for reply in replies.values()}
-            return len(replies) == len(scene.nodes) and len(shown) == 1 and all(
-                not reply.config.joint and i in (*reply.config.voters, *reply.config.learners)
-                for i, reply in replies.items()
-            )  # fmt: skip
+            return (
+                len(replies) == len(scene.nodes)
+                and len(shown) == 1
+                and all(
+                    not reply.config.joint and i in (*reply.config.voters, *reply.config.learners)
+                    for i, reply in replies.items()
+                )
+            )
 
         try:
             wait_for("one configuration, of all nodes", agreed)

@@ -154,18 +154,28 @@ class Scene(Cluster):
         peers = ",".join(f"{node.id}={node.address}" for node in self.all())
         for node in moved:
             node.arguments = [
-                "--peers", peers, "--listen", node.listen, "--advertise", node.address,
+                "--peers",
+                peers,
+                "--listen",
+                node.listen,
+                "--advertise",
+                node.address,
                 *self.options,
-            ]  # fmt: skip
+            ]
 
     def join(self, node_id: int, *contacts: int) -> Node:
         """Start a new node that announces itself to ``contacts`` and waits to be added."""
         node = self._new(node_id)
         assert isinstance(node, TorturedNode)
         node.arguments = [
-            "--join", ",".join(self.nodes[contact].address for contact in contacts),
-            "--listen", node.listen, "--advertise", node.address, *self.options,
-        ]  # fmt: skip
+            "--join",
+            ",".join(self.nodes[contact].address for contact in contacts),
+            "--listen",
+            node.listen,
+            "--advertise",
+            node.address,
+            *self.options,
+        ]
         node.start()
         wait_for(f"node {node_id} to answer", lambda: node.status() is not None)
         return node
@@ -345,9 +355,16 @@ class Scene(Cluster):
 
 
 _FINAL = frozenset(
-    {Code.NOT_JOINT, Code.ALREADY_JOINT, Code.UNKNOWN_MEMBER, Code.REMOVED_MEMBER,
-     Code.INVALID_CONFIG, Code.INVALID_REQUEST, Code.PRECONDITION}
-)  # fmt: skip
+    {
+        Code.NOT_JOINT,
+        Code.ALREADY_JOINT,
+        Code.UNKNOWN_MEMBER,
+        Code.REMOVED_MEMBER,
+        Code.INVALID_CONFIG,
+        Code.INVALID_REQUEST,
+        Code.PRECONDITION,
+    }
+)
 """Refusals that asking again does not change."""
 
 CPUS = os.cpu_count() or 1

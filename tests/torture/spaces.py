@@ -132,9 +132,21 @@ class Spaces:
         for target, sources in by_target.items():
             if mode == NARROW:
                 self._on(
-                    target, "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf",
-                    "rate", "64kbit", "burst", "2kb", "latency", "400ms",
-                )  # fmt: skip
+                    target,
+                    "tc",
+                    "qdisc",
+                    "replace",
+                    "dev",
+                    "eth0",
+                    "root",
+                    "tbf",
+                    "rate",
+                    "64kbit",
+                    "burst",
+                    "2kb",
+                    "latency",
+                    "400ms",
+                )
                 continue
             lines = []
             for source in sources:

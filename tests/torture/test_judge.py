@@ -43,7 +43,7 @@ def judge(found: History) -> None:
     assert check_by_search(history, state.first) == (1, 0)
 
 
-def test_what_is_right_is_found_right() -> None:
+def test_a_correct_history_passes() -> None:
     judge(good())
 
 
@@ -86,7 +86,7 @@ def lie_about_the_result(found: History) -> None:
     [lose, double, forget_a_key, stale, swap, apply_refused, tear, lie_about_the_result],
     ids=lambda plant: plant.__name__,
 )
-def test_what_is_planted_is_found(plant: Callable[[History], None]) -> None:
+def test_a_planted_fault_is_detected(plant: Callable[[History], None]) -> None:
     found = good()
     plant(found)
     with pytest.raises(Violation):

@@ -76,7 +76,7 @@ def test_a_name_lasts_by_fsync_of_its_directory(medium: Medium) -> None:
     assert tree(medium) == {"/a": b""}
 
 
-def test_what_is_overwritten_or_cut_without_fsync_is_as_before(medium: Medium) -> None:
+def test_unsynced_overwrites_and_truncations_are_undone(medium: Medium) -> None:
     handle = make(medium, "/a", b"0123456789", flush=True)
     flush_names(medium, "/")
     medium.write("/a", b"xx", 3, handle)

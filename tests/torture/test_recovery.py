@@ -28,7 +28,7 @@ def whole() -> dict[int, Log]:
     return {node: [at(0, "started"), *linked(1, *{1, 2, 3} - {node})] for node in (1, 2, 3)}
 
 
-def test_a_group_that_stayed_whole_could_always_go_on() -> None:
+def test_an_intact_cluster_always_has_a_quorum() -> None:
     assert linked_at(whole(), 3, stamp(9)) == stamp(9)
 
 
@@ -59,5 +59,5 @@ def test_links_that_are_cut_are_waited_for() -> None:
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_nobody_linked_is_no_majority(size: int) -> None:
+def test_without_links_there_is_no_majority(size: int) -> None:
     assert linked_at({node: [at(0, "started")] for node in range(size)}, size, stamp(1)) == ""

@@ -11,7 +11,7 @@ from tests.torture.scene import Scene
 ALL = {kind.kind for kind in KINDS} | {"disk", "clock", "power"}
 
 
-def test_without_rights_what_loopback_allows_is_run(
+def test_without_privileges_only_loopback_faults_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(spaces, "missing", lambda: "only root may")
@@ -23,7 +23,7 @@ def test_without_rights_what_loopback_allows_is_run(
     assert list(program.stages("namespaces", ALL)) == []
 
 
-def test_each_place_offers_what_it_can(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_stage_offers_the_faults_it_supports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(spaces, "missing", lambda: "")
     monkeypatch.setattr(power, "missing", lambda: "")
     scenes = {make: {kind.kind for kind in kinds} for make, kinds in program.stages("auto", ALL)}

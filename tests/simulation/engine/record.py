@@ -106,9 +106,16 @@ def _recorded(name: str) -> Callable[..., Any]:
 
 
 for _name in (
-    "tick", "turn", "deliver_frame", "end_flush", "crash", "arm_crash", "fail_sync", "start",
+    "tick",
+    "turn",
+    "deliver_frame",
+    "end_flush",
+    "crash",
+    "arm_crash",
+    "fail_sync",
+    "start",
     "operate",
-):  # fmt: skip
+):
     setattr(RecordingWorld, _name, _recorded(_name))
 
 

@@ -71,7 +71,7 @@ EVERY_ERROR: list[Error] = [
 
 
 @pytest.mark.parametrize("error", EVERY_ERROR, ids=lambda e: f"{type(e).__name__}")
-def test_every_error_has_a_message_of_several_words(error: Error) -> None:
+def test_every_error_has_a_readable_message(error: Error) -> None:
     assert isinstance(error, Error)
     text = str(error)
     assert len(text.split()) >= 3

@@ -20,5 +20,5 @@ from raftwire.proto.kv_pb2 import KvCommand, KvDeny, KvLeaseRevoke, KvPut
         (b"2 " + b"x" * 32, "2 " + "x" * 32),
     ],
 )
-def test_commands_of_kv_are_told_from_text(data: bytes, text: str) -> None:
+def test_kv_commands_are_distinguished_from_text(data: bytes, text: str) -> None:
     assert _decoded(data, "auto") == text

@@ -24,7 +24,7 @@ def test_addresses() -> None:
     [(NODE_IDS, "1,1"), (NODE_IDS, "1,,2"), (ADDRESSES, "1=h:1,1=h:2"), (ADDRESSES, "h:1"),
      (INTERVAL, "0s")],
 )  # fmt: skip
-def test_what_is_refused(kind: click.ParamType[object], text: str) -> None:
+def test_invalid_input_is_refused(kind: click.ParamType[object], text: str) -> None:
     with pytest.raises(click.BadParameter):
         kind(text)
 

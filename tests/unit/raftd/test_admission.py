@@ -39,9 +39,12 @@ class SimulatedCluster:
         self._request = 0
         self.raft = SimpleNamespace(term=2, leader_id=1, lead_transferee=0)
         settings = {
-            "election_timeout": TIMEOUT, "max_entry_bytes": 2 * MIB, "max_pending": 10_000,
-            "max_pending_bytes": 64 * MIB, "max_apply_lag": 0,
-        }  # fmt: skip
+            "election_timeout": TIMEOUT,
+            "max_entry_bytes": 2 * MIB,
+            "max_pending": 10_000,
+            "max_pending_bytes": 64 * MIB,
+            "max_apply_lag": 0,
+        }
         engine = SimpleNamespace(
             id=1,
             incarnation=9,
@@ -59,9 +62,11 @@ class SimulatedCluster:
         )
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(
-            outside=False, quorum_linked=True,
-            no_leader_error=lambda: no_leader, unknown_error=lambda: no_leader,
-        )  # fmt: skip
+            outside=False,
+            quorum_linked=True,
+            no_leader_error=lambda: no_leader,
+            unknown_error=lambda: no_leader,
+        )
         self.proposals = Proposals(cast("NodeContext", engine), cast("ClusterView", view))
 
     # -- the client ----------------------------------------------------------------------------
@@ -323,8 +328,10 @@ def test_bytes_that_wait_for_a_leader_are_bounded() -> None:
     assert refused is not None
     assert refused.code == Code.OVERLOADED
     assert refused.details == {
-        "limit": "max_pending_bytes", "value": str(4 * MIB), "cap": str(4 * MIB),
-    }  # fmt: skip
+        "limit": "max_pending_bytes",
+        "value": str(4 * MIB),
+        "cap": str(4 * MIB),
+    }
     cluster.led()
     cluster.run(0.1, 0)
     assert cluster.propose(large) is None

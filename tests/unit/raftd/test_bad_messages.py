@@ -24,7 +24,7 @@ from raft.eraftpb import (
     SnapshotMetadata,
 )
 from raftd.consensus.validate import Reason
-from tests.unit.raftd.test_ticking import Clock, an_engine
+from tests.unit.raftd.follower import Clock, an_engine
 
 TERM = 2
 
@@ -51,7 +51,7 @@ def snapshot(**metadata: object) -> Message:
 
 #: Name: the message, and the reason it is counted under.
 MESSAGES: dict[str, tuple[Message, Reason]] = {
-    # 46: messages that a node sends only to itself.
+    # Messages that a node sends only to itself.
     "hup": (message(MsgHup), Reason.PROTOCOL),
     "beat": (message(MsgBeat), Reason.PROTOCOL),
     "unreachable": (message(MsgUnreachable), Reason.PROTOCOL),
@@ -59,7 +59,7 @@ MESSAGES: dict[str, tuple[Message, Reason]] = {
     "check quorum": (message(MsgCheckQuorum), Reason.PROTOCOL),
     "an unknown type": (message(19), Reason.PROTOCOL),
     "a type of 2^31-1": (message(2**31 - 1), Reason.PROTOCOL),
-    # 47: sender and recipient.
+    # Sender and recipient.
     "of another member": (message(MsgAppendResponse, from_=77), Reason.WRONG_SENDER),
     "without a sender": (message(MsgAppendResponse, from_=0), Reason.WRONG_SENDER),
     "of the node itself": (
@@ -73,7 +73,7 @@ MESSAGES: dict[str, tuple[Message, Reason]] = {
         message(MsgPropose, from_=0, term=0, entries=[Entry(data=b"x")]),
         Reason.WRONG_CONNECTION,
     ),
-    # 48: numbers and entries.
+    # Numbers and entries.
     "append in term 0": (append(term=0), Reason.PROTOCOL),
     "heartbeat in term 0": (message(MsgHeartbeat, term=0), Reason.PROTOCOL),
     "vote request in term 0": (message(MsgRequestVote, term=0), Reason.PROTOCOL),
@@ -122,7 +122,7 @@ MESSAGES: dict[str, tuple[Message, Reason]] = {
         Reason.WRONG_CONNECTION,
     ),
     "a read of nothing": (message(MsgReadIndex, term=0), Reason.PROTOCOL),
-    # 50: snapshots, which have connections of their own.
+    # Snapshots, which have connections of their own.
     "a snapshot without its file": (
         snapshot(index=1000, term=1, conf_state=ConfState(voters=[1, 2, 3])),
         Reason.WRONG_CONNECTION,

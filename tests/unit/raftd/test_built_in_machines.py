@@ -10,7 +10,7 @@ from raftd.state_machine.log import LogMachine
 from raftwire import kv
 from raftwire.proto.kv_pb2 import KvWatch
 from tests.unit.raftd.builders import bootstrap, no_conf, proposal
-from tests.unit.raftd.test_kv import Bench
+from tests.unit.raftd.kv_bench import Bench
 
 
 @pytest.mark.parametrize("error", [RecursionError(), KeyError(), CommandRefused("too late")])

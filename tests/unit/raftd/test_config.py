@@ -272,8 +272,10 @@ def test_peers_in_a_file(tmp_path: Path) -> None:
 def test_the_sample_has_every_key_with_its_default() -> None:
     text = sample()
     assert tomllib.loads(text) == {option.section: {} for option in OPTIONS}
-    set_ = "\n".join(line[1:] if line.startswith("#") and " = " in line and line[1] != " " else line
-                     for line in text.splitlines())  # fmt: skip
+    set_ = "\n".join(
+        line[1:] if line.startswith("#") and " = " in line and line[1] != " " else line
+        for line in text.splitlines()
+    )
     found = tomllib.loads(set_)
     for option in OPTIONS:
         value = found[option.section][option.key.partition(".")[2]]
@@ -291,21 +293,31 @@ def test_printed_settings_can_be_loaded(tmp_path: Path) -> None:
         assert ran.exit_code == 0
         file = tmp_path / "again.toml"
         file.write_text(ran.stdout)
-        again, first = load({}, {}, file), load(
-            {"node_id": "1", "peers": LOCAL, "heartbeat": "12.5ms", "quota": "12345"}, {}
-        )  # fmt: skip
+        again, first = (
+            load({}, {}, file),
+            load({"node_id": "1", "peers": LOCAL, "heartbeat": "12.5ms", "quota": "12345"}, {}),
+        )
         assert again.shown() == first.shown()
 
 
 def test_print_config_as_json_with_origins() -> None:
     ran = raftd(
-        "--id", "1", "--peers", LOCAL, "--print-config", "--json", "--origin",
+        "--id",
+        "1",
+        "--peers",
+        LOCAL,
+        "--print-config",
+        "--json",
+        "--origin",
         env={"RAFTD_LOG_LEVEL": "debug"},
-    )  # fmt: skip
+    )
     document = json.loads(ran.stdout)
     assert document["log"]["level"] == {
-        "value": "debug", "default": "info", "origin": "env RAFTD_LOG_LEVEL", "reloadable": True,
-    }  # fmt: skip
+        "value": "debug",
+        "default": "info",
+        "origin": "env RAFTD_LOG_LEVEL",
+        "reloadable": True,
+    }
     assert document["node"]["id"]["origin"] == "flag"
     assert document["tls"]["cert"]["value"] is None
     plain = json.loads(raftd("--id", "1", "--peers", LOCAL, "--print-config", "--json").stdout)
@@ -338,8 +350,11 @@ def test_a_reload_names_changes_and_settings_that_need_a_restart() -> None:
     adopted = running.adopt(found)
     assert adopted.changed == ["limits.max_pending", "log.level"]
     assert adopted.needs_restart == [
-        "cluster.peers", "listen.peer", "listen.advertise", "raft.heartbeat",
-    ]  # fmt: skip
+        "cluster.peers",
+        "listen.peer",
+        "listen.advertise",
+        "raft.heartbeat",
+    ]
     assert (running.max_pending, running.log_level, running.heartbeat) == (5, "debug", 0.1)
     assert running.origins["max_pending"] == "flag"
     assert running.origins["heartbeat"] == "default"

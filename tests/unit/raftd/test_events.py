@@ -136,7 +136,15 @@ def test_requests_are_logged_at_a_limited_rate_for_each_user() -> None:
 def test_each_has_a_kind_and_a_meaning(name: str) -> None:
     kind, meaning = NAMES[name]
     assert kind in {
-        "life", "election", "config", "snapshot", "peer", "storage", "limit", "security", "refused",
+        "life",
+        "election",
+        "config",
+        "snapshot",
+        "peer",
+        "storage",
+        "limit",
+        "security",
+        "refused",
         "client",
-    }  # fmt: skip
+    }
     assert meaning.endswith(".")

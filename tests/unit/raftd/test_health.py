@@ -16,8 +16,12 @@ FULL = Refusal("its disk is full", "free space")
 
 def facts(**changes: Any) -> Facts:
     values: dict[str, Any] = {
-        "node_id": 1, "term": 7, "status": MemberStatus.MEMBER, "config": THREE, "leader": 1,
-    }  # fmt: skip
+        "node_id": 1,
+        "term": 7,
+        "status": MemberStatus.MEMBER,
+        "config": THREE,
+        "leader": 1,
+    }
     return Facts(**(values | changes))
 
 

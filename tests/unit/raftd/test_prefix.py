@@ -65,7 +65,7 @@ def test_the_idempotency_key_of_another_prefix_cannot_be_named():
         b"\x1a\x06\x0a\x01a\x12\x01c",  # And of the range from a to c.
     ],
 )
-def test_what_cannot_be_checked_is_refused(data):
+def test_requests_that_cannot_be_checked_are_refused(data):
     with pytest.raises(AdminError, match="PERMISSION"):
         confine(proposal(data), b"a/", "kv")
 

@@ -136,7 +136,9 @@ def test_the_newest_configuration_is_used() -> None:
         ),
     ],
 )
-def test_what_is_refused(reports: tuple[Report, ...], options: dict[str, Any], words: str) -> None:
+def test_invalid_input_is_refused(
+    reports: tuple[Report, ...], options: dict[str, Any], words: str
+) -> None:
     with pytest.raises(RecoveryRefused, match=words):
         plan(*reports, **options)
 

@@ -42,7 +42,7 @@ def settings(**flags):
         ("peers", " 1 = 127.0.0.1:7001, ", "1=127.0.0.1:7001"),
     ],
 )
-def test_a_value_means_what_its_clean_form_does(name, typed, clean):
+def test_a_value_parses_like_its_canonical_form(name, typed, clean):
     assert settings(**{name: typed}).shown() == settings(**{name: clean}).shown()
 
 

@@ -100,7 +100,7 @@ def test_warnings_are_logged_at_a_limited_rate() -> None:
     assert len(lines) == 4
 
 
-def test_a_full_disk_refuses_writes_until_there_is_enough_room() -> None:
+def test_a_full_disk_refuses_writes_until_enough_space_is_free() -> None:
     disk = MagicMock()
     log = Lines()
     flags = {"node_id": "1", "peers": "1=127.0.0.1:1", "quota": "1000", "min_free_disk": "100"}
@@ -109,9 +109,14 @@ def test_a_full_disk_refuses_writes_until_there_is_enough_room() -> None:
     quota = Quota(node, writer, MagicMock(), MagicMock())
     # Used, free, and the limit that is reached; 950 and 105 are too near to it to end the alarm.
     for used, free, limit in (
-        (0, 500, ""), (1001, 500, "quota"), (950, 500, "quota"), (890, 500, ""),
-        (890, 99, "min_free_disk"), (890, 105, "min_free_disk"), (890, 200, ""),
-    ):  # fmt: skip
+        (0, 500, ""),
+        (1001, 500, "quota"),
+        (950, 500, "quota"),
+        (890, 500, ""),
+        (890, 99, "min_free_disk"),
+        (890, 105, "min_free_disk"),
+        (890, 200, ""),
+    ):
         disk.disk_usage.return_value, disk.free_bytes.return_value = used, free
         quota.update()
         assert (quota.error.details["limit"] if quota.error else "") == limit

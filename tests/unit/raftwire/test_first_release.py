@@ -49,7 +49,7 @@ def test_the_first_release_gets_nothing_that_it_would_misread(what, kind):
     assert [request.WhichOneof("body") for request in node.requests] == ["hello", "status"]
 
 
-def test_the_first_release_gets_what_it_reads_correctly():
+def test_release_8f384db_gets_only_compatible_requests():
     with daemon(first=True) as node, Client(node.socket) as client:
         client.kv.put("a", "1")
         client.kv.delete("a")

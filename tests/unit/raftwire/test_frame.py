@@ -129,7 +129,7 @@ def test_memory_stays_below_four_times_the_limit() -> None:
 
 @settings(max_examples=20)
 @given(st.integers(1, 2000), st.integers(1, 5000))
-def test_many_small_frames_in_uneven_pieces(count: int, piece: int) -> None:
+def test_many_small_frames_in_uneven_chunks(count: int, piece: int) -> None:
     frames = [b"%d" % n for n in range(count)]
     stream = encode_frames(frames)
     assert feed_in_pieces(FrameDecoder(LIMIT), stream, list(range(0, len(stream), piece))) == frames
@@ -141,7 +141,7 @@ def test_a_frame_error_is_a_remote_error() -> None:
 
 
 @given(st.lists(st.integers(1, 9000), min_size=1, max_size=12), st.lists(st.integers(1, 9000)))
-def test_large_frames_in_pieces_of_any_size(sizes: list[int], cut_sizes: list[int]) -> None:
+def test_large_frames_in_chunks_of_any_size(sizes: list[int], cut_sizes: list[int]) -> None:
     frames = [bytes((n % 251,)) * size for n, size in enumerate(sizes)]
     stream = encode_frames(frames)
     at, edge = [], 0

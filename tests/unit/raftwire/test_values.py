@@ -59,11 +59,11 @@ BAD: list[tuple[Callable[[str], Any], list[str]]] = [
 @pytest.mark.parametrize(
     ("parse", "text", "value"), [(p, text, v) for p, all_ in GOOD for text, v in all_.items()]
 )
-def test_what_is_accepted(parse: Callable[[str], Any], text: str, value: Any) -> None:
+def test_valid_input_is_accepted(parse: Callable[[str], Any], text: str, value: Any) -> None:
     assert parse(text) == pytest.approx(value)
 
 
 @pytest.mark.parametrize(("parse", "text"), [(p, text) for p, all_ in BAD for text in all_])
-def test_what_is_refused(parse: Callable[[str], Any], text: str) -> None:
+def test_invalid_input_is_refused(parse: Callable[[str], Any], text: str) -> None:
     with pytest.raises(ValueError, match=re.escape(repr(text))):
         parse(text)
