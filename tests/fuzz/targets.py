@@ -34,7 +34,7 @@ from raft.eraftpb import (
     MsgSnapshot,
 )
 from raftd.config.daemon_config import ConfigError, load
-from raftd.consensus.validate import misdirected, valid_forward
+from raftd.consensus.validate import RELAYED, valid_forward
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
 from raftd.snapshot.format import (
     SnapshotDamaged,
@@ -354,7 +354,9 @@ class LiveCore(Target):
             message = Message.FromString(message.SerializeToString())
             if message.msg_type in (MsgPropose, MsgSnapshot):
                 continue
-            if misdirected(message, peer, target_node.id) is not None:
+            # As `RaftLoop.receive` checks before it steps a message.
+            forged = message.from_ != peer and message.msg_type not in RELAYED
+            if forged or message.to != target_node.id:
                 self.refused += 1
                 continue
             before = self._state(target_node)
