@@ -93,7 +93,7 @@ class ClusterView:
         self.reachable = context.network.reachable
         # A configuration that another member reported, later than the applied one and without this
         # node; None once this node has applied it, or if there is none.
-        self.told: ConfState | None = None
+        self.reported_config: ConfState | None = None
         self.outside = False  # Whether `status` is one of `OUTSIDE`, as of the last `update`.
         # On the first start of a cluster, the members that have not accepted this node yet. Until
         # all have, it takes no part: if its disk was lost, one of them knows.
@@ -110,7 +110,7 @@ class ClusterView:
         member = self.id in prs.ids()
         if self.turned_away or (self.id in prs.removed and not member):
             return MemberStatus.REMOVED
-        if self.told is not None:
+        if self.reported_config is not None:
             return MemberStatus.LEFT_OUT
         return MemberStatus.MEMBER if member else MemberStatus.WAITING
 
@@ -178,7 +178,7 @@ class ClusterView:
 
     def configuration(self) -> ConfState:
         """Return the latest configuration that this node has applied or received from a member."""
-        return self.told or self._raft.prs.to_conf_state()
+        return self.reported_config or self._raft.prs.to_conf_state()
 
     def position(self) -> Position:
         """Return the term and the indexes of this node's log."""
@@ -208,7 +208,7 @@ class ClusterView:
     def removed_by_peer(self, config: ConfState | None) -> bool:
         """A member has refused this node as a removed one; return whether that was not known."""
         if config is not None and self._is_later(config):
-            self.told = config
+            self.reported_config = config
         new, self.turned_away = self.status is not MemberStatus.REMOVED, True
         if new:
             self._warn_removed()
@@ -221,7 +221,7 @@ class ClusterView:
         """
         if self.id not in self._raft.prs.ids() or not self._is_later(config):
             return False
-        self.told = config
+        self.reported_config = config
         self._context.log.warning(
             "left out of the cluster",
             voters=sorted(config.voters),
@@ -231,13 +231,16 @@ class ClusterView:
         return True
 
     def _is_later(self, config: ConfState) -> bool:
-        told = self.told.config_index if self.told is not None else 0
-        return config.config_index > max(self._raft.prs.config_index, told)
+        reported = 0 if self.reported_config is None else self.reported_config.config_index
+        return config.config_index > max(self._raft.prs.config_index, reported)
 
     def configuration_applied(self) -> None:
         """This node has applied a configuration: it may have caught up with the reported one."""
-        if self.told is not None and self._raft.prs.config_index >= self.told.config_index:
-            self.told = None
+        if (
+            self.reported_config is not None
+            and self._raft.prs.config_index >= self.reported_config.config_index
+        ):
+            self.reported_config = None
         if self.status is MemberStatus.REMOVED and not self.turned_away:
             self._warn_removed()
 

@@ -10,14 +10,12 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
 from typing import Final
 
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
-from raftd.state_machine.kv.records import keys_of
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 
@@ -282,7 +280,7 @@ class LeaseKeeper:
         self._work_soon()
 
     def _count_keys(self, lease: int) -> int:
-        return sum(1 for _ in islice(keys_of(self._kv.reader, lease), KEYS_IN_FLIGHT_MAX))
+        return self._holder.count_keys(self._kv.reader, lease, KEYS_IN_FLIGHT_MAX)
 
     def _end(self, lease: int, keys: int) -> bool:
         self._ending[lease] += 1

@@ -483,7 +483,9 @@ class Membership:
         state, reply.phase = node.raft.prs.to_conf_state(), self.phase
         if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
             # This node was removed by the change, and will not receive its last entry.
-            state = node.cluster.told or ConfState(voters=state.voters, learners=state.learners)
+            state = node.cluster.reported_config or ConfState(
+                voters=state.voters, learners=state.learners
+            )
             reply.phase = "stable"
         reply.index, reply.term = state.config_index or reply.index, node.raft.term
         reply.after.CopyFrom(configuration_message(state))
@@ -603,7 +605,7 @@ def configuration_message(state: ConfState) -> Configuration:
 
 def phase_of(node: RaftLoop, planned: bool = False) -> str:
     """Return the phase of a change. ``planned`` means that one is recorded but has not begun."""
-    raft, told = node.raft, node.cluster.told
+    raft, told = node.raft, node.cluster.reported_config
     if told is not None:
         return "joint" if told.voters_outgoing else "stable"
     kinds = {change.kind.name for change in raft.membership_log}
