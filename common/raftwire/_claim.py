@@ -6,7 +6,7 @@ The holder watches its own claim. A waiter watches its *predecessor*, the claim 
 own, so a release wakes only one client. Both renew their leases between watches.
 
 Taking and releasing a lock costs two replication rounds: one for the grant together with the claim,
-and one for the revocation. StreamAttempts the queue needs no round; see `Claim._read_queue`.
+and one for the revocation. Reading the queue needs no round; see `Claim._read_queue`.
 """
 
 from __future__ import annotations
