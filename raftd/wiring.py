@@ -86,6 +86,7 @@ class Wiring(ABC):
         self.leases = LeaseKeeper(node, applier, environment.lease_second)
         self._replica = replica
         self._maintained_index, self._maintained_saves = applier.index, replica.saves
+        self._maintain_at = 0
         self._maintenance = (
             self.peers.entries_applied,
             self.planned.consider,
@@ -124,7 +125,7 @@ class Wiring(ABC):
     def entries_applied(self) -> None:
         """Entries were applied. Members and settings change only in a batch that is saved."""
         self.leases.entries_applied()
-        if self._replica.saves != self._maintained_saves:
+        if self._replica.saves != self._maintained_saves or self.applier.index >= self._maintain_at:
             self._maintain()
 
     def ticked(self) -> None:
@@ -135,6 +136,9 @@ class Wiring(ABC):
 
     def _maintain(self) -> None:
         self._maintained_index, self._maintained_saves = self.applier.index, self._replica.saves
+        # Limits of a few entries would be exceeded by far within one tick.
+        limits = (self.config.compact_entries, self.config.snapshot_entries)
+        self._maintain_at = self.applier.index + min(filter(None, limits), default=2**32) // 8
         for step in self._maintenance:
             step()
 

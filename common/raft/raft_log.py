@@ -390,7 +390,9 @@ class RaftLog(Generic[StorageT]):
         try:
             return self.slice(since_index + 1, last + 1, max_size)
         except Compacted:
-            return self.next_entries_since(self.first_index() - 1, max_size)
+            if since_index + 1 >= self.first_index():
+                raise
+        return self.next_entries_since(self.first_index() - 1, max_size)
 
     def entries(
         self, index: int, max_size: int | None = None, context: GetEntriesContext | None = None

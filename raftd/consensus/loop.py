@@ -83,6 +83,7 @@ class RaftLoop(NodeContext):
         self._timer: Timer | None = None
         self._next_tick = 0.0
         self.leader_heard = self.loop.time()
+        """When a message of the leader last arrived, in loop time; up to a tick too early."""
         self._led = False
         self._led_term = 0
         self._change: asyncio.Event | None = None  # None while nobody waits for a change.
@@ -131,8 +132,6 @@ class RaftLoop(NodeContext):
             return
         if peer_id not in self.raft.prs.progress and self.raft.ignores(peer_id):
             return
-        if peer_id == self.raft.leader_id:
-            self.leader_heard = self.loop.time()
         if self._leases:
             self._expire_lease_if_late()
         for message in messages[:]:  # Slicing a protobuf field is faster than iterating over it.
@@ -280,6 +279,8 @@ class RaftLoop(NodeContext):
         self.counters.ticks += 1
         now = self.loop.time()
         late = now - self._next_tick
+        if self.raft.leader_id and not self.raft.election_elapsed:
+            self.leader_heard = self._next_tick - interval  # It has reset the timer since then.
         if late > self.config.election_timeout / 2:
             # The process was stopped or swapped out, or its disk was slow. Messages that arrived
             # meanwhile are still in the sockets: step them before an election timeout counts.
@@ -408,10 +409,11 @@ class RaftLoop(NodeContext):
             self._snapshot_installed(ready.snapshot.metadata.term)
         if applied and self.proposals.answer(applied):
             self.owner.answered()  # Clients first; the rest of the work can wait.
-        if self.reads.active and self.reads.answer(ready.read_states):
-            self.owner.answered()
         if ready.committed_entries:
             self._entries_applied(ready.committed_entries[-1])
+        # After that, so that a read also sees the members and leases of the entries it waited for.
+        if self.reads.active and self.reads.answer(ready.read_states):
+            self.owner.answered()
         if self._driver.unsynced and not self._flushing:
             self._flush()
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.processes import environment
 
-BYTECODES_MAX = {"put": 13_500, "get": 7_900}
+BYTECODES_MAX = {"put": 13_300, "get": 7_700}
 """Of three nodes for a lone request to a follower, with Python 3.11; later versions need fewer.
 Lower these when the code gets cheaper. `python -m tests.bench.bytecodes --top 30` shows where the
 bytecodes are."""
