@@ -605,9 +605,9 @@ def configuration_message(state: ConfState) -> Configuration:
 
 def phase_of(node: RaftLoop, planned: bool = False) -> str:
     """Return the phase of a change. ``planned`` means that one is recorded but has not begun."""
-    raft, told = node.raft, node.cluster.reported_config
-    if told is not None:
-        return "joint" if told.voters_outgoing else "stable"
+    raft, reported = node.raft, node.cluster.reported_config
+    if reported is not None:
+        return "joint" if reported.voters_outgoing else "stable"
     kinds = {change.kind.name for change in raft.membership_log}
     if raft.prs.is_in_membership_change():
         if "ROLLBACK" in kinds or raft.campaigns_for_rollback:

@@ -112,7 +112,12 @@ def test_no_process_runs_beside_the_next_holder(cluster, tmp_path, end, status):
 def test_a_closed_terminal_ends_all_processes(cluster, tmp_path):
     words = ["lock", "hangup", "--grace", "0.3s", "--", "sh", "-c", JOB.format(folder=tmp_path)]
     program, *arguments = command_line(cluster[1], *words)
-    terminal = pexpect.spawn(program, arguments, env=environment())
+    terminal = pexpect.spawn(
+        program,
+        arguments,
+        env=environment(),
+        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # Also under nohup.
+    )
     with started(tmp_path, terminal.pid) as processes, cluster.client() as client:
         terminal.ptyproc.fileobj.close()
         with client.lock("hangup", timeout=DEADLINE):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
@@ -45,7 +46,8 @@ def test_a_cluster_with_tls_adds_a_node(cluster: Cluster) -> None:
         client.wait("member", member=4, role="voter")
     cluster.settle([1, 2, 3, 4])
     ran = run_ctl("-s", str(cluster[1].socket), "status")
-    assert "TLS raftd://blue/1 · good for 396 days" in ran.out
+    # 397 within the second in which the certificate was issued.
+    assert re.search("TLS raftd://blue/1 · good for 39[67] days", ran.out)
 
 
 def test_certificates_and_ca_are_replaced_on_a_running_cluster(cluster: Cluster) -> None:

@@ -275,5 +275,6 @@ def test_everything_acknowledged_is_there_after_a_blackout() -> None:
 @mounted
 def test_without_fsync_a_blackout_loses_what_was_acknowledged() -> None:
     """The proof that the tests above could fail."""
-    with pytest.raises(Violation, match="lost"):
+    # The first sign is a write that the log lacks, or a read that saw such a write.
+    with pytest.raises(Violation, match=r"^(lost|read):"):
         blackout("--fsync", "unsafe-never")

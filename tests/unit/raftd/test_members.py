@@ -47,7 +47,7 @@ class Engine:
     def cluster(self) -> Engine:
         return self
 
-    told = log = None
+    reported_config = log = None
     status = MemberStatus.MEMBER
     settings = ClusterSettings()
     missing = dict[int, str]
