@@ -297,6 +297,8 @@ class EngineNode(DaemonNode, Wiring):
             max_pending=settings.max_pending,
             max_pending_bytes=1 << 20,
             max_apply_lag=0,
+            compact_entries=0,
+            snapshot_entries=0,
             quota=settings.quota,
             min_free_disk=1,
             origins=defaultdict(lambda: "default"),
