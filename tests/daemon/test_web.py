@@ -80,8 +80,6 @@ def test_metrics_of_leader_and_follower(cluster: Watched) -> None:
         assert found[("raftd_health", "healthy")] == 1
         assert found[("raftd_failure_tolerance",)] == 1
         assert found[("raftd_joint",)] == 0
-        assert found[("raftd_window", "proposals")] == found[("raftd_proposals_pending_max",)]
-        assert found[("raftd_window", "reads")] == found[("raftd_proposals_pending_max",)]
         assert found[("raftd_fsync_duration_seconds_count",)] > 10
         assert found[("raftd_apply_duration_seconds_bucket", "+Inf")] > 10
         assert found[("raftd_storage_bytes",)] > 0
@@ -102,6 +100,16 @@ def test_metrics_of_leader_and_follower(cluster: Watched) -> None:
     # The admin socket serves the same metrics.
     with cluster[leader].client() as client:
         assert "raftd_is_leader 1" in client.metrics()
+
+
+def test_the_windows_of_an_idle_node_are_fully_open(cluster: Watched) -> None:
+    def fully_open(web: Web) -> bool:
+        found = web.metrics()
+        most = found[("raftd_proposals_pending_max",)]
+        return found[("raftd_window", "proposals")] == found[("raftd_window", "reads")] == most
+
+    # One slow request, as on a busy machine, narrows a window for a second.
+    wait_for("the windows to open", lambda: all(map(fully_open, cluster.web.values())))
 
 
 def test_metrics_are_well_formed(cluster: Watched) -> None:
