@@ -20,7 +20,7 @@ from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
-from raftd.snapshot.install import Stager
+from raftd.snapshot.install import Stager, clear_stage
 from raftd.snapshot.preload import preloaded
 from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
@@ -94,20 +94,28 @@ class Receiver:
                 self._session = None
         if not reason:
             session.send_result()
-            await self._compact_old_state()
+            await self._free_inactive_epoch()
             return
         session.send_result(code, reason)
         if session.installing:
             self._node.log.warning("snapshot not installed", reason=reason)
+            await self._free_inactive_epoch(staged=True)
         else:
             session.discard_frames()
 
-    async def _compact_old_state(self) -> None:
-        """Compact the state that was replaced."""
-        kv, previous = self._store.kv, keys.epoch_range(1 - self._applier.epoch)
+    async def _free_inactive_epoch(self, *, staged: bool = False) -> None:
+        """Free the space of the state that was replaced, or of a ``staged`` one that was refused.
+
+        Otherwise the next snapshot could be refused for lack of that space.
+        """
+        if self._node.failed:
+            return  # A switch of the epochs may be half done. The next start cleans up.
+        kv, epoch = self._store.kv, self._applier.epoch
         try:
+            if staged and not clear_stage(kv, epoch):
+                return
             for family in FAMILIES:
-                await self._threads.run(partial(kv.compact, family, *previous))
+                await self._threads.run(partial(kv.compact, family, *keys.epoch_range(1 - epoch)))
         except StoreError as error:
             self._node.fail(error)
 

@@ -1,9 +1,20 @@
-"""The free space that a receiver requires before it accepts a snapshot."""
+"""The disk space that a receiver requires for a snapshot, and gives back."""
 
-from unittest.mock import Mock
+import asyncio
+from unittest.mock import AsyncMock, Mock
 
+import pytest
+
+from raft.eraftpb import Message, MsgSnapshot
+from raftd.consensus.flush import Threads
+from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
 from raftd.snapshot.receive import Receiver
+from raftd.storage import keys
+from raftd.storage.kvstore import ColumnFamily
+from raftwire.peer import PeerFrame
+from raftwire.proto.peer_pb2 import SnapshotOffer
+from tests.unit.raftd import test_snapshot as snapshots
 
 OFFERED = SnapshotManifest("9-1-" + "a" * 16, 1000, bytes(32))
 OUTDATED = SnapshotManifest("5-1-" + "b" * 16, 1000, bytes(32))
@@ -30,3 +41,34 @@ def test_a_partial_download_does_not_block_the_next_attempt(tmp_path):
         receiver.stream.close()
         assert refusal(files, 1199)
         assert not refusal(files, 1200)
+
+
+def session_offering(file):
+    message = Message(msg_type=MsgSnapshot, from_=2, snapshot=file.message())
+    offer = SnapshotOffer(
+        message=message.SerializeToString(), id=file.id, size=file.size, sha256=file.sha256
+    )
+    frames = AsyncMock(return_value=PeerFrame(offer=offer))
+    return Mock(peer_id=2, message=Message(), installing=True, next=frames)
+
+
+@pytest.mark.parametrize("failed", [False, True])
+def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
+    """Except by a node that has failed: it may not know which of the two states is active."""
+    files = SnapshotStore(tmp_path)
+    session = session_offering(snapshots.made(files, *snapshots.node()))
+    store, applier = snapshots.behind()
+    before = snapshots.state(store, applier)
+    node = Mock(has_work=False, failed=failed)
+    node.config.min_free_disk = node.raft.raft_log.committed = 0
+
+    async def receive():
+        threads = Threads()
+        await Receiver(node, Replica(store, applier), files, threads, Mock()).start(session)
+        await threads.close()
+
+    asyncio.run(receive())
+    assert session.send_result.call_args.args[1] == "it is not wanted any more"
+    left = list(store.kv.scan(ColumnFamily.STATE, *keys.epoch_range(1 - applier.epoch)))
+    assert bool(left) == failed
+    assert snapshots.state(store, applier) == before
