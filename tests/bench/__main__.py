@@ -46,7 +46,7 @@ def _arguments() -> argparse.Namespace:
         "--scale", type=float, default=1, help="this part of all keys and clients, for a trial"
     )
     parser.add_argument("--no-etcd", action="store_true", help="raftd alone")
-    parser.add_argument("--rounds", type=int, help="runs of each row; default 5")
+    parser.add_argument("--rounds", type=int, help="runs of each row; default 9")
     parser.add_argument("--seconds", type=float, help="of each run; default 2")
     parser.add_argument("--folder", metavar="DIR", help="on which disk; default: that of /tmp")
     parser.add_argument("--markdown", action="store_true", help="print the table in Markdown")
@@ -67,7 +67,7 @@ def _arguments() -> argparse.Namespace:
     arguments.what = arguments.what or ["table", *_BY_DEFAULT]
     if "table" in arguments.what:
         arguments.what += names
-    arguments.rounds = arguments.rounds or (1 if arguments.quick else 5)
+    arguments.rounds = arguments.rounds or (1 if arguments.quick else 9)
     arguments.seconds = arguments.seconds or (1.0 if arguments.quick else 2.0)
     arguments.grown = math.ceil((KEYS if arguments.quick else GROWN) * arguments.scale)
     return arguments

@@ -16,7 +16,7 @@ MEMORY_AIM: Final = 0.5
 """Of etcd's memory."""
 
 _NOISE_MOST: Final = 0.5
-"""Of a ratio: with more two runs are not said to agree."""
+"""Widest confidence interval, as a part of its ratio, with which two runs can be said to agree."""
 
 _COLUMNS: Final = {
     "": 26,
@@ -30,8 +30,8 @@ _COLUMNS: Final = {
 }
 
 LEGEND: Final = """\
-Medians of all rounds; raftd's rate and p99 divided by etcd's, the rate with the range over the
-rounds. p99 should be below etcd's."""
+Medians of all rounds; raftd's rate and p99 divided by etcd's, the rate with the 95 % confidence
+interval of its median. p99 should be below etcd's."""
 
 
 _MEMORY_TITLES: Final = {
@@ -145,9 +145,8 @@ def _ratio(three: Sequence[float]) -> str:
 def against(results: dict[str, Any], earlier: dict[str, Any]) -> str:
     """Say which ratios of two runs agree within their noise.
 
-    They agree where the ranges over their rounds, each widened by half of itself at both ends,
-    overlap: the bare ranges of few rounds of two equal runs often miss each other. Where medians
-    could be far apart without that, agreement would say nothing: it is too noisy.
+    They agree where their confidence intervals overlap. Wide intervals always do, which says
+    nothing: such a row is too noisy, and needs more rounds.
     """
     lines = [f"Ratios of the rates, against the run of {earlier['machine']['date']}:"]
     for row in ROWS:
@@ -164,8 +163,7 @@ def against(results: dict[str, Any], earlier: dict[str, Any]) -> str:
 
 
 def _agreement(former: Sequence[float], now: Sequence[float]) -> str:
-    (low, middle, high), (least, _, most) = former, now
-    one, other = (high - low) / 2, (most - least) / 2
-    if low - one > most + other or least - other > high + one:
+    if former[0] > now[2] or now[0] > former[2]:
         return "DIFFERENT"
-    return "agree" if 2 * (one + other) <= _NOISE_MOST * middle else "too noisy"
+    is_sharp = all(high - low <= _NOISE_MOST * middle for low, middle, high in (former, now))
+    return "agree" if is_sharp else "too noisy"

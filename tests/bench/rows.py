@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -214,8 +214,8 @@ def compare(
 ) -> dict[str, Any]:
     """Measure a row on all systems in turn, so that other load on the machine meets them all.
 
-    Returns the medians of each system, and of the ratios of raftd's figures to etcd's the lowest,
-    the median and the highest of all rounds.
+    Returns the medians of each system, and `median_interval` of the ratios of raftd's figures to
+    etcd's.
     """
     samples: dict[str, list[Sample]] = {name: [] for name in systems}
     for number in range(rounds):
@@ -232,8 +232,21 @@ def compare(
     if "etcd" in found:
         for key in ("rate", "p99_ms"):
             pairs = zip(samples["raftd"], samples["etcd"], strict=True)
-            ratios = sorted(ours[key] / theirs[key] for ours, theirs in pairs)
-            found[f"{key}_ratio"] = [
-                round(ratio, 3) for ratio in (ratios[0], statistics.median(ratios), ratios[-1])
-            ]
+            ratios = [round(ours[key] / theirs[key], 3) for ours, theirs in pairs]
+            found[f"{key}_ratio"] = median_interval(ratios)
+            found[f"{key}_ratios"] = ratios
     return found
+
+
+def median_interval(values: Sequence[float]) -> tuple[float, float, float]:
+    """Return the median between the ends of its 95 % confidence interval.
+
+    Each value is below the true median with a chance of one half, whatever the noise looks like,
+    so the binomial distribution says how many may be left out at each end. Fewer than nine values
+    give their whole range, and fewer than six do not reach 95 %.
+    """
+    ordered, count = sorted(values), len(values)
+    left_out = 0
+    while 2 * sum(math.comb(count, below) for below in range(left_out + 2)) / 2**count <= 0.05:
+        left_out += 1
+    return ordered[left_out], statistics.median(ordered), ordered[-1 - left_out]

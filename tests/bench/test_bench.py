@@ -16,7 +16,7 @@ from tests.bench.cluster import Cluster
 from tests.bench.drivers import DRIVERS
 from tests.bench.load import ROOT, Load, python_load
 from tests.bench.machine import BenchError, scratch
-from tests.bench.rows import ROWS, System, compare
+from tests.bench.rows import ROWS, System, compare, median_interval
 
 
 @pytest.fixture(scope="module")
@@ -103,13 +103,22 @@ def test_the_table_shows_whether_goals_are_met(
 @pytest.mark.parametrize(
     ("rates", "verdict"),
     [
-        ((1120, 1150, 1250), "agree"),  # Ranges of few rounds may have a small gap.
+        ((1080, 1150, 1250), "agree"),
+        ((300, *range(1000, 1070, 10), 3000), "agree"),  # Enough rounds outweigh an outlier.
         ((1450, 1500, 1600), "DIFFERENT"),
         ((500, 1000, 1500), "too noisy"),
     ],
 )
 def test_two_runs_agree_within_their_noise(rates: tuple[float, ...], verdict: str) -> None:
     assert report.against(run_of(*rates), run_of(950, 1000, 1100)).endswith(verdict)
+
+
+@pytest.mark.parametrize(
+    ("count", "ranks"), [(1, (1, 1)), (8, (1, 8)), (9, (2, 8)), (12, (3, 10)), (100, (40, 61))]
+)
+def test_the_interval_of_a_median_narrows_with_more_rounds(count, ranks) -> None:
+    low, middle, high = median_interval(range(count, 0, -1))
+    assert ((low, high), middle) == (ranks, (count + 1) / 2)
 
 
 def test_the_log_of_the_core_benchmark_is_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
