@@ -72,15 +72,18 @@ demo: setup
 
 # All checks run even when one fails, and the last line printed is pytest's. ARGS goes to pytest.
 # One file stays on one worker, so its fixtures are made once. Tests with real nodes mostly wait, so
-# there are more workers than processors; tests/conftest.py puts them first.
+# there are more workers than processors; tests/conftest.py puts them first. The tests are compiled
+# once, while mypy runs on another processor, and not by every worker.
 .PHONY: test
 test: setup
-	@$(BIN)/python -m tests.harness.needs
 	@failed=0; \
+	unset PYTHONDONTWRITEBYTECODE; export PYTHONPYCACHEPREFIX="$(abspath $(VENV))/pycache"; \
+	$(BIN)/python -m tests.harness.needs & \
 	for check in "ruff format --check --quiet ." "ruff check --quiet ." "mypy --no-error-summary"; do \
 	  echo "== $$check"; \
 	  $(BIN)/$$check || failed=1; \
 	done; \
+	wait $$! || failed=1; \
 	if ((failed)); then echo "== one of the checks above failed; the tests follow"; fi; \
 	echo "== pytest"; \
 	$(BIN)/pytest -q -n "$$(($$(nproc) * 2))" --dist loadfile --no-loadscope-reorder $(ARGS) || failed=1; \

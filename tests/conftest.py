@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import shutil
 import signal
@@ -15,6 +16,7 @@ from hypothesis import HealthCheck, settings
 from tests.harness.needs import PACKAGES, missing
 
 DEFAULT_SEED = 20_240_229
+_OBJECTS_BETWEEN_COLLECTIONS = 20_000
 
 # On a busy machine, and under coverage, the time that an example takes says nothing.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -38,10 +40,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
-    """Restore SIGINT, which a shell without job control ignores for commands with ``&``.
-
-    The programs under test inherit this.
-    """
+    """Set up the process of the tests."""
+    # Collecting the tests makes millions of objects, and almost no garbage.
+    gc.set_threshold(_OBJECTS_BETWEEN_COLLECTIONS)
+    # A shell without job control ignores SIGINT for commands with `&`, and the programs under test
+    # would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -69,6 +72,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         return _LONG.index(folder) if folder in _LONG else len(_LONG)
 
     items.sort(key=rank)
+
+
+def pytest_collection_finish() -> None:
+    """Hide the modules and tests from the garbage collector.
+
+    It would pause for a second each time it walks them, and so would nodes inside this process.
+    """
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

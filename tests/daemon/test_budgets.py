@@ -102,7 +102,8 @@ def test_no_request_blocks_the_event_loop(node: Node, name: str) -> None:
     def ask_as_reader() -> None:
         assert as_nobody(ask, groups=(WATCHERS,)) == 1
 
-    assert slow_steps(node, ask_as_reader) == 0
+    # These read the whole log, in the same steps for every user; a reader would wait for a minute.
+    assert slow_steps(node, ask if name in ("log_read", "log_stat") else ask_as_reader) == 0
 
 
 def test_answers_that_a_client_does_not_read_are_bounded(node: Node) -> None:

@@ -54,14 +54,10 @@ class _Counts:
 
 
 def main() -> None:
-    """Print which programs are missing, if any."""
-    if all(map(shutil.which, PACKAGES)):
-        return
-    root = Path(__file__).parents[1]
-    files = [str(path) for path in root.rglob("test_*.py") if "needs(" in path.read_text()]
+    """Collect the tests, which also compiles them; print which programs are missing, if any."""
     counts = _Counts()
     with contextlib.redirect_stdout(io.StringIO()):
-        pytest.main(["--collect-only", "-q", *files], [counts])
+        pytest.main(["--collect-only", "-qq", str(Path(__file__).parents[1])], [counts])
     if counts.tests:
         programs = ", ".join(f"{name} ({n})" for name, n in sorted(counts.programs.items()))
         packages = " ".join(sorted({PACKAGES[name] for name in counts.programs}))

@@ -28,12 +28,21 @@ class Module(NamedTuple):
     #: Dotted, as imported: ``raft.core``, ``tests.harness.disk``.
     name: str
     path: Path
-    tree: ast.Module
+
+    @property
+    def tree(self) -> ast.Module:
+        """Its syntax tree."""
+        return _parse(self.path)
 
     @property
     def label(self) -> str:
         """The path of the file in the project."""
         return str(self.path.relative_to(ROOT))
+
+
+@cache
+def _parse(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(), str(path))
 
 
 @cache
@@ -72,8 +81,7 @@ def modules() -> tuple[Module, ...]:
             parts = parts[1:]
         if parts[-1] == "__init__":
             parts.pop()
-        tree = ast.parse(path.read_text(), str(path))
-        found.append(Module(".".join(parts), path, tree))
+        found.append(Module(".".join(parts), path))
     return tuple(found)
 
 

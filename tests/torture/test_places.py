@@ -19,15 +19,21 @@ def test_every_place_is_tortured() -> None:
     assert sorted(tortured) == sorted({**PLACES, **CHANGES})
 
 
-# Those of snapshots and changes have tests of their own in tests/daemon; some stand for them here.
+LONG = pytest.mark.long
+
+
+# Each place also has a test of its own in tests/daemon, so here a few stand for all.
 @pytest.mark.parametrize(
     ("kind", "place"),
     [
-        *((Crash, place) for place in Crash.PLACES),
+        *(
+            pytest.param(Crash, place, marks=() if place == "written" else LONG)
+            for place in Crash.PLACES
+        ),
         (CrashMaking, "compact.written"),
-        (CrashInstalling, "snapshot.staged"),
+        pytest.param(CrashInstalling, "snapshot.staged", marks=LONG),
         (CrashInstallingMembers, "snapshot.installed"),
-        (CrashChanging, "begin.applied"),
+        pytest.param(CrashChanging, "begin.applied", marks=LONG),
         (CrashChanging, "rollback.durable"),
     ],
 )

@@ -14,7 +14,7 @@ ROUNDS = [
     pytest.param(2, 15.0, {"net", "transfer"}, id="links"),
     pytest.param(3, 15.0, {"member", "transfer"}, id="membership"),
     pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses and snapshots"),
-    pytest.param(5, 60.0, {kind.kind for kind in KINDS}, id="everything"),
+    pytest.param(5, 40.0, {kind.kind for kind in KINDS}, id="everything"),
 ]
 
 

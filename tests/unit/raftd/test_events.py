@@ -7,6 +7,7 @@ import asyncio
 import io
 import logging
 from collections.abc import Iterator
+from functools import cache
 from unittest.mock import MagicMock
 
 import pytest
@@ -19,6 +20,7 @@ from tests.repo.tree import Module, modules, within
 SAYING = ("info", "warning", "error", "critical")
 
 
+@cache
 def constants() -> dict[str, str]:
     """Return the constants of raftd whose value is text."""
     found: dict[str, str] = {}
@@ -30,9 +32,6 @@ def constants() -> dict[str, str]:
                     assert isinstance(node, ast.AnnAssign)
                     found[ast.unparse(node.target)] = value.value
     return found
-
-
-CONSTANTS = constants()
 
 
 def said(module: Module) -> Iterator[tuple[str | None, str]]:
@@ -49,7 +48,7 @@ def said(module: Module) -> Iterator[tuple[str | None, str]]:
             if isinstance(first, ast.Constant) and isinstance(first.value, str):
                 yield first.value, where
             else:
-                yield CONSTANTS.get(ast.unparse(first)), where
+                yield constants().get(ast.unparse(first)), where
 
 
 #: Modules that log names which they get from others.
