@@ -15,7 +15,7 @@ from raftd.objects.persist import initial_values
 from raftd.objects.retries import Retries, Unanswered, batch_forgotten, ignoring_refusal, result_of
 from raftd.objects.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 
 _log = logging.getLogger("raftd")
 
@@ -163,8 +163,7 @@ class NodeLink(Link):
         retries = Retries(call, self.timeout, (machine.version, *machine.seen))
         if batch is not None:
             retries.continue_after(batch)
-            # Any other refusal may be due to another call of the batch, or to its size.
-            if batch.error is not None and (batch.error.retryable or retries.batch_key):
+            if batch.error is not None and _concerns_every_call(batch.error):
                 await self._back_off(retries, batch.error)
         command, version = b"", 0
         while True:
@@ -225,3 +224,9 @@ class NodeLink(Link):
 
     async def pause_async(self, step: Pause) -> None:
         await self._state.pause_async(step)
+
+
+def _concerns_every_call(error: AdminError) -> bool:
+    """Return False if the error of a batch may be due to its size, or to one of its calls."""
+    # A full disk still accepts calls that only delete.
+    return error.outcome is Outcome.UNKNOWN or (error.retryable and error.code != Code.QUOTA)

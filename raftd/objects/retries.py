@@ -68,10 +68,11 @@ class Retries:
         self._call = call
         self.key, self.version, self._caller = call.idempotency_key, call.spec.version, caller
         self.batch_key, self._position = "", 0
+        self._is_repetition = False  # The key is from an error with an unknown outcome.
         if not self.key:
             self.key = "" if call.spec.readonly else new_key()
         elif found := _KEY_IN_ERROR.fullmatch(self.key):
-            self.key = found[1]
+            self.key, self._is_repetition = found[1], True
             self.version, *self._caller = map(int, found[2].split("."))
             if in_batch := _KEY_IN_BATCH.fullmatch(self.key):
                 self._was_in_batch(in_batch[1], int(in_batch[2]))
@@ -129,11 +130,7 @@ class Retries:
             self._deadline = min(self._deadline, now + _REPEAT_SECONDS_MAX)
         too_new = error.details.get("reason") in ("lacks", "cluster_version")
         # The key may have been used before every member had this version.
-        if (
-            (too_new or error.code == Code.REFUSED)
-            and self.version > 1
-            and self._unknown_since is None
-        ):
+        if (too_new or error.code == Code.REFUSED) and self.version > 1 and not self._may_have_run:
             self.version -= 1
             return 0.0
         delay = max(self._backoff, error.retry_after_ms / 1000)
@@ -142,9 +139,14 @@ class Retries:
             raise self._final(error) from None
         return delay
 
+    @property
+    def _may_have_run(self) -> bool:
+        """Whether the outcome of an attempt is unknown, including one before this call."""
+        return self._unknown_since is not None or bool(self.batch_key) or self._is_repetition
+
     def _final(self, error: AdminError) -> AdminError:
         # A refusal of the entry itself is definite: an earlier attempt would have had the same.
-        if error.code == Code.REFUSED or (self._unknown_since is None and not self.batch_key):
+        if error.code == Code.REFUSED or not self._may_have_run:
             return error
         key = self._call.idempotency_key or "/".join(
             ("call", self.key, ".".join(map(str, (self.version, *self._caller))))

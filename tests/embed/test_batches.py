@@ -201,6 +201,50 @@ def test_the_key_in_an_error_repeats_one_call_of_a_batch(start, arrives):
     assert ledger.total == expected[0]
 
 
+@pytest.mark.parametrize("timeout", [None, 20], ids=["batch", "alone"])
+def test_a_repetition_that_fails_does_not_say_that_the_call_was_not_applied(start, timeout):
+    cluster = start(Ledger)
+    ledger, node = cluster[1], cluster.node(1)
+    ledger.echo()
+    send_late = lose_the_answer(node, applied=None)
+    with pytest.raises(AdminError) as first:
+        ledger.add.options(timeout=timeout)(1)
+    key = first.value.details["idempotency_key"]
+    if timeout is None:
+        ledger.add.options(idempotency_key=key)(1)
+    else:
+        send_late()
+
+    consensus = node._node._running().consensus
+    propose = consensus.propose
+
+    def refuse_calls(client, request_id, data, *rest):
+        if data == EMPTY_BATCH:
+            return propose(client, request_id, data, *rest)
+        return AdminError(Code.NO_LEADER, "no leader", retryable=False)
+
+    consensus.propose = refuse_calls
+    with pytest.raises(AdminError) as second:
+        ledger.add.options(idempotency_key=key)(1)
+    assert (second.value.outcome, ledger.total) == ("unknown", 1)
+    assert second.value.details["idempotency_key"] == key
+
+
+def test_a_full_disk_does_not_refuse_a_delete_for_the_set_beside_it(start):
+    cluster = start(Ledger)
+    entries, node = cluster[1].entries, cluster.node(1)
+    entries["old"] = 1
+    full = AdminError(Code.QUOTA, "full", retry_after_ms=3_600_000)
+    consensus = node._node._running().consensus
+    propose = consensus.propose
+
+    def refuse_sets(client, request_id, data, *rest):
+        return full if b"entries.set" in data else propose(client, request_id, data, *rest)
+
+    consensus.propose = refuse_sets
+    assert together(node, entries.set.aio("new", 2), entries.pop.aio("old")) == [full, 1]
+
+
 def test_calls_go_alone_while_a_member_lacks_batches(start, monkeypatch):
     features = ObjectMachine.features
     monkeypatch.setattr(ObjectMachine, "features", lambda self: features(self) - {BATCH_FEATURE})
