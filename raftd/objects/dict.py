@@ -38,8 +38,8 @@ class ReplicatedDict(Replicated, Generic[V]):
     ``d[key]``, ``key in d``, ``len(d)``, iteration and ``d.items()`` read it, in the order of
     insertion. ``d[key] = value`` and ``del d[key]`` are `set` and `delete` for code that may block.
 
-    Inside a replicated method, a list or dict that is read from it can be changed in place.
-    Elsewhere it is a copy.
+    Inside a replicated method, a value that is a list or dict can be changed in place. Elsewhere
+    such a value is a copy.
 
     Args:
         items: The initial items. They are used only if the cluster has not stored the dict yet.
@@ -131,6 +131,9 @@ class ReplicatedDict(Replicated, Generic[V]):
 
     def __iter__(self) -> Iterator[str]:
         return iter(ReplicatedDict.keys(self))
+
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(ReplicatedDict.keys(self))
 
     def __len__(self) -> int:
         return ReplicatedDict.size(self)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final, Generic, overload
 
 from raftd.objects.base import ItemTable, Place, Scope, built_in
 from raftd.objects.calls import Call, join
@@ -52,8 +52,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
         jobs.ack(delivery.receipt)
 
     An item from `take` is delivered again unless it is acknowledged in time, so it is processed at
-    least once. An item from `get` is gone at once. ``len(q)`` and iteration read the items that
-    wait for their first delivery.
+    least once. An item from `get` is gone at once. ``len(q)``, ``q[0]``, ``q[:10]`` and iteration
+    read the items that wait for their first delivery.
 
     Args:
         items: The initial items. They are used only if the cluster has not stored the queue yet.
@@ -91,7 +91,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """Remove the oldest item, and return it. If the caller dies then, the item is lost.
 
         Args:
-            timeout: Seconds to wait for an item; None: without limit.
+            timeout: Seconds to wait for an item; None: without limit. With an idempotency key it
+                must be 0.
 
         Raises:
             IndexError: There is none; after waiting, it is a `QueueEmpty`.
@@ -132,6 +133,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
         self, timeout: float | None = None, *, ack_timeout: float = ACK_TIMEOUT
     ) -> Callable[[Call], Procedure[Delivery[T]]]:
         """Wait for an item, which stays in the queue until `ack`. Overdue items come first.
+
+        It accepts no idempotency key: an item whose delivery is lost is delivered again.
 
         Args:
             timeout: Seconds to wait for an item; None: without limit.
@@ -255,8 +258,22 @@ class ReplicatedQueue(Replicated, Generic[T]):
     def _item(self, index: int) -> T:
         return self.items[index]
 
-    def __getitem__(self, index: int) -> T:
+    @readonly
+    def _slice(self, start: int | None, stop: int | None, step: int | None) -> list[T]:
+        return self.items[start:stop:step]
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+    def __getitem__(self, index: int | slice) -> T | list[T]:
+        if isinstance(index, slice):  # A client can send only JSON.
+            return self._slice(index.start, index.stop, index.step)
         return self._item(index)
+
+    def __reversed__(self) -> Iterator[T]:
+        items: list[T] = ReplicatedQueue.copy(self)
+        return reversed(items)
 
     def __iter__(self) -> Iterator[T]:
         return iter(ReplicatedQueue.copy(self))

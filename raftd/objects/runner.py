@@ -57,8 +57,7 @@ def find_method(state: State, command: Command) -> tuple[str, Callable[..., Any]
         which = f"version {needed} of the class"
     raise CannotApply(
         f"the log has a call of {kind.__name__}.{describe_need(command)}, which version"
-        f" {kind._raftd_version} of {kind.__name__} cannot apply; nothing is lost: start this node"
-        f" with {which}"
+        f" {kind._raftd_version} of {kind.__name__} cannot apply; it needs {which}"
     )
 
 

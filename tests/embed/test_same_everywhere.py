@@ -272,11 +272,17 @@ def test_a_set_reads_like_a_set(subject):
     assert tags == {1, "1", (1, "a")}
 
 
+def test_a_reversed_dict_gives_its_keys(subject):
+    subject.spare.update({"1": "a", "0": "b"})
+    assert list(reversed(subject.spare)) == subject.run("[*reversed(self.spare)]") == ["0", "1"]
+
+
 def test_a_queue_reads_like_a_list(subject):
     jobs = subject.jobs
     jobs.put_many([3, 1])
     jobs.put(2)
     assert (len(jobs), jobs[0], jobs[-1], list(jobs), jobs.items) == (3, 3, 2, [3, 1, 2], [3, 1, 2])
+    assert (jobs[:2], jobs[::-2], jobs[5:], list(reversed(jobs))) == ([3, 1], [2, 3], [], [2, 1, 3])
     subject.run("(self.jobs.items.sort(), self.jobs.items.insert(0, 0))")
     assert subject.run("self.jobs.get()") == 0
     assert [jobs.get(), jobs.get(), jobs.get()] == [1, 2, 3]

@@ -107,7 +107,7 @@ def test_code_that_cannot_apply_a_call_stops_and_loses_nothing(start, call, word
         call(cluster[1])
     cluster.kill(1)
     cluster.restart(1, Shop)
-    with pytest.raises(ApplyError, match=f"{words}.* with version 2 of the class"):
+    with pytest.raises(ApplyError, match=f"{words}.* needs version 2 of the class"):
         cluster.sync()
     with pytest.raises(ApplyError):
         cluster[1].pay(1)
