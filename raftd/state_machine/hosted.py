@@ -3,6 +3,7 @@
 import enum
 import inspect
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -21,6 +22,9 @@ from raftd.storage.kvstore import StoreError
 
 _STACK_FRAMES: Final = 10_000
 """Stack frames for the second attempt at a command that raised RecursionError."""
+
+_DEEP_STACK_LOCK: Final = threading.RLock()
+"""The nodes of one process share the recursion limit."""
 
 _MARK: Final = b"\xff"
 """Encloses the reason code at the start of a refusal; UTF-8 text never contains this byte."""
@@ -170,12 +174,28 @@ def deep_stack() -> Iterator[None]:
     How much stack was left depends on the caller. Now it is the same on every member, so all come
     to the same result.
     """
-    limit = sys.getrecursionlimit()
-    sys.setrecursionlimit(_stack_depth() + _STACK_FRAMES)
-    try:
-        yield
-    finally:
-        sys.setrecursionlimit(limit)
+    with _DEEP_STACK_LOCK:
+        more = _stack_depth() + _STACK_FRAMES - sys.getrecursionlimit()
+        _add_frames(more)
+        try:
+            yield
+        finally:
+            _add_frames(-more)
+
+
+def _add_frames(count: int) -> None:
+    """Let this thread recurse deeper by ``count`` frames, or less deep if it is negative."""
+    if sys.version_info >= (3, 12):
+        sys.setrecursionlimit(sys.getrecursionlimit() + count)
+    else:
+        # Python 3.11 aborts the process if the limit falls far below the depth of another thread,
+        # such as that of another node. These functions change only this thread's count.
+        from ctypes import pythonapi
+
+        for _ in range(count):
+            pythonapi.Py_LeaveRecursiveCall()
+        for _ in range(-count):
+            pythonapi.Py_EnterRecursiveCall(b"")
 
 
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:
