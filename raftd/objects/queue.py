@@ -272,8 +272,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         return self._item(index)
 
     def __reversed__(self) -> Iterator[T]:
-        items: list[T] = ReplicatedQueue.copy(self)
-        return reversed(items)
+        return iter(ReplicatedQueue.copy(self)[::-1])
 
     def __iter__(self) -> Iterator[T]:
         return iter(ReplicatedQueue.copy(self))
