@@ -8,7 +8,7 @@ from typing import Protocol
 
 from raftwire import admin, compat, kv
 from raftwire.admin import Call, Consistency
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvQueryResult, KvResult
 from raftwire.proto.admin_pb2 import ProposeReply, QueryReply
 
@@ -40,7 +40,7 @@ def write(
         fence: Apply the command only if this lock is held.
         both_forms: The result has ``prev.value`` and ``current``; see ``raftwire.compat``.
     """
-    convert: Callable[[ProposeReply], KvResult] = _plain_result
+    convert: Callable[[ProposeReply], KvResult] = result_of
     if fence is not None:
         held = fence if isinstance(fence, Fence) else fence.fence
         command, convert = kv.fenced(command, held), partial(_fenced_result, held, both_forms)
@@ -50,16 +50,28 @@ def write(
     return Call(request, "propose", True, bool(key), timeout, convert)
 
 
-def _plain_result(reply: ProposeReply) -> KvResult:
-    return kv.parse_result(reply.result)
+def result_of(reply: ProposeReply) -> KvResult:
+    """Return the result of a command of ``kv``; raise if the cluster has not kept it."""
+    result = reply.result
+    # An empty result would parse as one of a comparison that has failed.
+    if not result and reply.deduplicated:
+        raise AdminError(
+            Code.TOO_LARGE,
+            f"the command ran as entry {reply.index}, but its result was too large and was not "
+            "kept, so it is unknown what it changed",
+            hint="read the keys; repeating it with this idempotency key gives the same error",
+            outcome=Outcome.UNKNOWN,
+            details={"index": reply.index},
+        )
+    return kv.parse_result(result)
 
 
 def _result_in_both_forms(reply: ProposeReply) -> KvResult:
-    return kv.read_result(reply.result)
+    return compat.both_forms(result_of(reply))
 
 
 def _fenced_result(fence: Fence, both_forms: bool, reply: ProposeReply) -> KvResult:
-    result = kv.unfenced(kv.parse_result(reply.result), fence)
+    result = kv.unfenced(result_of(reply), fence)
     return compat.both_forms(result) if both_forms else result
 
 

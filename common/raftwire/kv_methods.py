@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise
 from math import ceil, isfinite
 from typing import Any
 
 from raftwire import admin, kv
-from raftwire._kv_calls import Fenced, check_revision, read, read_pair, write
+from raftwire._kv_calls import Fenced, check_revision, read, read_pair, result_of, write
 from raftwire._kv_delete import delete_any_size
 from raftwire.admin import Aggregate, Call, Consistency, Steps, Stream
 from raftwire.errors import LocalError
@@ -16,7 +17,7 @@ from raftwire.limits import COUNT_MAX, LEASES_PER_REQUEST_MAX, NUMBER_MAX
 from raftwire.methods import AsyncCaller, BlockingCaller, Method, StreamMethod
 from raftwire.proto.kv_pb2 import KvQuery, KvWatch, KvWatchEvents
 
-__all__ = ["AsyncKv", "Kv", "Text", "read", "write"]
+__all__ = ["AsyncKv", "Kv", "Text", "read", "result_of", "write"]
 
 Text = bytes | str
 
@@ -82,6 +83,7 @@ def _delete(
         AdminError: After a failure between batches, ``outcome`` is UNKNOWN and
             ``details["deleted"]`` counts the keys that are known to be deleted. Call it again to
             delete the rest.
+        LockLost: The lock given as ``fence`` was lost. Earlier batches stay deleted.
     """
     if prev or atomic or not (end or prefix):
         command = kv.delete(key, end, prefix=prefix, prev=prev)
@@ -315,7 +317,8 @@ def _watch(
     """Yield the changes of one key, of ``[key, end)``, or of the keys with the prefix ``key``.
 
     If the connection ends, the watch resumes after the last change, through any member, and misses
-    none. The iterator's ``revision`` is the one up to which all changes were delivered.
+    none. The iterator's ``revision`` is the one up to which all changes were delivered, so a
+    program that stores it can resume from ``revision + 1``.
 
     Args:
         key, end, prefix: The key or the range to watch.
@@ -396,12 +399,22 @@ class _Watch(Stream[KvWatchEvent]):
 
     def take(self, reply: KvWatchEvents) -> Iterable[KvWatchEvent]:
         """Return the changes in a reply."""
-        if reply.revision > self.revision:
-            self.revision = reply.revision
-            # A watch may begin at a revision that does not exist yet.
-            self._watch.start_revision = max(self._watch.start_revision, reply.revision + 1)
+        if reply.revision >= self._watch.start_revision:  # It may not exist yet.
+            self._watch.start_revision = reply.revision + 1
             self.call.request.watch.data = self._watch.SerializeToString()
-        return reply.events
+        events = reply.events[:]
+        if len(events) > 1:
+            return self._one_by_one(events, reply.revision)
+        self.revision = max(self.revision, reply.revision)
+        return events
+
+    def _one_by_one(self, events: list[KvWatchEvent], revision: int) -> Iterator[KvWatchEvent]:
+        """Advance ``revision`` with each change: a reader may store it, and resume after it."""
+        for event, following in pairwise(events):
+            self.revision = following.kv.mod_revision - 1
+            yield event
+        self.revision = revision
+        yield events[-1]
 
 
 class _Commands:

@@ -82,12 +82,10 @@ class LogPages(Stream[pb.LogReadReply]):
         """Return the page."""
         request = self._request
         if reply.next:
-            request.from_index = reply.next
-        if reply.entries:
-            request.last = 0
-            if request.limit:
-                request.limit = max(0, request.limit - len(reply.entries))
-                self.done = not request.limit
+            request.from_index, request.last = reply.next, 0
+        if reply.entries and request.limit:
+            request.limit = max(0, request.limit - len(reply.entries))
+            self.done = not request.limit
         return (reply,)
 
 

@@ -20,6 +20,7 @@ from raftctl.session import Session
 from raftwire import admin, kv as wire
 from raftwire.admin import Consistency
 from raftwire.errors import Code
+from raftwire.kv_methods import result_of
 from raftwire.limits import COUNT_MAX, NUMBER_MAX
 from raftwire.message_json import to_dict
 from raftwire.proto import kv_pb2
@@ -82,7 +83,11 @@ def get(
     rev: int | None = _at_revision,
 ) -> None:
     """Print the value of KEY unchanged; exit 4 if the key does not exist."""
-    reply, facts = _query(session, wire.get(key, rev=rev or 0), consistency, max_stale, rev)
+    while True:
+        reply, facts = _query(session, wire.get(key, rev=rev or 0), consistency, max_stale, rev)
+        # With --rev, the node searches a bounded part of the history for each answer.
+        if reply.kvs or not reply.more:
+            break
     _note_age(session, facts)
     if not reply.kvs:
         message = f"there is no key {printable(key)!r} at revision {rev or reply.revision}."
@@ -203,7 +208,8 @@ def txn(
     \b
       raftctl kv txn --if 'version seat = 0' --then 'put seat me' --else 'get seat'
 
-    Quote words with spaces as in a shell. A JSON object or array needs no quotes.
+    Quote words with spaces as in a shell. A JSON object or array needs no quotes. The output begins
+    with "then" or "else"; the exit code is 0 for both.
 
     Without --if, --then and --else, the transaction is read from standard input as etcdctl reads
     it: conditions, an empty line, the steps if they hold, an empty line, the other steps.
@@ -272,8 +278,9 @@ def range_(
                     rev=rev or 0,
                 )
                 page, facts = _query(session, query, consistency, max_stale, rev)
-                # Keep the first page's revision: a watch from the next one misses no change.
-                data.update({"revision": data.get("revision", rev or page.revision), **facts})
+                # Keep the oldest page's revision: a watch from the next one misses no change.
+                oldest = min(data.get("revision", page.revision), page.revision)
+                data.update({"revision": rev or oldest, **facts})
                 yield page
                 done += page.count if count_only else len(page.kvs)
                 count.update(done)
@@ -386,8 +393,8 @@ def _apply(
     _check_idempotency_key(session, key)
     fence = _fence() if fenced else None
     command = wire.fenced(command, fence) if fence else command
-    reply = session.call(admin.propose(command, key).for_machine("kv"))
-    result = kv_pb2.KvResult.FromString(reply.result)
+    call = admin.propose(command, key).for_machine("kv")
+    reply, result = session.call(call.returning(lambda reply: (reply, result_of(reply))))
     result = wire.unfenced(result, fence) if fence else result
     return result, _written(reply, result)
 

@@ -16,6 +16,7 @@ from raftctl.files import FOLDER
 from raftctl.output import format_ids
 from raftctl.session import Session
 from raftwire import admin, kv
+from raftwire.kv_methods import result_of
 
 _PRINTED_SERIAL: Final = re.compile(
     r"""(?: serial(?:[ _]number)? \s*[=:\s]\s* (?P<labelled>[0-9a-f]+)
@@ -57,8 +58,8 @@ def deny(
     else:
         _check_known(session, entries, folder)
     call = admin.propose(kv.deny(entries, allow=allow), admin.new_key()).for_machine("kv")
-    reply = session.call(call)
-    denied = list(kv.read_result(reply.result).denied)
+    reply, result = session.call(call.returning(lambda reply: (reply, result_of(reply))))
+    denied = list(result.denied)
     lagging = _lagging(session, reply.index) if clients else []
     data = {"denied": denied, "unconfirmed": lagging}
     if lagging:
