@@ -58,7 +58,8 @@ class Pipeline:
         try:
             while True:
                 if not self._waits.ended:
-                    for position, item in islice(source, max(1, inflight) - len(window)):
+                    # A list: the wait for a slow source must not use up the first ones' timeout.
+                    for position, item in list(islice(source, max(1, inflight) - len(window))):
                         self._add(position, item, wait, machine)
                 if not window:
                     self._waits.check()

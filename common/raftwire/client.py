@@ -409,7 +409,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         flight together may be applied in another order than given.
 
         Args:
-            items: Commands, or pairs of a command and its idempotency key.
+            items: Commands, or pairs of a command and its idempotency key. Up to ``inflight`` are
+                read before any is sent, so with a source that blocks, use ``inflight=1``.
             inflight: The maximum number of proposals in flight, at least 1.
             wait, state_machine, timeout: As for ``propose``; they apply to each proposal.
         """

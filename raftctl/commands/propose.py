@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import binascii
+import itertools
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,11 +22,12 @@ from raftctl.output import Rows, format_ms, printable
 from raftctl.progress_bar import Count
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.admin import Call, Consistency, Wait
+from raftwire.admin import Call, Consistency, Proposed, Wait
 from raftwire.errors import Code, Outcome
 from raftwire.message_json import to_dict
 
 if TYPE_CHECKING:
+    from raftwire.client import Client
     from raftwire.proto.admin_pb2 import ProposeReply
 
 
@@ -82,9 +84,13 @@ def propose(
 ) -> None:
     """Append DATA to the replicated log, through any node.
 
-    Returns when it is applied and prints its index and term. Exit code 0: applied. 1 or 5: not
-    applied. 6: unknown; propose it again with the same --idempotency-key, or look for it with
-    `raftctl log show`.
+    Returns when it is applied and prints its index and term. Exit code 0: applied, unless --wait is
+    none. 1, 5 or 8: not applied. 6: unknown; propose it again with the same --idempotency-key, or
+    look for it with `raftctl log show`.
+
+    Each of several proposals has its own outcome. If one fails, others may have been applied,
+    whatever the exit code; -o ndjson shows which. With --idempotency-key it is safe to repeat the
+    whole command.
 
     To write to the key-value store, use `raftctl kv`.
     """
@@ -101,21 +107,20 @@ def propose(
     if stdin_lines:
         if count > 1:
             out.warn("--count is not used with --stdin-lines; each line is proposed once")
-        lines = stdin.lines(out.warn, as_text=text or hexadecimal or base64)
-        items: Iterable[bytes] = (decode(line, f"line {n}") for n, line in enumerate(lines, 1))
+        items = _decoded(stdin.lines(out.warn, as_text=text or hexadecimal or base64), decode)
     else:
         read = [decode(file.read_bytes(), str(file))] if file else []
         read += [decode(_given(each), "DATA") for each in data]
         if count == 1 and session.given("count") and any(b"{n}" in each for each in read):
             out.warn("{n} is only replaced with a --count above 1")
+        if count == len(read) == 1:
+            call = admin.propose(read[0], key, wait, expect_index or 0, state_machine=machine)
+            _one(session, call, key)
+            return
         items = _repeated(read, count)
-    if stdin_lines or count > 1 or len(data) > 1:
-        if expect_index:
-            raise click.UsageError("--expect-index goes with a single proposal")
-        _many(session, items, key, inflight, wait, machine)
-    else:
-        call = admin.propose(next(iter(items)), key, wait, expect_index or 0, state_machine=machine)
-        _one(session, call, key)
+    if expect_index:
+        raise click.UsageError("--expect-index goes with a single proposal")
+    _many(session, items, key, inflight, wait, machine)
 
 
 def _one(session: Session, call: Call[ProposeReply], key: str) -> None:
@@ -174,34 +179,52 @@ class _Tally:
 
 
 def _many(
-    session: Session, items: Iterable[bytes], key: str, inflight: int, wait: Wait, machine: str
+    session: Session,
+    items: Iterator[bytes | None],
+    key: str,
+    inflight: int,
+    wait: Wait,
+    machine: str,
 ) -> None:
+    """Propose the items; at a None, finish those before it, because the input has paused."""
     out, tally, results = session.out, _Tally(), Rows()
-    stopped = False
+    numbers = itertools.count(1)
+    stopped, paused = False, True
     unreadable: CtlError | None = None
 
-    def keyed() -> Iterator[tuple[bytes, str]]:
-        nonlocal unreadable
+    def until_pause() -> Iterator[tuple[bytes, str]]:
+        nonlocal unreadable, paused
         try:
-            for n, item in enumerate(items, 1):
+            for item in items:
                 if stopped:
                     out.note("stopped: the rest of the input was not proposed")
                     return
-                yield item, f"{key}/{n}" if key else ""
+                if item is None:
+                    paused = True
+                    return
+                yield item, f"{key}/{next(numbers)}" if key else ""
         except CtlError as error:
             unreadable = error  # The proposals in flight are reported first.
 
+    def answers(client: Client) -> Iterator[Proposed]:
+        nonlocal paused
+        while paused and not stopped:
+            paused = False
+            yield from client.propose_many(
+                until_pause(),
+                inflight=inflight,
+                wait=wait,
+                state_machine=machine,
+                timeout=session.settings.deadline(),
+            )
+        if paused:
+            out.note("stopped: the rest of the input was not proposed")
+
     printing = out.format == "ndjson" or bool(session.settings.verbose)
     with session.client() as client, Count(out, "proposed", printing=printing) as count:
-        for answer in client.propose_many(
-            keyed(),
-            inflight=inflight,
-            wait=wait,
-            state_machine=machine,
-            timeout=session.settings.deadline(),
-        ):
+        for position, answer in enumerate(answers(client)):
             session.note_answer()
-            fields: dict[str, Any] = {"position": answer.position}
+            fields: dict[str, Any] = {"position": position}
             if answer.error is not None:
                 failure = from_wire(answer.error)
                 tally.failed(failure)
@@ -274,6 +297,13 @@ def _unknown_hint(session: Session, key: str) -> str:
     settle = "propose it again with the same key" if key else "look for it"
     where = f" -s {session.settings.sockets[0]}" if session.settings.sockets else ""
     return f"it may still be applied; {settle}: {again}{where}"
+
+
+def _decoded(
+    lines: Iterator[bytes | None], decode: Callable[[bytes, str], bytes]
+) -> Iterator[bytes | None]:
+    numbers = itertools.count(1)
+    return (None if line is None else decode(line, f"line {next(numbers)}") for line in lines)
 
 
 def _repeated(items: list[bytes], count: int) -> Iterator[bytes]:
