@@ -258,7 +258,7 @@ def change(session: Session, /, **fields: Any) -> None:
     member,
     _ALL,
     **_TARGET,
-    auto_finalize=option("--auto-finalize", "Finalize the change as soon as possible."),
+    auto_finalize=option("--auto-finalize", "Also finalize the change, as member change does."),
     **_GUARDED,
 )
 def begin(session: Session, /, **fields: Any) -> None:
@@ -268,10 +268,11 @@ def begin(session: Session, /, **fields: Any) -> None:
     both agree to everything. End it with `raftctl member finalize`, or go back with `raftctl member
     abort`.
     """
-    advice = "run: raftctl member finalize (or: raftctl member abort)"
-    _run_change(
-        session, "begin", "JOINT", advice="" if fields["auto_finalize"] else advice, **fields
-    )
+    if fields["auto_finalize"]:
+        _run_change(session, "begin", "DONE", **fields)
+    else:
+        advice = "run: raftctl member finalize (or: raftctl member abort)"
+        _run_change(session, "begin", "JOINT", advice=advice, **fields)
 
 
 @command("finalize", member, _ALL, **_DRY_RUN, **_UNSAFE)
@@ -341,7 +342,8 @@ def _run_change(
         _show(session, preview, extra=extra | _outcome_fields(kind, preview))
         return
     leaving = _members(preview.before) - _members(preview.after)
-    if leaving and kind != "begin":  # A joint change can still be rolled back.
+    reversible = kind == "begin" and not fields["auto_finalize"]
+    if leaving and not reversible:
         _confirm_leaving(session, kind, leaving)
     with _progress(session):
         reply = _request(session, kind, **fields)
@@ -354,8 +356,8 @@ def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> N
         f"{'s' if several else ''} {format_ids(leaving)} leave{'' if several else 's'} the "
         f"cluster permanently; {'their ids' if several else 'its id'} can never be used again"
     )
-    # Existing scripts run these two without --yes.
-    if kind in ("change", "finalize") and not (sys.stdin.isatty() and session.out.live):
+    # Existing scripts run these without --yes.
+    if kind in ("begin", "change", "finalize") and not (sys.stdin.isatty() and session.out.live):
         if not session.settings.yes:
             session.out.warn(f"node{words}")
     else:

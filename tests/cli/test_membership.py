@@ -157,3 +157,14 @@ def test_list_and_status(node: FakeNode, ctl: Ctl) -> None:
     assert "next: raftctl member finalize" in text
     data = ctl("member", "status", "--json").data
     assert data["majorities"][0]["missing"] == [3]
+
+
+@pytest.mark.parametrize(("options", "warns"), [([], False), (["--auto-finalize"], True)])
+def test_begin_warns_of_leaving_members_if_it_finalizes(
+    node: FakeNode, ctl: Ctl, options: list[str], warns: bool
+) -> None:
+    node.answer("member_change", changed(config(1, 3, index=981)))
+    ran = ctl("member", "begin", "--voters", "1,3", *options)
+    assert ran.code == 0
+    assert ("node 2 leaves the cluster permanently" in ran.err) == warns
+    assert ("DONE at index" in ran.out) == warns
