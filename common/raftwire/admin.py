@@ -187,8 +187,11 @@ class Proposed(NamedTuple):
 
     #: Its position among the inputs, from 0.
     position: int
+    #: Its idempotency key; may be empty.
     key: str
+    #: As ``propose`` returns it; None if it has failed.
     reply: pb.ProposeReply | None
+    #: Why it has failed, or None.
     error: AdminError | None
     #: Seconds from the first attempt to the response.
     took_s: float
@@ -331,7 +334,10 @@ def read_index(*, timeout: float | None = None) -> Call[pb.ReadIndexReply]:
 
 
 def outcome(key: str, *, timeout: float | None = None) -> Call[pb.OutcomeReply]:
-    """Return the state of the proposal with this idempotency key: applied, not_seen or expired.
+    """Return the state of the proposal with this idempotency key.
+
+    The reply's ``state`` is "applied", "refused" (by the state machine), "not_seen" (it may still
+    be in flight) or "expired". "not_seen" says nothing of entries up to ``forgotten_index``.
 
     Raises:
         LocalError: The idempotency key is too long or not valid text.
@@ -394,7 +400,7 @@ def log_stat(*, timeout: float | None = None) -> Call[pb.LogStatReply]:
 def watch(
     data: bytes, *, state_machine: str = "", timeout: float | None = None
 ) -> Call[pb.WatchReply]:
-    """Yield a state machine's changes.
+    """Yield a state machine's changes, until the connection ends.
 
     Args:
         data: The watch request, in the state machine's encoding.
@@ -425,7 +431,7 @@ def health(max_lag: int = 0, *, timeout: float | None = None) -> Call[pb.HealthR
     """Return the health of the cluster, as this node sees it.
 
     Args:
-        max_lag: The number of entries by which a healthy member may lag; 0: no limit.
+        max_lag: Report degraded if more committed entries wait to be applied here; 0: no limit.
     """
     return _read(pb.HealthReply, timeout, health=pb.HealthRequest(max_lag=max_lag))
 
@@ -462,7 +468,7 @@ def metrics(*, timeout: float | None = None) -> Call[pb.MetricsReply]:
 
 
 def verify(*, timeout: float | None = None) -> Call[pb.VerifyReply]:
-    """Compare the state of all members at one index, by hashes."""
+    """Compare the members' hashes at one index; ``ok`` is false if one differs or is missing."""
     return _read(pb.VerifyReply, timeout, verify=pb.VerifyRequest())
 
 
@@ -521,7 +527,7 @@ def member_change(
 
 
 def campaign(*, timeout: float | None = None) -> Call[pb.CampaignReply]:
-    """Have this node stand for election; the reply says whether it won, or why not."""
+    """Have this node stand for election; it fails with CAMPAIGN_LOST if it is not elected."""
     return _write(pb.CampaignReply, timeout, campaign=pb.CampaignRequest())
 
 

@@ -48,7 +48,7 @@ class AsyncLock(BaseLock):
 
     While it is held, a task renews its lease and watches its key. When the lock is lost, an ``async
     with`` block is cancelled and raises ``LockLost``. After ``acquire()`` nothing is cancelled: use
-    ``on_lost`` or ``locked()``.
+    ``on_lost`` or ``locked()``. ``token``, ``fence`` and ``remaining`` are as for ``Lock``.
 
     Args:
         store: The ``kv`` of a client. ``AsyncClient.lock`` passes its own.

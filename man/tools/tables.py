@@ -22,7 +22,7 @@ from raftwire.proto import admin_pb2
 _STREAMS: Final = ("log_read", "watch", "events", "snapshot_save")
 
 _REQUESTS_WITHOUT_METHOD: Final = {
-    "cancel": "End a stream, or the wait for an answer. A proposal is not withdrawn.",
+    "cancel": "End a stream or a waiting request. Proposals and queries cannot be cancelled.",
     "member_change": "Change the members of the cluster; `kind` says how.",
     "wait": "Answer when a condition holds.",
 }

@@ -92,8 +92,9 @@ def show(
     Types: normal (a proposal), noop (the first entry of a new leader), conf (a membership change),
     control (raftd's own).
 
-    With --type normal, a cluster with the state machine log also shows proposals that were deleted
-    from Raft's log or came from a restored backup.
+    If the default state machine is log, --type normal alone shows its proposals, each once and
+    without the commands of kv. They include those that were deleted from Raft's log or came from a
+    restored backup. Otherwise the entries are Raft's, which include repeated and refused proposals.
     """
     low, high = range_ or (0, 0)
     call = admin.log_read(

@@ -47,7 +47,8 @@ def wait(
     applied INDEX      the node has applied the entry
     member ID ROLE     the member is a voter, learner, or absent
 
-    Exit code 0: the condition holds. If it did not hold in time: 5 for leader, 7 for the others.
+    Exit code 0: the condition holds. If it did not hold in time: 5 for leader, 7 for the others,
+    and 3 if the node could not be reached.
     """  # noqa: D301 - click reads the \b
     count = CONDITIONS[what]
     if len(args) != count:
@@ -58,7 +59,7 @@ def wait(
         values["index"] = FROM_ONE(args[0])
     elif what == "member":
         values["member"] = NODE_ID(args[0])
-        values["role"] = click.Choice(["voter", "learner", "absent"])(args[1])
+        values["role"] = click.Choice(["voter", "learner", "absent"])(args[1].lower())
     call = admin.wait_for(what, **values)
     try:
         reply = _wait(session, call)
