@@ -98,7 +98,7 @@ class MembershipPart(LeaderPart[StorageT]):
     def apply_conf_change(
         self, change: pb.ConfChange | pb.ConfChangeV2, index: int = 0
     ) -> pb.ConfState:
-        """Apply a committed membership change; see `RawNode`.
+        """Apply a committed membership change; see `RawNode.apply_conf_change`.
 
         All nodes get the same entries, so an invalid change has no effect on any of them. Applying
         an entry again, as after a restart, has no effect either.

@@ -200,7 +200,7 @@ class State(Generic[StorageT]):
         self.membership_log: list[LoggedChange] = []
         """The membership entries of the log that are not applied yet."""
         self.changes_applied: set[int] = set()
-        """Indexes of those that the application has applied, with or without an effect."""
+        """Indexes of the entries in `membership_log` that the application has passed in."""
         self.adopted_uncommitted: list[tuple[int, ConfState]] = []
         """Changes applied before their commit: the index of each, and the previous configuration.
         """
@@ -295,8 +295,8 @@ class State(Generic[StorageT]):
     def in_lease(self) -> bool:
         """Return whether this node leads, or has heard from a leader within the election timeout.
 
-        A leader that is not a member does not count, so that members can depose it. With lease
-        reads, this is a promise to the leader that also holds in later terms.
+        This needs `check_quorum`. A leader that is not a member does not count, so that members can
+        depose it. With lease reads, this is a promise to the leader that also holds in later terms.
         """
         members = self.prs.progress
         led = self.leader_id in members if members else self.leader_id != INVALID_ID

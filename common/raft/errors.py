@@ -141,7 +141,11 @@ class _Reason(Enum):
 
 
 class DropReason(_Reason):
-    """Why a proposal or a read was dropped."""
+    """Why a proposal or a read was dropped.
+
+    The library itself never gives `TOO_LARGE` or `CONF_PENDING`: it does not limit the size of an
+    entry, and refuses a membership change with `ConfChangeError`.
+    """
 
     NO_LEADER = "no_leader", "no leader is known; propose again when one is elected"
     TRANSFERRING = "transferring", "leadership is being transferred; propose again later"

@@ -76,6 +76,9 @@ class RawNode(Generic[StorageT]):
         ConfigInvalid: the configuration cannot work.
         InvariantViolation: the storage contradicts itself.
 
+    Attributes:
+        raft: The `Raft` core, for reading its state: `id`, `state`, `term`, `leader_id`, `prs`.
+
     Source: raft-rs ``RawNode``.
     """
 
@@ -187,15 +190,15 @@ class RawNode(Generic[StorageT]):
         self.raft.propose_membership_change(change, context)
 
     def propose_finalize(self, context: bytes = b"") -> None:
-        """As leader, leave the joint state for the new configuration; see `Raft`."""
+        """As leader, leave the joint state for C_new; see `Raft.propose_finalize`."""
         self.raft.propose_finalize(context)
 
     def propose_rollback(self, context: bytes = b"") -> None:
-        """As leader, go back to the old configuration; see `Raft`."""
+        """As leader, go back to the old configuration; see `Raft.propose_rollback`."""
         self.raft.propose_rollback(context)
 
     def campaign_for_rollback(self) -> None:
-        """Campaign by the old configuration alone; see `Raft`."""
+        """Campaign by the old configuration alone; see `Raft.campaign_for_rollback`."""
         self.raft.campaign_for_rollback()
 
     def apply_conf_change(
@@ -264,7 +267,7 @@ class RawNode(Generic[StorageT]):
         self.raft.step(pb.Message(msg_type=pb.MsgSnapStatus, from_=id, reject=rejected))
 
     def request_snapshot(self, request_index: int) -> None:
-        """Ask the leader for a snapshot; see `Raft`."""
+        """Ask the leader for a snapshot; see `Raft.request_snapshot`."""
         self.raft.request_snapshot(request_index)
 
     def on_entries_fetched(self, context: GetEntriesContext) -> None:
@@ -277,7 +280,7 @@ class RawNode(Generic[StorageT]):
     # -- Output ------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Return whether `ready()` has something to do."""
+        """Return whether `ready()` would return any work."""
         raft = self.raft
         if raft.msgs or raft.appends_due:
             return True
@@ -457,7 +460,7 @@ class RawNode(Generic[StorageT]):
         """Report that the state machine has applied everything up to `applied`.
 
         Raises:
-            ViolatesContract: A membership entry among it was not passed to `apply_conf_entry`.
+            ViolatesContract: A membership entry up to there was not passed to `apply_conf_entry`.
         """
         raft = self.raft
         if applied <= raft.raft_log.applied:
@@ -484,11 +487,11 @@ class RawNode(Generic[StorageT]):
         return self.raft.store
 
     def forget_leader(self) -> None:
-        """As follower, forget the leader; see `Raft`."""
+        """As follower, forget the leader; see `Raft.forget_leader`."""
         self.raft.forget_leader()
 
     def expire_lease(self) -> None:
-        """End the read lease until the answers to new heartbeats.
+        """End the read lease; the answers to new heartbeats renew it.
 
         Call it when time may have passed without ticks, as after a pause of the process.
         """

@@ -228,9 +228,9 @@ class MemStorage:
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes) -> Snapshot:
         """Keep a snapshot of the state machine, to be sent to followers; return it.
 
-        Create one before the log is compacted beyond the last one, and after each change of the
-        membership: a new member takes only a snapshot that names it. Source: etcd's
-        ``MemoryStorage.CreateSnapshot``.
+        Create one before the log is compacted beyond the last one, after `apply_snapshot`, and
+        after each change of the membership: a new member takes only a snapshot that names it.
+        Source: etcd's ``MemoryStorage.CreateSnapshot``.
 
         Args:
             index: The last entry that `data` includes; it must be in the log.
@@ -417,7 +417,7 @@ class MemStorage:
         self.apply_snapshot(Snapshot(metadata=metadata))
 
     def rl(self) -> Self:
-        """Return the store, to read; usable as a context manager."""
+        """Return this store, in place of the crate's lock guard; usable as a context manager."""
         return self
 
     wl = rl

@@ -30,6 +30,7 @@ class Counter:
             self.storage.apply_snapshot(ready.snapshot)
             self.total = int(ready.snapshot.data)
             self.applied = ready.snapshot.metadata.index
+            self.take_snapshot()
         self.storage.append(ready.entries)
         if ready.hard_state is not None:
             self.storage.set_hardstate(ready.hard_state)
@@ -49,6 +50,10 @@ class Counter:
                 self.callbacks.pop(entry.context)(self.total)
         self.applied = entry.index
         # A real node takes a snapshot after membership entries, and otherwise rarely.
+        self.take_snapshot()
+
+    def take_snapshot(self):
+        """Keep the state for followers whose entries are gone."""
         members = self.storage.initial_state().conf_state
         self.storage.create_snapshot(self.applied, members, b"%d" % self.total)
 

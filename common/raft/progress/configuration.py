@@ -14,6 +14,9 @@ from raft.util import majority
 class Configuration:
     """Voters and learners of one configuration; a node is never both.
 
+    Attributes:
+        voters, learners: Their ids, each as a frozenset.
+
     Source: raft-rs ``Configuration``.
     """
 
