@@ -25,8 +25,9 @@ class BlockingNode(ClientMethods):
 
     ::
 
-        with raftd.BlockingNode(1, peers, data_dir="data", state_machine=Counter()) as node:
-            total = node.propose(b"5")
+        counter = raftd.ReplicatedCounter()
+        with raftd.BlockingNode(1, peers, data_dir="data", state_machine=counter) as node:
+            total = counter.add(5)
 
     The arguments are those of `Node`. Its methods, and those of its objects, can be called from any
     thread. If the program does not close it, it runs until all other threads and ``atexit``

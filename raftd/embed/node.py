@@ -50,14 +50,15 @@ class Node:
 
     ::
 
+        counter = raftd.ReplicatedCounter()
         async with raftd.Node(1, {1: "10.0.0.1:7001", 2: "10.0.0.2:7001", 3: "10.0.0.3:7001"},
-                              data_dir="data", state_machine=Counter(), **tls) as node:
-            total = await node.propose(b"5")
+                              data_dir="data", state_machine=counter, **tls) as node:
+            total = await counter.add(5)
 
     Every member runs the same program with its own ``id`` and ``data_dir``. A majority of the
-    members must run; each has the whole state. The node uses no signals, environment variables or
-    working directory of the program, and logs into the standard logger ``raftd``. Several nodes can
-    run in one process. raftd-embed(7) has complete programs.
+    members must run; each has the whole state. The node uses no signals or environment variables,
+    and logs into the standard logger ``raftd``. Several nodes can run in one process.
+    raftd-embed(7) has complete programs.
 
     Args:
         id: This node's id, from 1. The id of a removed node must never be used again.
@@ -209,9 +210,9 @@ class Node:
     async def close(self) -> None:
         """End the term, hand leadership over, finish pending requests, and stop.
 
-        Takes ``shutdown_timeout`` seconds at most. Nothing of the node is left running. If this
-        call is cancelled, the node stops nevertheless; another call waits for that. In a forked
-        child of the node's process it does nothing.
+        Waits at most ``shutdown_timeout`` seconds for the handover and the requests. Nothing of the
+        node is left running. If this call is cancelled, the node stops nevertheless; another call
+        waits for that. In a forked child of the node's process it does nothing.
         """
         if (member := self._member) is not None:
             self._withdraw()
@@ -318,7 +319,8 @@ class Node:
 
         Args:
             command: Passed to ``StateMachine.apply``.
-            key: A command that is proposed again with the same key is applied only once.
+            key: A command that is proposed again with the same key is applied only once. It gets
+                the first result, or ``b""`` if that was longer than 64 KiB.
             timeout: Seconds to wait; an hour at most.
             state_machine: The name of the state machine; by default the node's ``state_machine``.
 

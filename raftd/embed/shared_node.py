@@ -44,7 +44,8 @@ class SharedNode(ClientMethods):
     or is killed, another takes over. In every process the objects are those of an `ObjectClient`:
     calls and reads go to the node's socket, and are retried while the host changes.
 
-    The arguments are those of `Node`; the default ``admin_socket`` is ``DATA_DIR/admin.sock``.
+    The arguments are those of `Node`, except ``directory_timeout``. The default ``admin_socket`` is
+    ``DATA_DIR/admin.sock``.
 
     Attributes:
         id: The node's id.

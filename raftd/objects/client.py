@@ -40,8 +40,9 @@ class ObjectClient:
         await shop.order.aio("tea")
 
     The object has the same methods and types as in the node's process. Reads of its attributes and
-    read-only methods are linearizable. Calls and reads are retried while the node restarts. Threads
-    and event loops may share a client, and it may be used after ``fork()``.
+    read-only methods are linearizable. Their results travel as JSON, so a tuple arrives as a list.
+    Calls and reads are retried while the node restarts. Threads and event loops may share a client,
+    and it may be used after ``fork()``.
 
     Args:
         sockets: The ``admin_socket`` of one or more members.

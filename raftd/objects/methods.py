@@ -92,9 +92,11 @@ class BoundMethod(Generic[P, R]):
 
         Args:
             idempotency_key: Calls with this key are applied once, and all get the first one's
-                result. By default each call has a random key, which covers its own retries.
-            timeout: Seconds after which retrying ends; ``math.inf``: never. By default the
-                ``call_timeout`` of the node or client.
+                result; one with other arguments is refused. By default each call has a random key,
+                which covers its own retries.
+            timeout: Seconds after which retrying ends; by default the ``call_timeout`` of the node
+                or client. It may be ``math.inf``, but retries after an unknown outcome end within
+                four minutes.
         """
         if idempotency_key is not None:
             _check_key(idempotency_key)
@@ -357,9 +359,9 @@ def replicated(method: Any = None, *, version: int = 1) -> Any:
 def readonly(method: Callable[Concatenate[S, P], R]) -> ReadOnlyMethod[P, R]:
     """Mark a method of a `Replicated` object that changes nothing. It is not written to the log.
 
-    It runs between two calls, so it sees a consistent state; the node waits
-    for it. A plain call reads this member's state as it is, and is never awaited. Through an
-    `ObjectClient`, and with `BoundMethod.aio` or `BoundMethod.blocking`, it is linearizable.
+    It runs between two calls, so it sees a consistent state; the node waits for it. A plain call
+    reads this member's state as it is, and is never awaited. Through an `ObjectClient`, and with
+    `BoundMethod.aio` or `BoundMethod.blocking`, it is linearizable.
     """
     return ReadOnlyMethod(method, _spec(method, readonly=True))
 
