@@ -1,5 +1,7 @@
 """Reloads the settings while the daemon runs."""
 
+import contextlib
+import copy
 from collections.abc import Callable
 
 from raftd.config.daemon_config import ConfigError
@@ -16,35 +18,46 @@ class Reloader:
         self._config = config
         self._log = log
         self.steps: list[Step] = []
-        """Called after every reload, even if no setting changed: the files they name may have."""
+        """Called after every reload, even if no setting changed: the files they name may have.
+
+        A step whose effect cannot be undone must come after all steps that can fail.
+        """
 
     def reload(self) -> Adopted:
         """Reload the file, and adopt the settings that can change while the daemon runs.
 
         Raises:
-            ConfigError: The file is invalid and nothing has changed, or one component could not
-                apply its new settings.
+            ConfigError: The settings are invalid, or name a file that cannot be used. No setting
+                has changed.
         """
         try:
             found = self._config.read_again()
+            adopted = self._apply(found)
         except ConfigError as error:
             self._log.error("settings not reloaded", reason=str(error))
             raise
-        adopted = self._config.adopt(found)
-        problems = []
-        for step in (self._update_logging, *self.steps):
-            try:
-                step()
-            except (OSError, ValueError) as error:
-                problems.append(str(error))
         self._log.info("settings reloaded", changed=adopted.changed)
         for text in found.warnings:
             self._log.warning("setting adjusted", reason=text)
         if adopted.needs_restart:
             self._log.warning("settings need a restart", keys=adopted.needs_restart)
-        if problems:
-            self._log.error("settings not reloaded", reason="; ".join(problems))
-            raise ConfigError(*problems)
+        return adopted
+
+    def _apply(self, found: DaemonConfig) -> Adopted:
+        """Adopt settings in all components; return to the former ones if one component fails."""
+        former = copy.copy(self._config)
+        adopted = self._config.adopt(found)
+        steps = (self._update_logging, *self.steps)
+        try:
+            for step in steps:
+                step()
+        except (OSError, ValueError) as error:
+            self._config.adopt(former)
+            # All steps: a log file that cannot be opened must not hold up renewed certificates.
+            for step in steps:
+                with contextlib.suppress(OSError, ValueError):
+                    step()
+            raise ConfigError(str(error)) from None
         return adopted
 
     def _update_logging(self) -> None:

@@ -204,13 +204,18 @@ def _context(
         context.sslobject_class = _AlertingHandshake
     try:
         context.load_verify_locations(cafile=str(client_ca or config.tls_ca))
-        if config.tls_crl is not None and client_ca is None:
-            context.load_verify_locations(cafile=str(config.tls_crl))
-            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     except (ssl.SSLError, OSError) as error:
         raise SecurityError(
             f"cannot use the authorities in {client_ca or config.tls_ca}: {in_words(error)}"
         ) from None
+    if config.tls_crl is not None and client_ca is None:
+        try:
+            context.load_verify_locations(cafile=str(config.tls_crl))
+        except (ssl.SSLError, OSError) as error:
+            raise SecurityError(
+                f"cannot use the revocation list {config.tls_crl}: {in_words(error)}"
+            ) from None
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     if not context.get_ca_certs():
         raise SecurityError(f"{client_ca or config.tls_ca} holds no certificate of an authority")
     try:

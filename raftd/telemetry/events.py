@@ -26,7 +26,7 @@ _BY_KIND: Final = {
         "the state machine failed at a command": "The command is refused on every member.",
         "the state machine failed at a query": "The query is refused; logged once for each.",
         "settings reloaded": "These settings have changed.",
-        "settings not reloaded": "The new settings are invalid, or could not be applied.",
+        "settings not reloaded": "The new settings or their files are invalid; the old ones stay.",
         "settings need a restart": "They changed in the file, and take effect after a restart.",
         "setting adjusted": "A setting is valid but has no effect, or a surprising one.",
         "log level set": "A client changed the level, or its temporary change expired.",
@@ -96,7 +96,7 @@ _BY_KIND: Final = {
     "refused": {
         "client connection refused": "A client's TLS handshake failed; logged once a minute.",
         "peer connection refused": "Logged once for each reason, then every 100th time.",
-        "admin client refused": "A local user lacks a right; logged once a minute for each user.",
+        "admin client refused": "A client is denied or lacks a right; logged once a minute.",
     },
     "client": {
         "client request": "A client on another host wrote, or read much; see raftd-clients(7)."
