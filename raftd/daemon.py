@@ -317,13 +317,8 @@ class Daemon:
 
     def _reload(self) -> None:
         """Read the settings again (SIGHUP); the reloader logs any errors."""
-        self._notifier.reloading()
-        try:
+        with self._notifier.reloading(), contextlib.suppress(ConfigError):
             self._reloader.reload()
-        except ConfigError:
-            pass
-        finally:
-            self._notifier.ready()
 
     def _dump(self) -> None:
         """Log the state of the node and of every task (SIGUSR1), without any client data."""

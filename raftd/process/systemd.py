@@ -7,7 +7,7 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 
 class Notifier:
@@ -18,6 +18,7 @@ class Notifier:
         # A leading @ names a socket in the abstract namespace.
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self._status = ""
+        self._ready = self._stopping = False
         self.watchdog_seconds = _watchdog_seconds(environ) if address else 0.0
         """How long the service manager waits for `alive`; 0: it has no watchdog."""
 
@@ -26,15 +27,25 @@ class Notifier:
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}", "STATUS=opening the data")
 
     def ready(self) -> None:
-        """Report that the data is open and all sockets listen, or that a reload has ended."""
-        self._send("READY=1")
+        """Report that the data is open and all sockets listen, unless the shutdown has begun."""
+        if not self._stopping:
+            self._ready = True
+            self._send("READY=1")
 
-    def reloading(self) -> None:
-        """Report that the settings are being reloaded."""
-        self._send("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+    @contextlib.contextmanager
+    def reloading(self) -> Iterator[None]:
+        """Report a reload, but only of a node that is ready: READY=1 marks its end."""
+        if self._ready:
+            self._send("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        try:
+            yield
+        finally:
+            if self._ready:
+                self._send("READY=1")
 
     def stopping(self, seconds: float) -> None:
         """Report that the shutdown has begun and takes ``seconds`` at most."""
+        self._ready, self._stopping = False, True
         self._send(
             "STOPPING=1", "STATUS=stopping", f"EXTEND_TIMEOUT_USEC={int((seconds + 5) * 1e6)}"
         )

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import raftd
+from raftd.process.systemd import Notifier
 from tests.harness.needs import needs
 from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
 
@@ -114,6 +115,20 @@ def test_a_node_that_waits_to_be_added_is_ready(manager: Manager) -> None:
         manager.until("WATCHDOG=1")
 
 
+def test_a_reload_does_not_make_a_starting_or_stopping_node_ready(manager: Manager) -> None:
+    notifier = Notifier(os.environ)
+    with notifier.reloading():
+        pass
+    notifier.ready()
+    notifier.stopping(1)
+    with notifier.reloading():
+        pass
+    notifier.ready()
+    notifier.alive()
+    names = [line.partition("=")[0] for line in manager.until("WATCHDOG=1")]
+    assert names == ["READY", "STOPPING", "STATUS", "EXTEND_TIMEOUT_USEC", "WATCHDOG"]
+
+
 # --- the unit ---------------------------------------------------------------------------------
 
 
@@ -158,6 +173,45 @@ def test_systemd_understands_the_unit(short_dir: Path) -> None:
     )
     assert UNIT.name.replace("@", "@i") not in done.stderr, done.stderr
     assert "Unknown" not in done.stderr
+
+
+def allowed_system_calls() -> set[str]:
+    """Return the system calls that the unit's filter allows."""
+    listing = subprocess.run(
+        ["systemd-analyze", "syscall-filter"], capture_output=True, text=True, check=True
+    ).stdout
+    groups = {
+        name: re.findall(r"^ +([@\w-]+)$", members, re.MULTILINE)
+        for name, members in re.findall(r"^(@\S+)\n((?: .*\n)+)", listing, re.MULTILINE)
+    }
+
+    def expand(names: list[str]) -> set[str]:
+        return set().union(*(expand(groups[name]) if name in groups else {name} for name in names))
+
+    allowed: set[str] = set()
+    for line in settings()["SystemCallFilter"]:
+        calls = expand(line.removeprefix("~").split())
+        allowed = allowed - calls if line.startswith("~") else allowed | calls
+    return allowed
+
+
+@needs("systemd-analyze", "strace")
+@pytest.mark.long
+def test_the_unit_allows_every_system_call_of_a_node() -> None:
+    with Cluster(1, "--admin-mode", "0660", "--admin-group", str(os.getgid())) as cluster:
+        node, trace = cluster[1], cluster.folder / "trace"
+        node.prefix = ["strace", "-f", "-qq", "-o", str(trace)]
+        cluster.start()
+        with node.client(30) as client:
+            client.kv.put("key", "value")
+            client.snapshot_create()
+            client.metrics()
+            client.reload()
+            os.kill(client.status().pid, signal.SIGTERM)
+        assert node.wait() == 0
+        made = set(re.findall(r"^\d+ +(\w+)\(", trace.read_text(), re.MULTILINE))
+    assert "fdatasync" in made
+    assert made - allowed_system_calls() == set()
 
 
 def test_the_unit_and_the_daemon_agree() -> None:
