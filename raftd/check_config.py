@@ -14,7 +14,7 @@ from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
 from raftd.config.values import is_ip_address
-from raftd.legacy.directory import readable
+from raftd.legacy.directory import is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
@@ -129,6 +129,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
                 check_data_dir(directory)
             if is_initialized(directory):
                 _require_own_data(config, directory, running)
+                yield from _check_migration(config, directory, running)
             else:
                 yield from _check_new_data(config, directory)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
@@ -169,6 +170,17 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
             except IdentityError:
                 if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
                     raise
+
+
+def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
+    if config.max_cluster_version != 1 or running:
+        return
+    with closing(RocksStore.open_read_only(directory)) as store:
+        if is_earlier(store):
+            yield (
+                f"--data-dir {directory} holds data of release 8f384db, which can only be migrated "
+                "to cluster version 2: start without --max-cluster-version 1"
+            )
 
 
 def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:

@@ -153,9 +153,12 @@ def test_a_start_that_is_refused_migrates_nothing(lone, options, words):
     with Cluster(1, *options) as cluster:
         node = cluster[1]
         shutil.copytree(lone[0], node.data_dir)
+        node.start("--check-config")
+        assert node.wait() == 2
+        assert words in node.last_lines(1)
         node.start()
         assert node.wait() != 0
-        assert words in node.last_lines(3)
+        assert words in node.last_lines(1)
         assert is_earlier(node.data_dir)
 
 
