@@ -184,6 +184,8 @@ def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
     assert machines.page(3, "/livez").strip() == "alive"
     assert machines.page(3, "/readyz").strip() == "ready"
 
+    assert "changed settings: none" in machines.run(*section("Changing settings"), 2)
+
     machines.kill(3)
     issue, join, replace = section("Replacing a dead node")
     machines.run(issue, 1)

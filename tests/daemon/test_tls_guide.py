@@ -117,6 +117,8 @@ def test_the_guide(shell, whole):
     printed = shell.follow("A lock from another host")
     assert "ok revision=" in printed
     assert "written with fencing token" in printed
+    if whole:
+        shell.sections["Renewing again"] = shell.sections["Renewing"]
     before = [shell.status(n) for n in (1, 2, 3)]
     follower = next(each for each in before if each.role != "leader")
     with (
@@ -144,5 +146,6 @@ def test_the_guide(shell, whole):
     with orders(shell) as client:
         assert client.kv.get("orders/2").value == b"paid"
     shell.follow("Replacing the CA")
+    shell.follow("Renewing again")
     shell.run("raftctl kv put after rotation --timeout 60s")
     assert not any(shell.sections.values()), "the guide has commands that were not run"
