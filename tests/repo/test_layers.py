@@ -292,7 +292,7 @@ def lazy():
 class Body:
     import click
 """
-    module = Module("raftwire.sub.code", Path("code.py"), ast.parse(source))
+    module = Module("raftwire.sub.code", Path("code.py"), source)
     assert sorted((found.module, found.at_import) for found in imports(module)) == [
         ("asyncio", True),
         ("click", True),
@@ -302,7 +302,7 @@ class Body:
         ("rich.table.Table", False),
         ("rocksdict", False),
     ]
-    package = Module("raftwire.sub", Path("sub/__init__.py"), ast.parse("from . import frame"))
+    package = Module("raftwire.sub", Path("sub/__init__.py"), "from . import frame")
     assert [found.module for found in imports(package)] == ["raftwire.sub.frame"]
     assert within("raft.core.Raft", "raft.core")
     assert not within("raftd.core", "raft")

@@ -28,11 +28,12 @@ class Module(NamedTuple):
     #: Dotted, as imported: ``raft.core``, ``tests.harness.disk``.
     name: str
     path: Path
+    source: str
 
     @property
     def tree(self) -> ast.Module:
         """Its syntax tree."""
-        return _parse(self.path)
+        return _parse(self.source)
 
     @property
     def label(self) -> str:
@@ -41,8 +42,8 @@ class Module(NamedTuple):
 
 
 @cache
-def _parse(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), str(path))
+def _parse(source: str) -> ast.Module:
+    return ast.parse(source)
 
 
 @cache
@@ -81,7 +82,7 @@ def modules() -> tuple[Module, ...]:
             parts = parts[1:]
         if parts[-1] == "__init__":
             parts.pop()
-        found.append(Module(".".join(parts), path))
+        found.append(Module(".".join(parts), path, path.read_text()))
     return tuple(found)
 
 
