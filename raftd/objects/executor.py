@@ -31,8 +31,8 @@ from raftd.objects.runner import LOCAL_FAULTS, run_call
 from raftd.objects.state import State
 from raftd.objects.transaction import Transaction
 from raftd.objects.version1 import RECORD_KEY
-from raftd.state_machine.hosted import deep_stack
 from raftd.state_machine.interface import ApplyContext, CommandRefused
+from raftd.state_machine.stack import deep_stack
 
 
 class AppliedCommand(NamedTuple):

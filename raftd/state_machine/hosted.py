@@ -2,10 +2,7 @@
 
 import enum
 import inspect
-import sys
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Final
 
 from raftd.state_machine.interface import (
@@ -17,14 +14,9 @@ from raftd.state_machine.interface import (
     Reader,
     StateMachine,
 )
+from raftd.state_machine.stack import deep_stack
 from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.kvstore import StoreError
-
-_STACK_FRAMES: Final = 10_000
-"""Stack frames for the second attempt at a command that raised RecursionError."""
-
-_DEEP_STACK_LOCK: Final = threading.RLock()
-"""The nodes of one process share the recursion limit."""
 
 _MARK: Final = b"\xff"
 """Encloses the reason code at the start of a refusal; UTF-8 text never contains this byte."""
@@ -167,37 +159,6 @@ class HostedMachine:
         return text
 
 
-@contextmanager
-def deep_stack() -> Iterator[None]:
-    """Give the second attempt at a command that ran out of stack a fixed, large number of frames.
-
-    How much stack was left depends on the caller. Now it is the same on every member, so all come
-    to the same result.
-    """
-    with _DEEP_STACK_LOCK:
-        more = _stack_depth() + _STACK_FRAMES - sys.getrecursionlimit()
-        _add_frames(more)
-        try:
-            yield
-        finally:
-            _add_frames(-more)
-
-
-def _add_frames(count: int) -> None:
-    """Let this thread recurse deeper by ``count`` frames, or less deep if it is negative."""
-    if sys.version_info >= (3, 12):
-        sys.setrecursionlimit(sys.getrecursionlimit() + count)
-    else:
-        # Python 3.11 aborts the process if the limit falls far below the depth of another thread,
-        # such as that of another node. These functions change only this thread's count.
-        from ctypes import pythonapi
-
-        for _ in range(count):
-            pythonapi.Py_LeaveRecursiveCall()
-        for _ in range(-count):
-            pythonapi.Py_EnterRecursiveCall(b"")
-
-
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:
     """Return the machine's own ``finish``; None if it has none, or one that is not the hook."""
     found = getattr(type(machine), "finish", StateMachine.finish)
@@ -221,10 +182,3 @@ def _failed(error: Exception) -> bytes:
         f"the state machine failed at this command ({name}); nothing was changed; the log of every "
         "member says where"
     ).encode()
-
-
-def _stack_depth() -> int:
-    depth, frame = 0, sys._getframe()
-    while frame.f_back is not None:
-        depth, frame = depth + 1, frame.f_back
-    return depth

@@ -7,7 +7,7 @@ from tests.harness.processes import environment
 
 PROGRAM = """
 import sys, threading
-from raftd.state_machine.hosted import deep_stack
+from raftd.state_machine.stack import deep_stack
 
 def recurse(levels, then):
     return recurse(levels - 1, then) if levels else then()

@@ -168,6 +168,7 @@ RULES = {
             "raftd.state_machine",
         ),
         ("asyncio", "time", "datetime", "socket", "select", "threading", "concurrent", "signal"),
+        save=("threading.RLock",),  # It starts nothing, and never blocks a program of one thread.
     ),
     "the harness has no clock, socket or thread": Rule(
         ("tests.harness", "tests.simulation.engine"),
