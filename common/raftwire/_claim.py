@@ -242,11 +242,19 @@ class Claim:
             found = yield read(kv.get(self._predecessor.key), timeout=self._timeout())
             if _has(found, self._predecessor):
                 return found.revision
-        found = yield from self._read_queue(changed_at)
-        if not found.kvs or (found.kvs[0].key, found.kvs[0].create_revision) != self.fence:
-            return 0
-        self._predecessor = found.kvs[1] if len(found.kvs) > 1 else None
-        return found.revision
+        while True:
+            found = yield from self._read_queue(changed_at)
+            if not found.kvs or (found.kvs[0].key, found.kvs[0].create_revision) != self.fence:
+                return 0
+            if len(found.kvs) > 1 or not found.more:
+                self._predecessor = found.kvs[1] if len(found.kvs) > 1 else None
+                return found.revision
+            # There is a predecessor, but the values of both claims do not fit into one page.
+            found = yield from _claims(self.name, self.token - 1, 1, self._timeout())
+            if found.kvs:
+                self._predecessor = found.kvs[0]
+                return found.revision
+            changed_at = found.revision  # It has just ended, and so may this claim have.
 
     def _read_queue(self, changed_at: int) -> Steps[KvQueryResult]:
         """Return this claim and its predecessor, at revision ``changed_at`` or later.
