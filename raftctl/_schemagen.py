@@ -417,7 +417,7 @@ def _answers() -> dict[str, Answer]:
         times_ms=mapping(record(p50=NUMBER, p99=NUMBER)),
     )
     logged = ref("Entries"), ref("Entry")
-    lease = record(id=UINT, ttl_ms=UINT, left_ms=UINT, keys=array(TEXT))
+    lease = record(id=UINT, ttl_ms=UINT, left_ms=UINT, keys=array(TEXT), more_keys=BOOL)
     changed = Answer(CHANGED)
     moved = Answer(ref("TransferLeaderReply"))
     return {
@@ -437,7 +437,9 @@ def _answers() -> dict[str, Answer]:
         "kv del": Answer(one_key),
         "kv cas": Answer(one_key),
         "kv txn": Answer(
-            record(written, results=array(record(deleted=UINT, kvs=array(ref("KeyValue")))))
+            record(
+                written, results=array(record(deleted=UINT, kvs=array(ref("KeyValue")), more=BOOL))
+            )
         ),
         "elect": Answer(record(name=TEXT, token=UINT, kv=ref("KeyValue"))),
         "lease grant": Answer(record(id=UINT, ttl_ms=UINT)),

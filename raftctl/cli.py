@@ -175,6 +175,16 @@ def _failure(error: Exception) -> CtlError | None:
         case LocalError():
             # The request cannot be encoded, for example because a key is too long.
             return from_wire(error)
+        case LockLost(deleted=deleted) if deleted:
+            lost = CtlError(
+                Code.PRECONDITION,
+                f"{error}.",
+                hint="",
+                outcome=Outcome.UNKNOWN,
+                details={"deleted": deleted},
+            )
+            lost.exit_code = ExitCode.PRECONDITION
+            return lost
         case LockLost():
             return CtlError(Code.PRECONDITION, f"{error}.", hint="")
         case UnicodeEncodeError():

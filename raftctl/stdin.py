@@ -47,9 +47,14 @@ def decoded(data: bytes, what: str) -> str:
         raise CtlError("USAGE", message, hint="save it as UTF-8") from None
 
 
+def read() -> bytes:
+    """Return all of standard input."""
+    return b"".join(filter(None, _chunks()))
+
+
 def text() -> str:
     """Return all of standard input, with each line ended by a newline alone."""
-    found = decoded(sys.stdin.buffer.read(), "standard input")
+    found = decoded(read(), "standard input")
     return found.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -92,6 +97,8 @@ def _chunks() -> Iterator[bytes | None]:
     while True:
         if _has_paused(stream):
             yield None
+            # The parent may have left it non-blocking; reading nothing would look like its end.
+            select.select([stream], [], [])
         if not (chunk := stream.read1(_CHUNK_BYTES)):
             return
         yield chunk

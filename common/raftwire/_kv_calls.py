@@ -24,6 +24,11 @@ class HasFence(Protocol):
 Fenced = HasFence | Fence
 
 
+def fence_of(fence: Fenced) -> Fence:
+    """Return the key and token of a lock; raise LockLost if it is not acquired."""
+    return fence if isinstance(fence, Fence) else fence.fence
+
+
 def write(
     command: bytes,
     key: str | None,
@@ -42,7 +47,7 @@ def write(
     """
     convert: Callable[[ProposeReply], KvResult] = result_of
     if fence is not None:
-        held = fence if isinstance(fence, Fence) else fence.fence
+        held = fence_of(fence)
         command, convert = kv.fenced(command, held), partial(_fenced_result, held, both_forms)
     elif both_forms:
         convert = _result_in_both_forms

@@ -1,4 +1,4 @@
-"""Deletes a range of keys of any size. Sans-I/O."""
+"""Deletes any number of keys: those of a range, or of a lease. Sans-I/O."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Callable
 from hashlib import sha256
 
 from raftwire import admin, kv
-from raftwire._kv_calls import Fenced, read, write
+from raftwire._kv_calls import Fenced, fence_of, read, write
 from raftwire.admin import Steps
-from raftwire.errors import AdminError, Code, Outcome
-from raftwire.kv import KvQueryResult, KvResult
+from raftwire.errors import AdminError, Code, LockLost, Outcome
+from raftwire.kv import Fence, KvQueryResult, KvResult
 
 
 def delete_any_size(
@@ -22,9 +22,11 @@ def delete_any_size(
     timeout: float | None,
 ) -> Steps[KvResult]:
     """Delete a range by one command; if it is too large for that, in batches."""
+    # Read once: if the lock is released and acquired again meanwhile, that is another holder.
+    held = None if fence is None else fence_of(fence)
     try:
         command = kv.delete(key, end, prefix=prefix)
-        result: KvResult = yield write(command, idempotency_key, timeout, fence=fence)
+        result: KvResult = yield write(command, idempotency_key, timeout, fence=held)
     except AdminError as error:
         if not _is_too_large(error):
             raise
@@ -37,20 +39,47 @@ def delete_any_size(
     try:
         if not finished or (yield admin.outcome(finished, timeout=timeout)).state != "applied":
             start, stop = _span(key, end, prefix=prefix)
-            yield from _batches(start, stop, total, progress, fence, timeout)
+            yield from _batches(start, stop, total, progress, held, timeout)
         if finished:
             total.revision = (yield write(kv.txn(), finished, timeout)).revision
     except AdminError as error:
         if not total.deleted:
             raise
-        raise AdminError(
-            error.code,
-            f"{total.deleted} keys were deleted before the delete failed: {error.message}",
-            hint="delete the range again to remove the rest",
-            outcome=Outcome.UNKNOWN,
-            details={**error.details, "deleted": total.deleted},
-        ) from error
+        raise _partly_done(error, total.deleted, "delete the range") from error
+    except LockLost as error:
+        if not total.deleted:
+            raise
+        lost = LockLost(error.name, f"its key is gone, after {total.deleted} keys were deleted")
+        lost.deleted = total.deleted
+        raise lost from None
     return total
+
+
+def revoke_any_size(lease: int, timeout: float | None) -> Steps[KvResult]:
+    """End a lease, with as many commands as its keys need."""
+    total: KvResult = yield write(kv.lease_revoke(lease), admin.new_key(), timeout)
+    while total.more:
+        try:
+            batch: KvResult = yield write(kv.lease_revoke(lease), admin.new_key(), timeout)
+        except AdminError as error:
+            if not _is_refusal(error, "lease_not_found", "there is no lease"):
+                raise _partly_done(error, total.deleted, "revoke the lease") from error
+            total.more = False  # It has expired meanwhile, or another client has finished it.
+        else:
+            batch.deleted += total.deleted
+            total = batch
+    return total
+
+
+def _partly_done(error: AdminError, deleted: int, action: str) -> AdminError:
+    """Return the error of a later batch as that of the whole operation."""
+    return AdminError(
+        error.code,
+        f"{deleted} keys were deleted before the delete failed: {error.message}",
+        hint=f"{action} again to remove the rest",
+        outcome=Outcome.UNKNOWN,
+        details={**error.details, "deleted": deleted},
+    )
 
 
 def _batches(
@@ -58,7 +87,7 @@ def _batches(
     stop: bytes,
     total: KvResult,
     progress: Callable[[int], object] | None,
-    fence: Fenced | None,
+    fence: Fence | None,
     timeout: float | None,
 ) -> Steps[None]:
     """Delete as many keys at a time as the node counts in one query, and add them to total."""
@@ -68,7 +97,7 @@ def _batches(
         )
         until = counted.next + b"\0" if counted.more else stop
         try:
-            batch = yield write(kv.delete(start, until), admin.new_key(), timeout, fence=fence)
+            batch = yield from _batch(kv.delete(start, until), fence, timeout)
         except AdminError as error:
             if _is_too_large(error):
                 continue  # Many keys were put there since they were counted.
@@ -83,6 +112,13 @@ def _batches(
         start = until
 
 
+def _batch(command: bytes, fence: Fence | None, timeout: float | None) -> Steps[KvResult]:
+    # Not the fence of `write`: a client throws only AdminError into the steps, not LockLost.
+    command = kv.fenced(command, fence) if fence else command
+    result: KvResult = yield write(command, admin.new_key(), timeout)
+    return kv.unfenced(result, fence) if fence else result
+
+
 def _span(key: bytes | str, end: bytes | str, *, prefix: bool) -> tuple[bytes, bytes]:
     """Return a range as its first key and its end; one zero byte is the end of all keys."""
     start, stop = (each.encode() if isinstance(each, str) else each for each in (key, end))
@@ -93,8 +129,12 @@ def _span(key: bytes | str, end: bytes | str, *, prefix: bool) -> tuple[bytes, b
 
 
 def _is_too_large(error: AdminError) -> bool:
+    return _is_refusal(error, "too_many_keys", "the range holds more than")
+
+
+def _is_refusal(error: AdminError, reason: str, text: str) -> bool:
     if error.code != Code.REFUSED:
         return False
     # At cluster version 1 refusals have no reason code, and their text is fixed.
-    reason = error.details.get("reason")
-    return reason == "too_many_keys" if reason else "the range holds more than" in error.message
+    given = error.details.get("reason")
+    return given == reason if given else text in error.message

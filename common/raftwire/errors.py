@@ -61,7 +61,10 @@ class LockLost(Exception):
     Attributes:
         name: The name of the lock.
         reason: How it was lost.
+        deleted: The number of keys that a fenced delete in batches had deleted before.
     """
+
+    deleted = 0
 
     def __init__(self, name: str, reason: str = "its lease could not be renewed in time") -> None:
         super().__init__(name, reason)

@@ -9,7 +9,7 @@ from typing import Any
 
 from raftwire import admin, kv
 from raftwire._kv_calls import Fenced, check_revision, read, read_pair, result_of, write
-from raftwire._kv_delete import delete_any_size
+from raftwire._kv_delete import delete_any_size, revoke_any_size
 from raftwire.admin import Aggregate, Call, Consistency, Steps, Stream
 from raftwire.errors import LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
@@ -83,7 +83,8 @@ def _delete(
         AdminError: After a failure between batches, ``outcome`` is UNKNOWN and
             ``details["deleted"]`` counts the keys that are known to be deleted. Call it again to
             delete the rest.
-        LockLost: The lock given as ``fence`` was lost. Earlier batches stay deleted.
+        LockLost: The lock given as ``fence`` was lost. Earlier batches stay deleted; its
+            ``deleted`` counts their keys.
     """
     if prev or atomic or not (end or prefix):
         command = kv.delete(key, end, prefix=prefix, prev=prev)
@@ -190,13 +191,11 @@ def _grant(ttl: float, *, timeout: float | None = None) -> Call[int]:
 
 
 def _revoke(lease: int, *, timeout: float | None = None) -> Steps[KvResult]:
-    """End a lease and delete its keys, 10,000 at a time; ``deleted`` is their number."""
-    deleted = 0
-    while True:
-        result: KvResult = yield write(kv.lease_revoke(lease), admin.new_key(), timeout)
-        result.deleted = deleted = deleted + result.deleted
-        if not result.more:
-            return result
+    """End a lease and delete its keys, 10,000 at a time; ``deleted`` is their number.
+
+    A failure between batches is reported as by ``delete``, and leaves the lease with the rest.
+    """
+    return revoke_any_size(lease, timeout)
 
 
 def _compact(revision: int, *, timeout: float | None = None) -> Call[KvResult]:
@@ -272,7 +271,7 @@ def _range(
     """Yield the pairs of ``[key, end)``, or without ``end`` of the keys starting with ``key``.
 
     A large range is read in pages, each at its own revision unless ``rev`` is given. The iterator's
-    ``revision`` is that of the first page, so a watch from ``revision + 1`` misses no later change.
+    ``revision`` is that of the oldest page, so a watch from ``revision + 1`` misses no change.
 
     Args:
         key, end: The range; by default the whole store.

@@ -225,7 +225,11 @@ def txn(
     if cut := sum(part.range.more and not part.range.kvs for part in result.parts):
         session.out.warn(f"{cut} of the keys to get exist, but do not fit into the answer")
     data["results"] = [
-        {"deleted": part.deleted, "kvs": [to_dict(pair) for pair in part.range.kvs]}
+        {
+            "deleted": part.deleted,
+            "kvs": [to_dict(pair) for pair in part.range.kvs],
+            "more": part.range.more,
+        }
         for part in result.parts
     ]
 
@@ -278,9 +282,7 @@ def range_(
                     rev=rev or 0,
                 )
                 page, facts = _query(session, query, consistency, max_stale, rev)
-                # Keep the oldest page's revision: a watch from the next one misses no change.
-                oldest = min(data.get("revision", page.revision), page.revision)
-                data.update({"revision": rev or oldest, **facts})
+                _keep_oldest(data, {"revision": rev or page.revision, **facts})
                 yield page
                 done += page.count if count_only else len(page.kvs)
                 count.update(done)
@@ -342,7 +344,7 @@ def compact(session: Session, revision: int = argument("REVISION", FROM_ONE)) ->
 
 
 def _value(given: bytes) -> bytes:
-    return sys.stdin.buffer.read() if given == b"-" else given
+    return stdin.read() if given == b"-" else given
 
 
 def _check_end(session: Session, key: bytes, end: bytes | None) -> None:
@@ -397,6 +399,13 @@ def _apply(
     reply, result = session.call(call.returning(lambda reply: (reply, result_of(reply))))
     result = wire.unfenced(result, fence) if fence else result
     return result, _written(reply, result)
+
+
+def _keep_oldest(data: dict[str, int], page: Mapping[str, int]) -> None:
+    """Describe a range by its oldest page: a watch from the next revision misses no change."""
+    for name, value in page.items():
+        oldest = max if name == "stale_ms" else min
+        data[name] = oldest(data.get(name, value), value)
 
 
 def _note_age(session: Session, facts: Mapping[str, int]) -> None:

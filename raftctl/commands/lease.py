@@ -84,7 +84,10 @@ def keep_alive(
 
 @command("list", lease)
 def list_(session: Session) -> None:
-    """List the leases with their remaining time and their first keys."""
+    """List the leases with their remaining time and their first keys.
+
+    If a lease has more keys, its line ends with "...", and `more_keys` is true in JSON.
+    """
     out = session.out
     with session.client() as client, Count(out, "leases", printing=out.format != "json") as count:
         leases = _leases(client, count)
@@ -102,7 +105,7 @@ def list_(session: Session) -> None:
                     row["id"],
                     format_ms(row["ttl_ms"]),
                     format_ms(row["left_ms"]),
-                    " ".join(row["keys"]),
+                    " ".join(row["keys"]) + (" ..." if row["more_keys"] else ""),
                 ]
                 for row in leases
             )
@@ -119,7 +122,9 @@ def _leases(client: Client, count: Count) -> Iterator[dict[str, Any]]:
         for each in page.leases:
             after, done = each.id, done + 1
             count.update(done)
+            answer = client.call(read(wire.leases(each.id)))
             # The answer is empty if the lease has ended since the page was read.
-            for found in client.call(read(wire.leases(each.id))).leases:
+            for found in answer.leases:
                 times_ms = {"ttl_ms": each.ttl * 1000, "left_ms": left[each.id]}
-                yield {"id": each.id, **times_ms, "keys": [printable(key) for key in found.keys]}
+                keys = [printable(key) for key in found.keys]
+                yield {"id": each.id, **times_ms, "keys": keys, "more_keys": answer.more}

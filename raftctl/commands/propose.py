@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import binascii
 import itertools
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -130,13 +129,21 @@ def _one(session: Session, call: Call[ProposeReply], key: str) -> None:
     except CtlError as error:
         if error.exit_code == ExitCode.OUTCOME_UNKNOWN:
             error.hint = _unknown_hint(session, key)
-        elif error.code == Code.REFUSED:
+        elif call.request.state_machine in ("", "kv") and _is_no_kv_command(error):
             error.hint = (
                 error.hint or "for kv, use raftctl kv; for the log, add --state-machine log"
             )
         raise
     fields = _fields(reply, key, time.perf_counter() - started)
     session.out.result(fields, _text(session, fields))
+
+
+def _is_no_kv_command(error: CtlError) -> bool:
+    if error.code != Code.REFUSED:
+        return False
+    # At cluster version 1 refusals have no reason code, and their text is fixed.
+    reason = error.details.get("reason")
+    return reason == "invalid" if reason else "the state machine 'kv'" in error.message
 
 
 class _Tally:
@@ -313,7 +320,7 @@ def _repeated(items: list[bytes], count: int) -> Iterator[bytes]:
 
 
 def _given(data: bytes) -> bytes:
-    return sys.stdin.buffer.read() if data == b"-" else data
+    return stdin.read() if data == b"-" else data
 
 
 def _decoder(hexadecimal: bool, base64: bool) -> Callable[[bytes, str], bytes]:

@@ -139,7 +139,8 @@ def test_the_exit_code_of_many_proposals_is_that_of_the_worst_failure(
 
 
 def test_a_proposal_to_a_key_value_cluster_has_a_hint(node: FakeNode, ctl: Ctl) -> None:
-    node.answer("propose", Error(code="REFUSED", message="no command", outcome="NOT_APPLIED"))
+    message = "this is not a command of the state machine 'kv'"
+    node.answer("propose", Error(code="REFUSED", message=message, outcome="NOT_APPLIED"))
     assert "use raftctl kv" in ctl("propose", "hello").err
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftd.state_machine.kv.ranges import PAGE_BYTES_MAX
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 from raftwire import AdminError, Client, Code, Outcome, admin, kv
 from raftwire.proto.admin_pb2 import LogReadReply
@@ -76,3 +77,20 @@ def test_a_log_reader_resumes_at_its_position_before_it_has_had_an_entry() -> No
     pages.take(LogReadReply(next=5))
     request = pages.call.request.log_read
     assert (request.from_index, request.last) == (5, 0)
+
+
+def test_a_lock_with_large_values_has_one_holder(client: Client) -> None:
+    """Two such claims do not fit into one page of the queue."""
+    value = "x" * (PAGE_BYTES_MAX // 2 + 1)
+    second = client.lock("large", value, ttl=600)
+    with client.lock("large", value, ttl=600):
+        assert not second.acquire(blocking=False)
+    assert second.acquire(blocking=False)
+    second.release()
+
+
+def test_a_reused_idempotency_key_gets_no_hint_about_state_machines(single: Cluster) -> None:
+    line = ["propose", "--idempotency-key", "reused", "--timeout", "30s"]
+    assert on(single[1], *line, "one").code == 0
+    ran = on(single[1], *line, "two")
+    assert (ran.code, "use a new key" in ran.err, "raftctl kv" in ran.err) == (1, True, False)
