@@ -191,6 +191,7 @@ class Daemon:
         member, admin = opened
         self._member = member
         self._reloader.steps.append(member.duties.reconsider)
+        self._reloader.cluster = member.duties
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
         ports = self._set_up_services(member, admin, watchdog)
         watching: asyncio.Task[None] | None = None

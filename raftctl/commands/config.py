@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Final
 
 import click
 
 from raftctl.command import Group, argument, command, option
+from raftctl.errors import CtlError
 from raftctl.options import INTERVAL
 from raftctl.output import Styled
 from raftctl.session import Session
@@ -34,7 +36,8 @@ def show(
 ) -> None:
     """Show the current settings, all or those whose key starts with KEY.
 
-    A settings file that has changed since takes effect with a reload or a restart.
+    A settings file that has changed since takes effect with a reload or a restart. Where the
+    cluster uses another value than this node's settings, it is shown, with the origin "cluster".
     """
     reply = session.call(admin.config())
     items = [
@@ -101,3 +104,11 @@ def reload(session: Session) -> None:
     if reply.needs_restart:
         human.append(Styled("needs a restart: " + ", ".join(reply.needs_restart), "yellow"))
     session.out.result(reply, human)
+    # The reload has succeeded, whether or not the node answers again.
+    with contextlib.suppress(CtlError):
+        for item in session.call(admin.config()).items:
+            if item.origin == "cluster":
+                session.out.warn(
+                    f"{item.key} stays {item.value}: it is cluster-wide, and changes only when the"
+                    " leader has another value in its settings; set it on every node"
+                )

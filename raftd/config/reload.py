@@ -2,15 +2,26 @@
 
 import contextlib
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
 
 from raftd.config.daemon_config import ConfigError
-from raftd.config.options import Adopted, DaemonConfig
+from raftd.config.options import BY_KEY, OPTIONS, Adopted, DaemonConfig
 from raftd.telemetry import logger as logging
 from raftd.telemetry.logger import Log
 
 Step = Callable[[], None]
 """Applies reloaded settings to one component; raises OSError or ValueError on failure."""
+
+
+class Cluster(Protocol):
+    """The cluster-wide settings, which only a leader can change."""
+
+    def overrides(self) -> Mapping[str, Any]:
+        """Return the cluster's values that differ from this node's settings, by option name."""
+
+    async def settle(self, seconds: float) -> None:
+        """Wait at most ``seconds`` until the settings that this node proposes have an outcome."""
 
 
 class Reloader:
@@ -22,9 +33,36 @@ class Reloader:
 
         A step whose effect cannot be undone must come after all steps that can fail.
         """
+        self.cluster: Cluster | None = None  # None until the node's data is open.
+
+    def overrides(self) -> Mapping[str, Any]:
+        """Return the values that are in force instead of this node's settings, by option name."""
+        return self.cluster.overrides() if self.cluster else {}
+
+    async def reload_and_wait(self, seconds: float) -> Adopted:
+        """Like `reload`, but on a leader wait up to ``seconds`` for the cluster-wide settings."""
+        before = self._in_force()
+        adopted = self.reload()
+        if self.cluster:
+            await self.cluster.settle(seconds)
+        changed = [
+            key
+            for key, value in self._in_force().items()
+            if key in adopted.changed or value != before[key]
+        ]
+        return Adopted(changed, adopted.needs_restart)
+
+    def _in_force(self) -> dict[str, Any]:
+        overrides = self.overrides()
+        return {
+            option.key: overrides.get(option.name, getattr(self._config, option.name))
+            for option in OPTIONS
+        }
 
     def reload(self) -> Adopted:
         """Reload the file, and adopt the settings that can change while the daemon runs.
+
+        A cluster-wide setting counts as changed only if the cluster has the new value.
 
         Raises:
             ConfigError: The settings are invalid, or name a file that cannot be used. No setting
@@ -58,7 +96,9 @@ class Reloader:
                 with contextlib.suppress(OSError, ValueError):
                     step()
             raise ConfigError(str(error)) from None
-        return adopted
+        overrides = self.overrides()
+        changed = [key for key in adopted.changed if BY_KEY[key].name not in overrides]
+        return Adopted(changed, adopted.needs_restart)
 
     def _update_logging(self) -> None:
         logging.set_level(self._config.log_level)

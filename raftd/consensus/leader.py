@@ -24,21 +24,24 @@ _PRECISION: Final = 16
 
 _TIMEOUT_SECONDS: Final = 30.0
 
+_FIELDS: Final = {
+    "dedup_entries": ("sessions_max", 1),
+    "dedup_ttl": ("session_ttl_ms", 1000),
+    "history_entries": ("history_count", 1),
+    "history_bytes": ("history_bytes", 1),
+    "history_age": ("history_age_ms", 1000),
+}
+"""For each cluster-wide option, its field of `ClusterSettings` and the factor between the units."""
+
 
 def wanted_settings(config: DaemonConfig, agreed: ClusterSettings) -> dict[str, int]:
     """Return this node's explicit settings that differ from the cluster's."""
-    given = {
-        "sessions_max": ("dedup_entries", config.dedup_entries),
-        "session_ttl_ms": ("dedup_ttl", round(config.dedup_ttl * 1000)),
-        "history_count": ("history_entries", config.history_entries),
-        "history_bytes": ("history_bytes", config.history_bytes),
-        "history_age_ms": ("history_age", round(config.history_age * 1000)),
-    }
     return {
         name: value
-        for name, (option, value) in given.items()
+        for option, (name, factor) in _FIELDS.items()
         # Defaults are not proposed, or each new leader would reset the cluster's values.
-        if config.origins[option] != "default" and getattr(agreed, name) != value
+        if config.origins[option] != "default"
+        and (value := round(getattr(config, option) * factor)) != getattr(agreed, name)
     }
 
 
@@ -98,6 +101,25 @@ class LeaderDuties:
         """Compare the settings again, after a reload."""
         self._agreed = None
         self.consider()
+
+    def overrides(self) -> dict[str, float]:
+        """Return the cluster's values that differ from this node's settings, by option name."""
+        config, agreed = self._node.config, self._applier.settings
+        return {
+            option: value if factor == 1 else value / factor
+            for option, (name, factor) in _FIELDS.items()
+            if (value := getattr(agreed, name)) != round(getattr(config, option) * factor)
+        }
+
+    async def settle(self, seconds: float) -> None:
+        """Wait at most ``seconds`` until the settings that this node proposes have an outcome."""
+        node = self._node
+
+        def settled() -> bool:
+            wanted = wanted_settings(node.config, self._applier.settings)
+            return not node.is_leader or not wanted or wanted == self._refused
+
+        await node.until(settled, node.loop.time() + seconds)
 
     def _propose(self, command: ControlCommand, applied: Callable[[Applied], None]) -> None:
         """Propose a command unless one of its kind is in flight; ``applied`` gets its result."""
