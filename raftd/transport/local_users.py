@@ -1,4 +1,8 @@
-"""Keeps other users of this host away from a peer port that has no TLS."""
+"""Keeps other users of this host away from a peer port that has no TLS.
+
+Only accepted connections are checked. A dialed address may be translated, as a container's
+published port is, so that no local socket matches it; or it may be another user's tunnel.
+"""
 
 import asyncio
 import ipaddress
