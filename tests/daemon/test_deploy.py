@@ -72,6 +72,7 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         "RaftdDataDiffers": {'raftd_health_reason{cause="data_differs"}': "1"},
         "RaftdMemberFull": {'raftd_health_reason{cause="member_full"}': "1"},
         "RaftdCertificateEnds": {"raftd_tls_not_after_seconds": "86400"},
+        "RaftdStateNearLimit": {"raftd_snapshot_bytes": str(49 * 2**30)},
         "RaftdClockDiffers": {'raftd_peer_clock_ahead_seconds{peer="2"}': "-5"},
         "RaftdChangeUnfinished": {"raftd_joint": "1"},
         "RaftdSlowDisk": {

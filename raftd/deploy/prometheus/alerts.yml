@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "A member of the cluster of {{ $labels.instance }} has no free space for writes"
           description: "raftctl health says which one, and which limit it has reached."
+      - alert: RaftdStateNearLimit
+        # Each backup makes a snapshot, and so renews this metric.
+        expr: raftd_snapshot_bytes > 48 * 2^30
+        labels: {severity: warning}
+        annotations:
+          summary: "The state of {{ $labels.instance }} nears 64 GiB, above which no member can be added"
+          description: "Delete keys or keep less history. raftctl snapshot create on that host measures it again."
       - alert: RaftdCertificateEnds
         expr: raftd_tls_renewal_due > 0
         labels: {severity: warning}
