@@ -6,6 +6,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _MOVED: Final = {
+    "raftwire.admin.Code": "raftwire.errors.Code",
+    "raftwire.admin.MessageError": "raftwire.errors.MessageError",
+    "raftwire.admin.Outcome": "raftwire.errors.Outcome",
     "raftwire.admin.Whole": "raftwire.admin.Aggregate",
     "raftwire.aio.AsyncKv": "raftwire.kv_methods.AsyncKv",
     "raftwire.client.Kv": "raftwire.kv_methods.Kv",

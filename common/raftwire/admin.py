@@ -7,26 +7,39 @@ call and return its result. The daemon uses ``parse_request``, ``error_response`
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
     Literal,
     NamedTuple,
-    Self,
     TypedDict,
     TypeVar,
     Unpack,
 )
 
-from google.protobuf.message import DecodeError
-
+from raftwire._admin_codec import (
+    error_from_message as error_from_message,
+    error_from_response as error_from_response,
+    error_response as error_response,
+    error_to_message as error_to_message,
+    parse_request as parse_request,
+    parse_response as parse_response,
+    read_id as read_id,
+)
+from raftwire._calls import (
+    Aggregate as Aggregate,
+    Call as Call,
+    Pause as Pause,
+    Poll as Poll,
+    R as R,
+    Steps as Steps,
+    Stream as Stream,
+)
 from raftwire._old_names import module_getattr
 from raftwire.envelope import check_key
-from raftwire.errors import AdminError, Code, LocalError, MessageError, Outcome
+from raftwire.errors import AdminError, LocalError
 from raftwire.limits import NUMBER_MAX
 from raftwire.proto import admin_pb2 as pb
 
@@ -58,128 +71,7 @@ MemberKind = Literal[
     "set_addr",
 ]
 
-_ID_TAG: Final = 0x08
-"""The first byte of an encoded ``Request``: the tag of field 1, its id."""
-
-# Bound once: looking up an attribute of a message class takes longer than parsing a short message.
-_parse_request: Final = Request.FromString
-_parse_response: Final = Response.FromString
-
-R = TypeVar("R")
 T = TypeVar("T")
-
-
-class Call(NamedTuple, Generic[T]):
-    """A request, and how to read its response."""
-
-    request: Request
-    #: The field of ``Response`` that holds the reply.
-    body: str
-    #: The request may change something, so a lost response leaves its outcome unknown.
-    writes: bool = False
-    #: Sending it again, to any member, has no further effect.
-    repeatable: bool = False
-    #: Seconds for all attempts together; None: the client's timeout.
-    timeout: float | None = None
-    #: Converts the reply to the result; None: the reply is the result.
-    convert: Callable[[Any], T] | None = None
-    #: Sent directly before the request in every attempt, so that both are replicated in one round.
-    #: It must be safe to repeat. Its response is dropped, and it may fail or take effect later.
-    preceded_by: Request | None = None
-    #: Send a stale query to the node that gets writes, which is the most up to date.
-    prefers_leader: bool = False
-
-    def read(self, response: Response) -> T:
-        """Return the result in a response.
-
-        Raises:
-            AdminError: The node answered with an error.
-            MessageError: The response is that of another kind of request.
-        """
-        if not response.HasField(self.body):
-            if response.HasField("error"):
-                raise error_from_response(response, writes=self.writes)
-            found = response.WhichOneof("body") or "nothing"
-            raise MessageError(f"the node answered a {self.body} request with {found}")
-        body: T = getattr(response, self.body)
-        return body if self.convert is None else self.convert(body)
-
-    def for_machine(self, kind: str) -> Self:
-        """Address the request to a state machine; a cluster without it refuses the request."""
-        self.request.state_machine = kind
-        return self
-
-    def returning(self, convert: Callable[[Any], R]) -> Call[R]:
-        """Return the same call with another function that converts its reply."""
-        request, body, writes, repeatable, timeout, _, preceded_by, prefers_leader = self
-        return Call(
-            request, body, writes, repeatable, timeout, convert, preceded_by, prefers_leader
-        )
-
-
-class Stream(ABC, Generic[T]):
-    """A request with many responses: extracts their items and tracks the position. Sans-I/O.
-
-    Args:
-        call: The first request. Its ``timeout`` applies to each response.
-
-    Attributes:
-        call: The request that continues after the responses taken so far.
-        revision: The revision of the key-value store up to which it has been read.
-    """
-
-    #: Each request has one response, and another request fetches the next page. Otherwise one
-    #: request has many responses.
-    paged = False
-    #: When a connection ends, another one continues after the last response.
-    resumable = True
-    #: The next response may take arbitrarily long.
-    endless = False
-    #: The stream is complete.
-    done = False
-    revision = 0
-
-    def __init__(self, call: Call[Any]) -> None:
-        self.call = call
-
-    @abstractmethod
-    def take(self, reply: Any) -> Iterable[T]:
-        """Return the items in a reply, and advance the position."""
-
-
-class Aggregate(Stream[Any], Generic[T]):
-    """A stream whose responses are combined into one result."""
-
-    @abstractmethod
-    def result(self) -> T:
-        """Return the result, once all responses have been taken."""
-
-
-class Pause(NamedTuple):
-    """A step that waits."""
-
-    seconds: float
-
-
-class Poll(NamedTuple):
-    """A step that follows a stream for a limited time, on a connection that may be shared.
-
-    Its result is the first reply for which ``wanted`` is true, or None when the time is up. It is
-    not retried.
-    """
-
-    call: Call[Any]
-    wanted: Callable[[Any], object]
-    #: Returns the seconds left. It is called at least once a second, so it may use another clock.
-    left: Callable[[], float]
-
-
-Steps = Generator[Call[Any] | Aggregate[Any] | Pause | Poll, Any, T]
-"""An operation of several requests, as a generator.
-
-The client runs each step that is yielded, and sends its result into the generator or throws its
-AdminError.
-"""
 
 
 class Proposed(NamedTuple):
@@ -598,7 +490,7 @@ def reload(*, timeout: float | None = None) -> Call[pb.ReloadReply]:
     return _write(pb.ReloadReply, timeout, reload=pb.ReloadRequest())
 
 
-# ---- frames and errors ---------------------------------------------------------------------------
+# ---- replies -------------------------------------------------------------------------------------
 
 
 def member_role(config: pb.Configuration, node_id: int) -> str:
@@ -618,80 +510,6 @@ def member_role(config: pb.Configuration, node_id: int) -> str:
     if node_id in config.learners:
         return "learner"
     return "leaving" if node_id in config.learners_outgoing else "-"
-
-
-def parse_request(frame: bytes) -> Request:
-    """Parse a client's frame; raise MessageError if it is malformed or has no id."""
-    try:
-        request = _parse_request(frame)
-    except DecodeError:
-        raise MessageError("a request does not parse") from None
-    if not request.id:
-        raise MessageError("a request carries no id")
-    return request
-
-
-def read_id(head: bytes) -> int:
-    """Return the id of a request from its first bytes.
-
-    Raises:
-        MessageError: The bytes do not begin with an id.
-    """
-    number = 0
-    for place, byte in enumerate(head[1:11]):
-        number |= (byte & 0x7F) << 7 * place
-        if byte < 0x80:
-            break
-    if head[0] != _ID_TAG or byte >= 0x80 or not number:
-        raise MessageError("a request carries no id")
-    return number
-
-
-def parse_response(frame: bytes) -> Response:
-    """Parse a node's frame, or raise MessageError."""
-    try:
-        return _parse_response(frame)
-    except DecodeError:
-        problem = "the node's answer does not parse: is this raftd's admin socket?"
-        raise MessageError(problem) from None
-
-
-def error_to_message(error: AdminError) -> pb.Error:
-    """Convert an AdminError to its protobuf message."""
-    return pb.Error(
-        code=error.code,
-        message=error.message,
-        hint=error.hint,
-        outcome=error.outcome.name,
-        retryable=error.retryable,
-        retry_after_ms=error.retry_after_ms,
-        details=error.details,
-    )
-
-
-def error_response(request_id: int, error: AdminError) -> Response:
-    """Return the response to a failed request; id 0 refuses the whole connection."""
-    return Response(id=request_id, error=error_to_message(error))
-
-
-def error_from_message(error: pb.Error, *, writes: bool = True) -> AdminError:
-    """Convert a received error to an AdminError; without ``writes`` its outcome is NOT_APPLIED."""
-    return AdminError(
-        error.code,
-        error.message,
-        hint=error.hint,
-        outcome=Outcome.from_number(error.outcome) if writes else Outcome.NOT_APPLIED,
-        retryable=error.retryable,
-        retry_after_ms=error.retry_after_ms,
-        details=error.details,
-    )
-
-
-def error_from_response(response: Response, *, writes: bool = True) -> AdminError:
-    """Return the error of a failed request."""
-    if not response.HasField("error"):
-        return AdminError(Code.INTERNAL, "the node reports a failure without saying which")
-    return error_from_message(response.error, writes=writes)
 
 
 if not TYPE_CHECKING:  # A type checker would accept any name.
