@@ -161,6 +161,7 @@ def _inspect_host(
     if config_file is not None or environ:
         facts.start = facts.start or f"raftd --config {config_file or unit[0]}"
         facts.settings, settings = _settings(config_file, node, environ)
+    facts.node = int(settings.get("node", {}).get("id") or node)
     data_dir = data_dir or (Path(d) if (d := settings.get("node", {}).get("data_dir")) else only)
     known = (
         known

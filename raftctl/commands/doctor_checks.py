@@ -365,6 +365,7 @@ class DownNode:
     # Why raftctl got no answer.
     code: str = "CONNECT"
     text: str = ""
+    node: int = 0  # Its id; 0: not known.
     start: str = ""  # The command that starts it; empty: not known.
     settings: Sequence[str] = ()  # The errors in its settings.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
@@ -421,6 +422,14 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
             facts.data_text,
             "raftd is running: wait a few seconds until it recreates its socket, or name the "
             "socket with --socket PATH",
+        )
+        return
+    if facts.data is not None and facts.node not in (0, facts.data["id"]):
+        yield Finding(
+            "data",
+            FAIL,
+            f"{facts.data_dir} has the data of node {facts.data['id']}, not of node {facts.node}",
+            f"name the data directory of node {facts.node}, or select the node with --id",
         )
         return
     stopped = facts.stopped

@@ -196,6 +196,8 @@ def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None
     assert "Nothing keeps it from starting" in out[0]
     assert out[1].strip() == f"raftd --config {file}"
     assert sum("listens at" in line for line in out) == 2
+    ran = run_ctl("-s", str(tmp_path / "7.sock"), "doctor", "--data-dir", str(node.data_dir))
+    assert "has the data of node 2, not of node 7" in ran.out.splitlines()[0]
     out = diagnose(node.data_dir, '[raft]\nheartbeet = "1s"').out.splitlines()
     assert "did you mean raft.heartbeat" in out[0]
     assert f"correct that, then raftd --config {file}" in out[1]
