@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -34,16 +35,16 @@ def read_text(path: Path) -> str:
 def new_file(path: Path, mode: int = 0o600) -> Iterator[BufferedRandom]:
     """Write a file atomically; it replaces ``path`` at the end of the ``with`` statement.
 
-    The file appears under that name only when it is complete and synced.
+    The file appears under that name only when it is complete and synced. Until then its path is
+    the stream's ``name``.
     """
     if path.exists() and not path.is_file():
         # Root could replace /dev/null.
         raise CtlError("FILE", f"{path} is not a regular file.")
     temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
     try:
-        # O_EXCL: a symbolic link planted by another user must not redirect a private key.
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        with os.fdopen(os.open(temporary, flags, mode), "w+b") as stream:
+        # Exclusive: a symbolic link planted by another user must not redirect a private key.
+        with open(temporary, "x+b", opener=partial(os.open, mode=mode)) as stream:
             os.fchmod(stream.fileno(), mode)
             yield stream
             stream.flush()

@@ -13,9 +13,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from raftctl.commands.cluster_version import cluster_version_advice, cluster_version_text
+from raftctl.commands.snapshot_size import near_limit
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
 from raftctl.text import time_left
+from raftwire.limits import SNAPSHOT_BYTES_MAX
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import StatusReply
@@ -29,6 +31,9 @@ SKEW_WARN_MS: Final = 1000
 FSYNC_WARN_MS: Final = 25.0
 FILES_WARN: Final = 8192
 LAG_WARN: Final = 10_000
+SNAPSHOT_RECENT_MS: Final = 7 * 24 * 3600 * 1000
+UNMEASURED_WARN_BYTES: Final = SNAPSHOT_BYTES_MAX // 16
+"""Data on disk is compressed and a snapshot is not, so a snapshot may be many times as large."""
 
 
 @dataclass(frozen=True)
@@ -73,6 +78,7 @@ def check_running(facts: RunningNode) -> list[Finding]:
         _timeouts,
         _disk_speed,
         _disk_space,
+        _state_size,
         _files,
         _load,
         _tls,
@@ -243,6 +249,27 @@ def disk_space(free: int, used: int, text: str) -> Finding:
         "writes are refused when little is left, and a snapshot needs as much space as the data: "
         "free some space, or use a larger disk",
     )
+
+
+def _state_size(facts: RunningNode) -> Iterator[Finding]:
+    """Compare the state with the limit of a snapshot. Only a snapshot tells its size."""
+    statuses = (facts.status, *(member.status for member in facts.status.members))
+    snapshots = [status.snapshot for status in statuses if status.HasField("snapshot")]
+    newest = max(snapshots, key=lambda snapshot: snapshot.index, default=None)
+    used = facts.status.storage.bytes
+    if newest is not None and (text := near_limit(newest.bytes)):
+        advice = "delete keys or keep less history, then measure again: raftctl snapshot create"
+        yield Finding(
+            "state size", FAIL if newest.bytes > SNAPSHOT_BYTES_MAX else WARN, text, advice
+        )
+    elif used > UNMEASURED_WARN_BYTES and (newest is None or newest.age_ms > SNAPSHOT_RECENT_MS):
+        yield Finding(
+            "state size",
+            WARN,
+            f"the data takes {format_bytes(used)} compressed, and no recent snapshot shows how "
+            f"near it is to the limit of {format_bytes(SNAPSHOT_BYTES_MAX)} for a snapshot",
+            "make regular backups, or measure it now: raftctl snapshot create",
+        )
 
 
 def _files(facts: RunningNode) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 from raftd.config.daemon_config import ConfigError
 from raftd.config.options import OPTIONS, DaemonConfig
 from raftd.config.reload import Reloader
-from raftd.service.handler import Caller, Handler
+from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.telemetry import logger as logging
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import Log
@@ -69,12 +69,17 @@ class ProcessService:
             )
 
     async def _config(self, caller: Caller, request: Request) -> Message:
+        overrides = self._reloader.overrides()
         items = [
             pb.ConfigItem(
                 key=option.key,
-                value=_text(option.shown(getattr(self._settings, option.name))),
+                value=_text(
+                    option.shown(overrides.get(option.name, getattr(self._settings, option.name)))
+                ),
                 default_value=_text(option.shown(option.default)),
-                origin=self._settings.origins[option.name],
+                origin="cluster"
+                if option.name in overrides
+                else self._settings.origins[option.name],
                 reloadable=option.reload,
             )
             for option in OPTIONS
@@ -83,7 +88,8 @@ class ProcessService:
 
     async def _reload(self, caller: Caller, request: Request) -> Message:
         try:
-            adopted = self._reloader.reload()
+            # Half the time: without a quorum, the other settings must still be reported.
+            adopted = await self._reloader.reload_and_wait(seconds_of(request) / 2)
         except ConfigError as error:
             raise AdminError(
                 Code.INVALID_REQUEST,
