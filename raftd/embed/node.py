@@ -439,7 +439,7 @@ class Node:
                 async with term:  # cancelled when this node stops leading
                     await job()
 
-        A leader that is cut off notices it within an election timeout, in which another one may
+        A leader that is cut off notices it within two election timeouts, and another one may
         already work. So pass ``int(term)`` as a fencing token to the systems that the job
         changes, and have them refuse lower numbers than the highest they have seen.
 

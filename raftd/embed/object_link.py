@@ -151,12 +151,11 @@ class NodeLink(Link):
             if not isinstance(answer, Unanswered):
                 return answer
             return await self._propose_alone(call, answer)
-        self.flush()  # Calls keep their order.
         return await self._propose_alone(call, None)
 
     def flush(self) -> None:
-        """Propose the calls that wait for the end of this turn of the event loop."""
-        self._batcher.flush()
+        """Propose the calls that wait, because the node is about to stop."""
+        self._batcher.flush(closing=True)
 
     async def _propose_alone(self, call: Call, batch: Unanswered | None) -> bytes | None:
         access, machine = self.access, self._machine
@@ -165,7 +164,7 @@ class NodeLink(Link):
             retries.continue_after(batch)
             if batch.error is not None and _concerns_every_call(batch.error):
                 await self._back_off(retries, batch.error)
-        command, version = b"", 0
+        command, version, is_retry = b"", 0, batch is not None
         while True:
             try:
                 if not self._prepared.is_set():
@@ -175,8 +174,11 @@ class NodeLink(Link):
                 if version != retries.version:  # A retry must send the same bytes.
                     command = retries.command(access.running().versions.current)
                     version = retries.version
-                return await access.propose(command, retries.key, retries.seconds, self._name)
+                return await self._batcher.add_alone(
+                    call, command, retries.key, retries.deadline, is_retry=is_retry
+                )
             except AdminError as error:
+                is_retry = True
                 await self._back_off(retries, error)
 
     async def _settle_batch(self, retries: Retries) -> list[bytes | None]:

@@ -17,6 +17,7 @@ from raftd.objects.calls import (
     success,
     with_checksum,
 )
+from raftd.objects.costs import Costs
 from raftd.objects.fast_set import apply_sets, table_of_sets
 from raftd.objects.persist import (
     initialize,
@@ -53,10 +54,13 @@ class Executor:
             memory is as before.
     """
 
-    def __init__(self, state: State, record: bytes | None = None, revision: int = 0) -> None:
+    def __init__(
+        self, state: State, costs: Costs, record: bytes | None = None, revision: int = 0
+    ) -> None:
         self.record = record
         self.rolled_back = False
         self._state = state
+        self._costs = costs
         self._revision = revision  # As stored, so it is the same on every member.
         self._checksum = 0  # A CRC of the changes of the current command.
 
@@ -83,6 +87,7 @@ class Executor:
         else:
             result = self._run(context, command, math.inf) or NO_RESULT
             result = with_checksum(result, self._checksum)
+            self._costs.ran(command.name)
         if self._revision != before:
             store_header(context, self._state, self._revision)
         return AppliedCommand(result, self._checksum, groups, command.seen)
@@ -110,12 +115,13 @@ class Executor:
                     again = groups_in(parse_command(data))[number]
                     call = again.call(again.arguments[position], batch)
                     result = self._run_deep(context, call, limit)
-                if result is None:
+                if result is not None:
+                    results.append(result)
+                    free_bytes -= len(result) + 1
+                if result is None or free_bytes <= 0:
+                    self._costs.ran(group.name, position + 1)
                     return results
-                results.append(result)
-                free_bytes -= len(result) + 1
-                if free_bytes <= 0:
-                    return results
+            self._costs.ran(group.name, count)
         return results
 
     def _run_deep(self, context: ApplyContext, call: Command, limit: float) -> bytes | None:
@@ -140,6 +146,7 @@ class Executor:
         )
         if count:
             self._revision = first + count - 1
+        self._costs.ran(group.name, len(group.arguments))
         return True
 
     def _run(self, context: ApplyContext, call: Command, limit: float) -> bytes | None:

@@ -18,6 +18,7 @@ from raftd.objects.calls import (
     parse_command,
 )
 from raftd.objects.codec import decode
+from raftd.objects.costs import Costs
 from raftd.objects.executor import AppliedCommand, Executor
 from raftd.objects.loader import Loader
 from raftd.objects.local import capture, place_of
@@ -75,7 +76,8 @@ class ObjectMachine(StateMachine):
         self.node_id = 0
         self._kind = type(state.objects[""])
         self.version: int = self._kind._raftd_version
-        self._executor = Executor(state)
+        self.costs = Costs()
+        self._executor = Executor(state, self.costs)
         self._raftd_preloader = Loader()
         self._opened_with: Reader | None = None
         # The checksum and the method names of each, by index.
@@ -98,10 +100,10 @@ class ObjectMachine(StateMachine):
         self._opened_with = reader
         if (record := reader.get(RECORD_KEY)) is None:
             revision, state.string_keys = load_header(reader)
-            self._executor = Executor(state, None, revision)
+            self._executor = Executor(state, self.costs, None, revision)
             replace(state, self._raftd_preloader.load(reader), revision)
         else:
-            self._executor = Executor(state, record)
+            self._executor = Executor(state, self.costs, record)
             self._publish_record(record, state.history.revision + 1)
 
     def _publish_record(self, record: bytes, revision: int) -> None:
@@ -181,6 +183,7 @@ class ObjectMachine(StateMachine):
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Run a call or a batch; the result includes a checksum of the changes."""
         started = time.perf_counter()
+        self.costs.start()
         try:
             if context.settings.cluster_version < 2:
                 applied = self._apply_version_1(context, command)
@@ -216,6 +219,7 @@ class ObjectMachine(StateMachine):
             self._publish_record(record, context.index)
         try:
             call = parse_command(command)
+            self.costs.ran(call.name)
             return AppliedCommand(result, checksum, groups_in(call), call.seen)
         except ValueError:
             return AppliedCommand(result, checksum, [], [])

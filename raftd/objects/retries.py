@@ -57,6 +57,7 @@ class Retries:
 
     Attributes:
         key: The idempotency key; empty for a read.
+        deadline: When the call ends, by `time.monotonic`.
         batch_key: The key of a batch in which the call may have run; empty once that is settled.
         version: The version of the method to ask for. It is lowered while some member lacks it.
 
@@ -80,7 +81,7 @@ class Retries:
                     raise key_reused()
         else:
             self._caller = (1,)
-        self._deadline = time.monotonic() + (call.timeout or default_timeout)
+        self.deadline = time.monotonic() + (call.timeout or default_timeout)
         self._backoff = _BACKOFF_FIRST_SECONDS
         self._unknown_since: float | None = None
 
@@ -88,7 +89,7 @@ class Retries:
 
     def continue_after(self, attempt: Unanswered) -> None:
         """Count a batch as the first attempt."""
-        self._deadline -= time.monotonic() - attempt.started
+        self.deadline -= time.monotonic() - attempt.started
         if attempt.error is not None and attempt.error.outcome is Outcome.UNKNOWN:
             self._was_in_batch(attempt.batch_key, attempt.position)
 
@@ -120,14 +121,14 @@ class Retries:
     @property
     def seconds(self) -> float:
         """How long the next attempt may take."""
-        return max(0.001, min(self._deadline - time.monotonic(), ATTEMPT_SECONDS))
+        return max(0.001, min(self.deadline - time.monotonic(), ATTEMPT_SECONDS))
 
     def after(self, error: AdminError, *, last: bool = False) -> float:
         """Return the seconds to wait before the next attempt; raise if there is none."""
         now = time.monotonic()
         if self.key and error.outcome is Outcome.UNKNOWN and self._unknown_since is None:
             self._unknown_since = now
-            self._deadline = min(self._deadline, now + _REPEAT_SECONDS_MAX)
+            self.deadline = min(self.deadline, now + _REPEAT_SECONDS_MAX)
         too_new = error.details.get("reason") in ("lacks", "cluster_version")
         # The key may have been used before every member had this version.
         if (too_new or error.code == Code.REFUSED) and self.version > 1 and not self._may_have_run:
@@ -135,7 +136,7 @@ class Retries:
             return 0.0
         delay = max(self._backoff, error.retry_after_ms / 1000)
         self._backoff = min(2 * self._backoff, _BACKOFF_MAX_SECONDS)
-        if last or not error.retryable or now + delay >= self._deadline:
+        if last or not error.retryable or now + delay >= self.deadline:
             raise self._final(error) from None
         return delay
 
