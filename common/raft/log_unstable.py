@@ -17,6 +17,9 @@ class Unstable:
     storage's last index: then the next write to the storage replaces what is there from `offset`
     on.
 
+    Args:
+        logger: Not used. An int in its place is taken as `last_term`.
+
     Attributes:
         entries: The unstable entries.
         snapshot: Received, not stored yet; None if there is none.
@@ -76,7 +79,10 @@ class Unstable:
         return True
 
     def hand_over(self, written: list[Entry]) -> None:
-        """Drop the entries that a Ready passed to the storage, if they are still here."""
+        """Drop the entries that a Ready passed to the storage, if they are still here.
+
+        Nothing is dropped while a snapshot is pending.
+        """
         # Lists compare their items by identity first, so this is cheap if nothing has changed.
         if written == self.entries and self.snapshot is None:
             self.entries = []

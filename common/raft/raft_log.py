@@ -107,7 +107,7 @@ class RaftLog(Generic[StorageT]):
         """Return the term of the entry at `index`; 0 beyond the end of the log.
 
         Raises:
-            Compacted: The log starts too far above it for its term to be known.
+            Compacted: `index` is below `first_index() - 1`, and its term is no longer known.
         """
         unstable = self.unstable
         next_index = unstable.next_index
@@ -171,7 +171,8 @@ class RaftLog(Generic[StorageT]):
         Args:
             index, term: Of the entry before `entries`.
             committed: The leader's commit index. This log's follows as far as `entries` go.
-            entries: In sequence, from `index + 1` on; otherwise `MessageRefused` is raised.
+            entries: In sequence, from `index + 1` on. `MessageRefused` is raised if the first or
+                the last index is wrong; `Raft.step` checks the others.
 
         Returns:
             The index of the first entry that was new or differed (0: none) and that of the last
@@ -305,7 +306,7 @@ class RaftLog(Generic[StorageT]):
         """Record that the entries up to `index` are on disk; return whether `persisted` rose.
 
         The entries must have been handed to the store before (`stable_entries`). If they were
-        replaced meanwhile, the new ones are not on the disk yet (etcd#1690, rs#403).
+        replaced meanwhile, the new ones are not on the disk yet.
         """
         unstable = self.unstable
         if index <= self.persisted or index >= unstable.offset or unstable.snapshot is not None:
@@ -433,7 +434,7 @@ class RaftLog(Generic[StorageT]):
 
         Args:
             low, high: `low <= high <= last_index() + 1`.
-            max_size: Encoded size in bytes; at least one entry is returned. None: no limit.
+            max_size: Encoded size in bytes; the first entry is always returned. None: no limit.
             context: Passed to a storage that takes it.
 
         Raises:

@@ -50,7 +50,11 @@ class Inflights:
         self.filled = self.full()
 
     def add(self, index: int, bytes: int = 0) -> None:
-        """Add a message whose last entry is at `index`, with `bytes` bytes of entries."""
+        """Add a message whose last entry is at `index`, with `bytes` bytes of entries.
+
+        Raises:
+            InvariantViolation: The window is full, or a message in it has a higher index.
+        """
         messages = self._messages
         if self.filled:
             raise InvariantViolation(

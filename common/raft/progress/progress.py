@@ -45,6 +45,9 @@ class CatchUp:
 class Progress:
     """What a leader knows of one follower.
 
+    Args:
+        ins_size, ins_bytes: The `cap` and `max_bytes` of `ins`.
+
     Attributes:
         matched: The highest index known to be the same in both logs.
         next_idx: The index of the next entry to send; always above `matched`. In `Replicate`, the
@@ -100,7 +103,7 @@ class Progress:
         self.ins.reset()
 
     def become_probe(self) -> None:
-        """Send one message at a time, from where the logs are known to agree."""
+        """Send one message at a time, after `matched` or after a snapshot that has not failed."""
         next_idx = self.matched + 1
         if self.state is ProgressState.Snapshot:
             # A snapshot that was installed is not sent again, even if its answer was lost.
@@ -139,10 +142,9 @@ class Progress:
         self.pending_request_snapshot = 0
 
     def maybe_snapshot_abort(self, first_index: int | None = None) -> bool:
-        """Return whether the follower needs no snapshot any more.
+        """Return whether the state is `Snapshot` and the follower needs no snapshot any more.
 
-        With `first_index`, of the leader's log, any snapshot that reaches the log is enough (etcd's
-        raft#110).
+        With `first_index`, of the leader's log, any snapshot that reaches the log is enough.
         """
         if self.state is not ProgressState.Snapshot:
             return False
@@ -161,7 +163,7 @@ class Progress:
         return True
 
     def update_committed(self, committed_index: int) -> None:
-        """Record the follower's commit index."""
+        """Record the follower's commit index; a lower one changes nothing."""
         self.committed_index = max(self.committed_index, committed_index)
         self.sent_commit = max(self.sent_commit, committed_index)
 
@@ -206,15 +208,19 @@ class Progress:
         return self.paused or self.state is ProgressState.Snapshot
 
     def pause(self) -> None:
-        """Send nothing more until an answer."""
+        """In `Probe`, send nothing more until an answer. No effect in `Replicate`."""
         self.paused = True
 
     def resume(self) -> None:
-        """Send again."""
+        """Undo `pause`."""
         self.paused = False
 
     def update_state(self, last: int, size: int = 0) -> None:
-        """Record that entries up to `last`, of `size` bytes, were sent."""
+        """Record that entries up to `last`, of `size` bytes, were sent.
+
+        Raises:
+            InvariantViolation: The state is `Snapshot`, or `ins` is full.
+        """
         if self.state is REPLICATE:
             self.next_idx = last + 1
             self.ins.add(last, size)
