@@ -269,7 +269,8 @@ def log_read(
 
     Raises:
         AdminError: COMPACTED: the entries are no longer kept. ``details["first_index"]`` is the
-            oldest one that is.
+            oldest one that is. STALE: a read without ``follow`` was resumed at a node that lacks
+            some of its entries. ``details["next"]`` is the index at which to continue.
     """
     body = pb.LogReadRequest(
         from_index=from_index,

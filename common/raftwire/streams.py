@@ -77,16 +77,32 @@ class LogPages(Stream[pb.LogReadReply]):
         self._request = call.request.log_read
         self.endless = self._request.follow
         self.resumable = not self._request.uncommitted
+        # The reader is owed the entries before this index, which the first node had applied.
+        self._end = 0
 
     def take(self, reply: pb.LogReadReply) -> Iterable[pb.LogReadReply]:
         """Return the page."""
         request = self._request
+        self._end = self._end or min(reply.applied + 1, request.to_index or reply.applied + 1)
+        if not request.follow and not 0 < request.limit <= len(reply.entries):
+            self._check_not_lagging(reply)
         if reply.next:
             request.from_index, request.last = reply.next, 0
         if reply.entries and request.limit:
             request.limit = max(0, request.limit - len(reply.entries))
             self.done = not request.limit
         return (reply,)
+
+    def _check_not_lagging(self, reply: pb.LogReadReply) -> None:
+        """Refuse the last page of a node that has fewer entries than the first one had."""
+        if reply.applied < reply.next < self._end:
+            raise AdminError(
+                Code.STALE,
+                f"the read was resumed at a node that has applied the log up to {reply.applied}, "
+                f"but it reaches at least {self._end - 1}",
+                hint=f"read again from index {self._request.from_index}",
+                details={"next": self._request.from_index},
+            )
 
 
 class LogEntries(Stream[pb.LogEntry]):

@@ -11,11 +11,13 @@ import pytest
 
 from raftctl import stdin
 from raftctl.commands import kv as kv_commands
-from raftwire import AdminError, Client, Fence, LockLost, Outcome
+from raftwire import AdminError, Client, Code, Fence, LockLost, Outcome
 from raftwire.proto.admin_pb2 import (
     Error,
     LeasesReply,
     LeaseTime,
+    LogEntry,
+    LogReadReply,
     ProposeReply,
     QueryReply,
     Response,
@@ -87,6 +89,31 @@ def test_raftctl_does_not_call_such_a_delete_not_applied(ctl, monkeypatch):
     ran = ctl("kv", "del", "k/", "--prefix", "--fenced", "--json")
     assert (ran.code, ran.json["error"]["outcome"]) == (4, "unknown")
     assert ran.json["error"]["details"]["deleted"] == "10000"
+
+
+def log_page(*indexes, applied, following, more=False):
+    entries = [LogEntry(index=index) for index in indexes]
+    reply = LogReadReply(entries=entries, next=following, applied=applied)
+    return Response(log_read=reply, more=more)
+
+
+def test_a_log_reader_that_resumes_at_a_lagging_node_does_not_just_end(node):
+    first = log_page(1, 2, applied=9, following=3, more=True)  # Then the connection ends.
+    node.answer("log_read", in_turn(first, log_page(3, applied=3, following=4)))
+    with Client(node.socket, timeout=60) as client:
+        entries = client.log_read()
+        assert [next(entries).index for _ in range(2)] == [1, 2]
+        with pytest.raises(AdminError) as caught:
+            list(entries)
+    assert (caught.value.code, caught.value.details["next"]) == (Code.STALE, "3")
+
+
+@pytest.mark.parametrize("bound", [{"to_index": 4}, {"limit": 3}, {"follow": True}])
+def test_a_lagging_node_may_serve_a_log_reader_that_needs_no_more(node, bound):
+    first = log_page(1, 2, applied=9, following=3, more=True)
+    node.answer("log_read", in_turn(first, log_page(3, applied=3, following=4)))
+    with Client(node.socket, timeout=60) as client:
+        assert [entry.index for entry in client.log_read(**bound)] == [1, 2, 3]
 
 
 def test_a_stale_range_is_as_old_as_its_oldest_page(node, ctl):
