@@ -28,7 +28,7 @@ from raftd.storage.identity import (
     encode_json,
 )
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
-from raftd.storage.log_store import LogStore
+from raftd.storage.log_store import FIRST_APPLIED, LogStore
 
 _FORMAT: Final = 1
 """Format version of reports and plans."""
@@ -255,6 +255,12 @@ def _check_reports(reports: Sequence[Report]) -> None:
             raise RecoveryRefused(
                 f"node {report.node_id} has never been part of the cluster: it has no data to"
                 " recover from; leave its report out"
+            )
+        # Counted as a survivor, it would hide the writes that its lost data had acknowledged.
+        if _log_end(report) <= (FIRST_APPLIED.term, FIRST_APPLIED.index):
+            raise RecoveryRefused(
+                f"node {report.node_id} has never received an entry, or has lost its data and"
+                " started empty: it has no data to recover from; leave its report out"
             )
 
 
