@@ -31,6 +31,7 @@ from raftd.storage.identity import (
 from raftd.storage.kvstore import ColumnFamily, StoreError
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
+from raftwire.errors import WireError
 from raftwire.limits import MEMBERS_MAX
 from raftwire.values import split_address
 
@@ -212,7 +213,7 @@ def _check_ports(config: DaemonConfig, running: bool) -> Iterator[str]:
         if address is None or (error := _bind_error(address)) is None:
             continue
         if error.errno == errno.EADDRINUSE:
-            if not running:
+            if not (running and _node_has_port(config, split_address(address)[1])):
                 yield f"{flag} {address} is in use by another process"
         # A start waits until the host name in --listen resolves to this host.
         elif (
@@ -221,6 +222,19 @@ def _check_ports(config: DaemonConfig, running: bool) -> Iterator[str]:
             or is_ip_address(split_address(address)[0])
         ):
             yield f"cannot listen on {flag} {address}: {error.strerror}"
+
+
+def _node_has_port(config: DaemonConfig, port: int) -> bool:
+    """Ask the running node whether it listens on ``port``; True if it cannot be asked."""
+    from raftwire import Client  # Late: a start does not need the client.
+
+    try:
+        with Client(config.admin_socket, retries=False) as client:
+            settings = {item.key: item.value for item in client.config().items}
+    except (WireError, OSError):
+        return True
+    addresses = (settings.get(key) for key in ("listen.peer", "http.listen", "client.listen"))
+    return any(address and address.endswith(f":{port}") for address in addresses)
 
 
 def _bind_error(address: str) -> OSError | None:
