@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from raftctl.command import Group, argument, command, option
+from raftctl.commands.snapshot_size import near_limit
 from raftctl.errors import CtlError
 from raftctl.files import PRESENT_FILE, new_file
 from raftctl.options import ADDRESSES
@@ -34,6 +35,9 @@ MAKE_TIMEOUT: Final = 600.0
 
 _ABOVE_MAX: Final = 8 * 10**15
 """Leaves enough numbers below 2^53 for the new timeline."""
+
+_TIMELINE_INDEX_MIN: Final = 10**15
+"""Only a restore or recovery reaches this index: it continues at the time in microseconds."""
 
 _SKEW_MS: Final = 60_000
 
@@ -57,6 +61,7 @@ def create(session: Session) -> None:
         bars.update(0, 0, 0, "the node is writing the snapshot")
         reply = session.call(admin.snapshot_create(), timeout=MAKE_TIMEOUT)
     made = reply.snapshot
+    _warn_of_size(session, made)
     human = (
         f"snapshot {made.id} index={made.index} term={made.term} {format_bytes(made.bytes)}"
         f" in {format_ms(reply.took_ms)}"
@@ -99,7 +104,7 @@ def save(
 
     The snapshot has every write that was acknowledged before the command. A node that cannot
     confirm this with a majority refuses. The node continues to work. FILE appears when it is
-    complete, on disk and verified, and never replaces a later backup of the same cluster.
+    complete, on disk and verified, and never replaces a backup whose data the cluster has lost.
     """
     out = session.out
     if file == "-":
@@ -115,17 +120,16 @@ def save(
         message = f"{path} exists already."
         raise CtlError(Code.PRECONDITION, message, hint="use --force to replace it")
     # Read it first: a concurrent backup could legitimately replace it with a later one.
-    former = _header(path) if path.is_file() else {}
+    former = _former_backup(session, path)
     with new_file(path) as stream:
         info = _fetch(session, stream, stale=stale)
-        if former.get("cluster_id") == out.meta.cluster_id and former["index"] > info.index:
+        _compare(stream, info, path.parent)
+        if former and (loss := _loss(former, _header(Path(stream.name)))):
             raise CtlError(
                 Code.PRECONDITION,
-                f"{path} has this cluster up to index {former['index']}, but the node has only"
-                f" {info.index}: it lags, or the cluster has lost its data and started empty.",
-                hint="keep that file, and save to another one",
+                f"{path} {loss}.",
+                hint="keep that file, and save to another one; if it is not needed, remove it",
             )
-        _compare(stream, info, path.parent)
     human = (
         f"saved {path}: index={info.index} term={info.term} {format_bytes(info.bytes)},"
         f" {'POSSIBLY STALE' if stale else 'current'}, verified (sha256 {info.sha256[:16]}...)"
@@ -134,13 +138,40 @@ def save(
 
 
 def _header(path: Path) -> Mapping[str, Any]:
-    """Return the cluster id and the index of a snapshot file; {} for any other file."""
+    """Return the cluster id, the index and ``has_data`` of a snapshot file."""
     from raftctl.launch import run_tool
 
+    return run_tool("header", {"file": os.path.realpath(path)})
+
+
+def _former_backup(session: Session, path: Path) -> Mapping[str, Any]:
+    """Return the header of the backup at ``path``; {} if there is none that can be read."""
     try:
-        return run_tool("header", {"file": os.path.realpath(path)})
-    except CtlError:
+        return _header(path) if path.is_file() else {}
+    except CtlError as error:
+        if error.code != Code.CORRUPT:
+            session.out.warn(f"{path} is replaced without a look at its contents: {error.message}")
         return {}
+
+
+def _loss(former: Mapping[str, Any], new: Mapping[str, Any]) -> str:
+    """Describe what replacing one backup by another would lose; empty if nothing suggests a loss.
+
+    The indexes of two clusters are comparable only if the former one was restored or recovered:
+    every later restore continues above it, and a cluster that started empty stays far below it.
+    """
+    same_cluster = former["cluster_id"] == new["cluster_id"]
+    if former["index"] > new["index"] and (same_cluster or former["index"] >= _TIMELINE_INDEX_MIN):
+        return (
+            f"has {'this' if same_cluster else 'a restored or recovered'} cluster up to index"
+            f" {former['index']}, but the node has only {new['index']}: it lags, or the cluster has"
+            " lost its data and started empty"
+        )
+    if former["has_data"] and not new["has_data"] and new["index"] < _TIMELINE_INDEX_MIN:
+        return (
+            "has data, but the cluster has none: it is new, or has lost its data and started empty"
+        )
+    return ""
 
 
 def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
@@ -170,7 +201,13 @@ def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
             "this snapshot was not confirmed by a majority, and may lack acknowledged"
             f" writes after index {info.index}"
         )
+    _warn_of_size(session, info)
     return info
+
+
+def _warn_of_size(session: Session, info: SnapshotInfo) -> None:
+    if text := near_limit(info.bytes):
+        session.out.warn(f"{text}: delete keys or keep less history")
 
 
 def _compare(stream: BufferedRandom, info: SnapshotInfo, folder: Path) -> None:

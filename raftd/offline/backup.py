@@ -7,6 +7,8 @@ from typing import BinaryIO
 from raft.eraftpb import ConfState
 from raftd.offline.protocol import Arguments, Progress, Result
 from raftd.snapshot.format import StreamReader
+from raftd.storage import keys
+from raftd.storage.kvstore import ColumnFamily
 
 
 def inspect(arguments: Arguments) -> Result:
@@ -17,10 +19,19 @@ def inspect(arguments: Arguments) -> Result:
 
 
 def header(arguments: Arguments) -> Result:
-    """Return the cluster and the index of a snapshot file, without reading its records."""
+    """Return the cluster and the index of a snapshot file, and whether clients ever wrote to it.
+
+    Reads only up to the first record of a state machine.
+    """
     with open(arguments["file"], "rb") as stream:
-        found = StreamReader(stream).header
-    return {"cluster_id": found.cluster_id.hex(), "index": found.index}
+        reader = StreamReader(stream)
+        found = reader.header
+        has_data = found.applied.sessions_next > 0 or any(
+            family is ColumnFamily.STATE or key.startswith(keys.MACHINE_RECORDS)
+            for records in reader.chunks()
+            for family, key, _ in records
+        )
+    return {"cluster_id": found.cluster_id.hex(), "index": found.index, "has_data": has_data}
 
 
 def verify_file(stream: BinaryIO) -> StreamReader:
