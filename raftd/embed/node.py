@@ -189,6 +189,7 @@ class Node:
             return Metrics(member, watchdog).text()
 
         reloader, events = Reloader(self._config, self._log), EventLog(now_ms)
+        reloader.cluster = member.duties
         process = ProcessService(self._config, reloader, events, metrics, self._log).handlers
         admin.service.handlers |= {name: process[name] for name in ("config", "metrics")}
 
