@@ -157,13 +157,17 @@ async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.Lead
     claiming = call.invoke(keys.put, pb.PutRequest(key=key, value=value, lease=lease, prev_kv=True))
     try:
         put: pb.PutResponse = await asyncio.shield(claiming)
+        if put.HasField("prev_kv") and put.prev_kv.lease != lease:
+            # The key was no claim, and its old create revision would put it before the holder.
+            await call.invoke(keys.txn, _deletion(key, put))
+            return await _acquire(call, name, lease, value)
         created = put.prev_kv.create_revision or put.header.revision
         if await _wait_until_first(call, name, key, created):
             # The state here may be old by now, and the lease may have ended since.
             await call.invoke(keys.range_, pb.RangeRequest(key=key))
             _predecessor(call, name, key, created)
     except BaseException:
-        claiming.add_done_callback(partial(_withdraw, call, name, key))
+        claiming.add_done_callback(partial(_withdraw, call, name, lease))
         raise
     return pb.LeaderKey(name=name, key=key, rev=created, lease=lease)
 
@@ -202,16 +206,44 @@ async def _wait_until_first(call: Call, name: bytes, key: bytes, created: int) -
     return waited
 
 
+def _deletion(key: bytes, put: pb.PutResponse) -> pb.TxnRequest:
+    """Return a transaction that deletes a key unless it was changed after ``put``."""
+    unchanged = pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=put.header.revision)
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+    return pb.TxnRequest(compare=[unchanged], success=[delete])
+
+
 def _withdraw(
-    call: Call, name: bytes, key: bytes, claiming: "asyncio.Future[pb.PutResponse]"
+    call: Call, name: bytes, lease: int, claiming: "asyncio.Future[pb.PutResponse]"
 ) -> None:
     """Delete a claim, unless another call with the same lease holds it or has made it again."""
     if claiming.cancelled() or claiming.exception() is not None:
         return  # If it was applied after all, it ends with its lease.
-    put = claiming.result()
-    if put.HasField("prev_kv") and call.backend.machine.claims.of(name, limit=1) == [key]:
-        return
-    unchanged = pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=put.header.revision)
-    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+    put, key = claiming.result(), claim_key(name, lease)
     call.deadline_ms = 0
-    call.invoke(keys.txn, pb.TxnRequest(compare=[unchanged], success=[delete]))
+    if put.prev_kv.lease == lease:
+        _withdraw_shared(call, name, key, put)
+    else:
+        call.invoke(keys.txn, _deletion(key, put))
+
+
+def _withdraw_shared(call: Call, name: bytes, key: bytes, put: pb.PutResponse) -> None:
+    """Delete a claim that an earlier call has made, but only while it does not hold the lock.
+
+    This node may lag, and that call may get the lock at any time. So the transaction itself checks
+    that the first claim is still there.
+    """
+    reader, first = call.backend.reader, call.backend.machine.claims.of(name, limit=1)
+    own = reader.get(KEY + key)
+    if first in ([], [key]) or own is None or unpack_meta(own)[1] != put.header.revision:
+        return
+    created, _, _, lease = unpack_meta(reader.get(KEY + first[0]) or b"")
+    deletion = _deletion(key, put)
+    deletion.compare.add(key=first[0], target=pb.Compare.CREATE, create_revision=created)
+    deletion.compare.add(key=first[0], target=pb.Compare.LEASE, lease=lease)
+
+    def applied(done: "asyncio.Future[pb.TxnResponse]") -> None:
+        if done.exception() is None and not done.result().succeeded:
+            _withdraw_shared(call, name, key, put)  # Another claim may be the first now.
+
+    call.invoke(keys.txn, deletion).add_done_callback(applied)
