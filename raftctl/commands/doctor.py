@@ -64,8 +64,12 @@ def doctor(
 
     On a running node it checks the cluster's health, clocks, certificates, disk, limits and
     settings. On the host of a node that is down, it checks why it stopped, its settings, data and
-    disk, and whether other members can be reached. It changes nothing, and exits with 7 if a check
-    fails.
+    disk, and whether other members can be reached. It exits with 7 if a check fails.
+
+    It changes no data and no settings, but does write to the data directory of a stopped node: it
+    locks it for a moment, rewrites LOCK and db/rocksdict-config.json, and times the disk with a
+    temporary file. If an upgrade was interrupted after it had converted the data, doctor moves
+    that data into place, as raftd would.
     """
     try:
         findings = check_running(_collect(session))
