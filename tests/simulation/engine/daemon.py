@@ -278,15 +278,21 @@ class DaemonNode(SimNode):
         self._note(self._not_noted(ready.entries), ready.snapshot)
         checker = self.world.checker
         self._to_note = list(ready.committed_entries)
+        contradicted = False
         if ready.snapshot is not None:
-            metadata = ready.snapshot.metadata
+            metadata, store = ready.snapshot.metadata, self.store
             checker.snapshot_installed(self, metadata.index, metadata.conf_state)
+            if store.first_index() <= metadata.index <= store.last_index():
+                contradicted = store.term(metadata.index) != metadata.term
         before = self.kv.sequence
         results = self.replica.persist(ready)
         self._note_up_to(None)
         self._shadow(before, ready)
         if ready.snapshot is not None:
             self.check_state()
+        # The core would see such entries only after a crash that comes before the next append.
+        if contradicted and self.store.last_index() != checker.views[self.id].last:
+            raise Violation("I3", f"node {self.id} keeps entries that its snapshot contradicts")
         for applied in results:
             if applied.kind is EntryKind.PROPOSAL:
                 checker.result(self, applied.entry_index, self.plain(applied))

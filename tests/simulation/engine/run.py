@@ -40,6 +40,8 @@ T = TypeVar("T")
 
 SECONDS_MAX: Final = 30.0
 """Limit of CPU time for a seed; most need a tenth of a second."""
+_YOUNG_COLLECTIONS_MAX: Final = 100
+"""Collections of the youngest generation between two full ones; a seed makes two."""
 ARCHIVE: Final = 8
 """How many messages of each type are kept to be delivered again later."""
 
@@ -544,7 +546,8 @@ def run_settings(seed: int, settings: Settings) -> Outcome:
     """Run a seed without the garbage collector, which would take a fifth of the time.
 
     Thousands of seeds share a process, so the objects of the run are collected at its end. They are
-    all in the youngest generation, which is faster to collect than all modules.
+    all in the youngest generation, which is faster to collect than all modules. Those that are
+    still in use then need a full collection, which nothing else here would ever start.
     """
     enabled = gc.isenabled()
     gc.collect(0)  # Older objects are then not examined at the end.
@@ -555,6 +558,6 @@ def run_settings(seed: int, settings: Settings) -> Outcome:
     except Violation as violation:  # The cluster cannot be created.
         return Outcome(seed, violation=violation)
     finally:
-        gc.collect(0)
+        gc.collect(2 if gc.get_count()[1] > _YOUNG_COLLECTIONS_MAX else 0)
         if enabled:
             gc.enable()
