@@ -413,8 +413,8 @@ class Membership:
         elif request.kind != Kind.ABORT:
             await self._until(lambda: self._is_complete(request, reply), deadline)
             now = self._node.cluster.configuration()
-            if not reached(request, now) and self._node.cluster.status is not MemberStatus.REMOVED:
-                raise _superseded(now)
+            if not reached(request, now):
+                self._require_removed_by(reply, now)
             self._with_current_state(reply)
             if request.kind == Kind.ADD and request.wait and reply.HasField("quorum_after"):
                 self._update_quorum(reply, now)
@@ -461,10 +461,28 @@ class Membership:
         )
         now = node.cluster.configuration()
         expected = {*reply.after.voters}, {*reply.after.learners}
-        removed = node.cluster.status is MemberStatus.REMOVED
-        if ({*now.voters}, {*now.learners}) != expected and not removed:
-            raise _superseded(now)
+        if ({*now.voters}, {*now.learners}) != expected:
+            self._require_removed_by(reply, now)
         self._with_current_state(reply)
+
+    def _require_removed_by(self, reply: MemberChangeReply, now: ConfState) -> None:
+        """Raise AdminError for a change that is not in force here, unless it removed this node.
+
+        A removed node may not receive the last entry of the change, so its removal is the evidence.
+        That holds only for a change that leaves this node out.
+        """
+        node, after = self._node, reply.after
+        if node.cluster.status is not MemberStatus.REMOVED:
+            raise _superseded(now)
+        if node.id in (*after.voters, *after.learners, *after.learners_next):
+            raise AdminError(
+                Code.NOT_MEMBER,
+                f"node {node.id} was removed by another request, and cannot tell whether this "
+                "change will be completed",
+                hint="ask a member: raftctl member status",
+                outcome=Outcome.UNKNOWN,
+                retryable=False,
+            )
 
     async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
         if not await self._node.until(holds, deadline):

@@ -7,6 +7,7 @@ from google.protobuf.message import Message
 
 from raft import Error
 from raftd.consensus.cluster_view import OUTSIDE
+from raftd.consensus.pending import FutureClient
 from raftd.membership.change import error_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
@@ -75,7 +76,10 @@ class MembershipService(HandlerGroup):
             left = end - node.loop.time()
             try:
                 if node.is_leader:
-                    return await self._member.membership.record(request.member_change, left)
+                    reply = await self._member.membership.record(request.member_change, left)
+                    if reply.unchanged:
+                        await self._confirm_leadership(end - node.loop.time())
+                    return reply
                 asked = Request()
                 asked.CopyFrom(request)
                 asked.deadline_ms = max(1, int(left * 1000))
@@ -95,6 +99,18 @@ class MembershipService(HandlerGroup):
                 lost |= error.outcome is Outcome.UNKNOWN
             # Wait for the next leader.
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
+
+    async def _confirm_leadership(self, seconds: float) -> None:
+        """Raise AdminError unless a majority confirms that this node still leads.
+
+        An answer that needs no entry rests on this node's view alone, and a leader that is cut off
+        does not know that it has been replaced.
+        """
+        node, client = self._node, FutureClient()
+        term = node.leading_term
+        await client.result(node.read(client, 0, None, seconds))
+        if not term or node.leading_term != term:
+            raise self._service.not_leader()
 
     async def _abort_without_leader(
         self, caller: Caller, change: pb.MemberChangeRequest, end: float, failure: AdminError
@@ -139,7 +155,9 @@ class MembershipService(HandlerGroup):
     async def _campaign(self, caller: Caller, request: Request) -> Message:
         node, view = self._node, self._view
         started = node.loop.time()
-        if not node.is_leader:
+        if node.is_leader:
+            await self._confirm_leadership(seconds_of(request))
+        else:
             await self._win_election(request)
         took_ms = int((node.loop.time() - started) * 1000)
         return pb.CampaignReply(won=True, leader=view.last_leader, term=view.term, took_ms=took_ms)
@@ -190,7 +208,9 @@ class MembershipService(HandlerGroup):
             return await self._service.relay(caller, request)
         started = node.loop.time()
         target = request.transfer_leader.id
-        if target != node.id:
+        if target == node.id:
+            await self._confirm_leadership(seconds_of(request))
+        else:
             target = self._transfer_target(target)
             node.transfer_leader(target)
             patience = min(seconds_of(request), 2 * node.election_timeout)
