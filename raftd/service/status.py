@@ -141,7 +141,11 @@ class StatusService(HandlerGroup):
             return f"applied {applied}" if applied >= wait.index else ""
         if wait.what == pb.WaitRequest.MEMBER:
             role = "absent"
-            if wait.id in members.voter_ids():
+            if self._view.outside or not members.ids():
+                # It receives no entries, so it knows only of its own absence.
+                if wait.id != self._node.id:
+                    return ""
+            elif wait.id in members.voter_ids():
                 role = "voter"
             elif wait.id in members.learner_ids():
                 role = "learner"

@@ -288,6 +288,7 @@ class Link:
             self._not_reached(_FIRST_RELEASE, _FIRST_RELEASE_ADVICE)
         if self._silent_checks == _SILENT_CHECKS and self.state.reachable:
             self._not_reached("connected, but silent", _SILENT_ADVICE)
+            self.state.since -= _SILENT_CHECKS  # The silence began that many seconds ago.
 
     def heard_again(self) -> None:
         """Mark the link as up again after a frame from the peer."""
