@@ -16,6 +16,9 @@ from tests.harness.mutants import Mutant
 from tests.search.mutants import HUNTS
 from tests.simulation.engine.run import run_seed
 
+_SEEDS_BEFORE_SEARCH: Final = 100
+"""Some bugs need an order of events that thousands of seeds miss and the search finds at once."""
+
 FAMILIES: Final = range(1, 41)
 """The families of mistakes, each with at least one planted bug."""
 
@@ -108,6 +111,8 @@ def hunt(name: str, start: int, seeds: int) -> Verdict:
     began = time.process_time()
     if tuple(mutant.caught_by) == ("search",):
         return _search(mutant, began)
+    if "search" in mutant.caught_by:
+        seeds = min(seeds, _SEEDS_BEFORE_SEARCH)
     for seed in range(start, start + seeds):
         with mutant():
             violation = run_seed(seed, **mutant.needs).violation
