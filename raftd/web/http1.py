@@ -17,6 +17,7 @@ import httptools
 
 from raftd.telemetry.logger import Log
 from raftd.web.connection import Connection
+from raftd.web.heads import HEAD_BYTES_MAX, ordinary_head, path_of
 from raftwire.limits import KIB
 
 _FRAMING: Final = ("content-length", "transfer-encoding")
@@ -48,7 +49,7 @@ class Request:
 
     method: str = ""
     path: str = ""
-    headers: dict[str, str] = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | bytearray = b""
     certificate: Mapping[str, Any] | None = None
     keep_alive: bool = False
@@ -90,6 +91,7 @@ class Http1(asyncio.Protocol):
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
         self._parser = httptools.HttpRequestParser(self)
+        self._known_head_bytes = min(HEAD_BYTES_MAX, self._limits.head_bytes)
         self._session: dict[str, Any] = {}
         self._waiting: deque[Request] = deque()  # The first one is being answered.
         self._pending: Pending | None = None  # It may still be making the body of its answer.
@@ -115,6 +117,8 @@ class Http1(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._refusal:
             return
+        if not (self._waiting or self._incomplete) and self._took_whole(data):
+            return
         self._unreported += len(data)
         try:
             try:
@@ -133,6 +137,31 @@ class Http1(asyncio.Protocol):
             self._answer_next()
         elif self._incomplete:
             self._await_rest()
+
+    def _took_whole(self, data: bytes) -> bool:
+        """Begin to answer ``data`` if it is exactly one ordinary request, as it usually is."""
+        end = data.find(b"\r\n\r\n", 0, self._known_head_bytes) + 4
+        if end < 4 or (head := ordinary_head(data[:end])) is None:
+            return False
+        size, connection = head.body_bytes, self._connection
+        if len(data) != end + size or size > self._limits.body_bytes:
+            return False
+        certificate = connection.certificate
+        self._waiting.append(
+            Request(
+                head.method,
+                head.path,
+                head.headers,
+                data[end:],
+                certificate,
+                True,
+                "1.1",
+                self._session,
+            )
+        )
+        connection.hold(size)
+        self._answer_next()
+        return True
 
     def _ignore_upgrades(self, rest: bytes) -> None:
         """Parse on after an offer to change the protocol, which Java's and Apache's clients make.
@@ -218,7 +247,7 @@ class Http1(asyncio.Protocol):
         parser = self._parser
         self._request = request = Request(
             parser.get_method().decode("latin-1"),
-            self._url.partition(b"?")[0].decode("latin-1"),
+            path_of(self._url),
             self._headers,
             bytearray(),
             self._connection.certificate,
