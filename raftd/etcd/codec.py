@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Generator, Iterator
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
@@ -57,18 +57,15 @@ def decode(kind: type[Message], body: bytes | bytearray) -> list[Message]:
             found, end = _DECODER.raw_decode(text, start)
             messages.append(message := kind())
             _read_message(found, message, 1)
-            if (following := _NOT_SPACE.search(text, end)) is None:
+            if end == len(text) or (following := _NOT_SPACE.search(text, end)) is None:
                 return messages
             start = following.start()
     except (ValueError, RecursionError) as error:
         raise invalid(f"the request is not valid JSON: {error}") from None
 
 
-class _Field(NamedTuple):
-    name: str
-    read: Callable[[str, Any], Any] | None  # None: it is a message.
-    repeated: bool
-    oneof: str
+_Field = tuple[str, Callable[[str, Any], Any] | None, bool, str]
+"""A field's name, its reader (None for a message), whether it is repeated, and its oneof."""
 
 
 def _read_message(found: object, message: Message, depth: int) -> None:
@@ -111,7 +108,7 @@ def _fields_of(descriptor: Descriptor) -> dict[str, _Field]:
         if field.enum_type is not None:
             read = _enum_reader([value.name for value in field.enum_type.values])
         oneof = field.containing_oneof.name if field.containing_oneof is not None else ""
-        known = _Field(field.name, read, field.is_repeated, oneof)
+        known = field.name, read, field.is_repeated, oneof
         fields[field.name] = fields[field.json_name] = known
     return fields
 
@@ -180,12 +177,16 @@ def encode(message: Message) -> bytes:
     return b"{%b}" % b",".join(parts)
 
 
+def encode_header(fields: tuple[int, int, int, int]) -> bytes:
+    """Return the fields of a header as `encode` would, in a fraction of its time."""
+    if all(fields):
+        return b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}' % fields
+    named = zip((b"cluster_id", b"member_id", b"revision", b"raft_term"), fields, strict=True)
+    return b"{%b}" % b",".join(b'"%b":"%d"' % pair for pair in named if pair[1])
+
+
 def _encode_header(header: pb.ResponseHeader) -> bytes:
-    """Like `encode`, which would take most of the time of a short answer."""
-    fields = header.cluster_id, header.member_id, header.revision, header.raft_term
-    if not all(fields):
-        return encode(header)
-    return b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}' % fields
+    return encode_header((header.cluster_id, header.member_id, header.revision, header.raft_term))
 
 
 def encode_in_steps(message: Message, out: bytearray) -> Generator[None]:

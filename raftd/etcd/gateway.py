@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from raftd.etcd import codec, errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, Call
+from raftd.etcd.call import Backend, Call, Header, header_response
 from raftd.etcd.cluster import ETCD_CLUSTER_VERSION, ETCD_VERSION
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.service.access import User
@@ -154,6 +154,9 @@ class _Exchange(Pending):
             return self._write_in_steps(message)
         return None
 
+    def send_header(self, header: Header) -> None:
+        self._body += b'{"header":%b}\n' % codec.encode_header(header)
+
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         yield from codec.encode_in_steps(message, self._body)
         self._body += b"\n"
@@ -182,6 +185,9 @@ class _Stream(_Exchange):
             return self._write_in_steps(message)
         self._queue(b'{"result":%b}\n' % codec.encode(message))
         return None
+
+    def send_header(self, header: Header) -> None:
+        self.send(header_response(header))
 
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         line = bytearray(b'{"result":')

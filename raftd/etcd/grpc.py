@@ -19,7 +19,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 
 from raftd.etcd import errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, Call
+from raftd.etcd.call import Backend, Call, Header, header_response
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.http2 import STREAMS_MAX, WINDOW_BYTES, Http2Connection
 from raftd.service.access import User
@@ -465,6 +465,9 @@ class _Stream:
         self.queued += size
         self._owner.connection.hold(size)
         self._owner.write_soon(self)
+
+    def send_header(self, header: Header) -> None:
+        self.send(header_response(header))
 
     def end(self, error: EtcdError | None) -> None:
         self._trailers = _OK if error is None else _trailers_of(error)

@@ -75,6 +75,9 @@ def _answer_range(call: Call, wanted: kv.KvRange) -> None:
 def put(call: Call, request: pb.PutRequest) -> None:
     command = kv.KvCommand()
     commands.put(request, command.put)
+    if not request.prev_kv:
+        call.propose(command, call.answer_header)
+        return
 
     def applied(result: kv.KvResult) -> None:
         response = pb.PutResponse()

@@ -39,6 +39,7 @@ _ADMINISTRATIVE: Final = frozenset(
 audit log, or make the node dial an address, so a client needs the right to administer."""
 
 _ADMINISTRATORS: Final = frozenset(role for role in ROLES if Right.ADMINISTER in ROLES[role])
+_WRITERS: Final = frozenset(role for role in ROLES if Right.WRITE in ROLES[role])
 
 _DECODERS: Final = (KvCommand.FromString,)
 _DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
@@ -119,6 +120,14 @@ class Access:
                 # Members of release 0.1 would apply a command without its scope.
                 return self._member.versions.refusal(2, "a certificate with a prefix")
         return None
+
+    def allows_unchanged(self, user: User, command: KvCommand) -> bool:
+        """Return whether a user may propose a command as it is; if not, `check` says what to do."""
+        return (
+            user.role in _WRITERS
+            and not (user.prefix or command.HasField("deny"))
+            and self.revoked(user) is None
+        )
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
         """Return the leases among ``ids`` that a user may see and renew."""

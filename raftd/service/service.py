@@ -39,6 +39,7 @@ from raftwire.admin import Request, Response, error_from_message, parse_response
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand, PeerFrame, Relay
 from raftwire.proto import admin_pb2 as pb
+from raftwire.proto.kv_pb2 import KvCommand
 from raftwire.proto.peer_pb2 import RelayReply
 
 _FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
@@ -100,6 +101,24 @@ class Service:
             refused = self._start(caller, request, self._run)
         if refused is not None:
             caller.request_failed(request.id, refused)
+
+    def propose_command(self, caller: Caller, command: KvCommand, deadline_ms: int) -> None:
+        """Take a command for ``kv`` that a front end has built; as `serve` for its request.
+
+        Wrapping it in a request, only to check and unwrap that again, is usually not needed.
+        """
+        data, user = command.SerializeToString(), caller.user
+        if not (
+            user.name
+            and self.access.allows_unchanged(user, command)
+            and ("kv" in self._machines or self._hosts("kv"))
+        ):
+            request = Request(state_machine="kv", deadline_ms=deadline_ms)
+            request.propose.data = data
+            self.serve(caller, request)
+        elif refused := self._node.propose(caller, 0, data, "", seconds_within(deadline_ms), "kv"):
+            self._node.counters.proposals_refused += 1
+            caller.request_failed(0, refused)
 
     def _hosts(self, name: str) -> bool:
         """Return whether a named state machine can be used now."""

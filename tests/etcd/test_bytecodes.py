@@ -5,12 +5,12 @@ import asyncio
 from tests.etcd.bytecodes import measure
 
 BYTECODES_MAX = {
-    "put": 2000,
-    "put-lease": 2080,
-    "get": 2130,
-    "delete": 2080,
-    "txn": 3600,
-    "keepalive": 2700,
+    "put": 1500,
+    "put-lease": 1590,
+    "get": 1910,
+    "delete": 1710,
+    "txn": 3230,
+    "keepalive": 2500,
 }
 """Of the front ends for one request in JSON, with Python 3.11; later versions need fewer. Lower
 these when the code gets cheaper. `python -m tests.etcd.bytecodes --top 30` shows where they are."""
