@@ -6,7 +6,6 @@ of the others waits for the end of the claim before its own.
 
 import asyncio
 import contextlib
-from functools import partial
 from typing import Final
 
 from raftd.etcd import commands, errors, keys, leases
@@ -154,22 +153,52 @@ async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.Lead
     if lease < 0:
         raise EtcdError(*errors.NO_LEASE)
     key = claim_key(name, lease)
-    claiming = call.invoke(keys.put, pb.PutRequest(key=key, value=value, lease=lease, prev_kv=True))
+    put = await _put_claim(call, name, lease, value)
     try:
-        put: pb.PutResponse = await asyncio.shield(claiming)
-        if put.HasField("prev_kv") and put.prev_kv.lease != lease:
-            # The key was no claim, and its old create revision would put it before the holder.
-            await call.invoke(keys.txn, _deletion(key, put))
-            return await _acquire(call, name, lease, value)
         created = put.prev_kv.create_revision or put.header.revision
         if await _wait_until_first(call, name, key, created):
             # The state here may be old by now, and the lease may have ended since.
             await call.invoke(keys.range_, pb.RangeRequest(key=key))
             _predecessor(call, name, key, created)
     except BaseException:
-        claiming.add_done_callback(partial(_withdraw, call, name, lease))
+        _withdraw(call, name, lease, put)
         raise
     return pb.LeaderKey(name=name, key=key, rev=created, lease=lease)
+
+
+async def _put_claim(call: Call, name: bytes, lease: int, value: bytes) -> pb.PutResponse:
+    """Put a claim; first delete its key if that exists without this lease.
+
+    Such a key is no claim. With the lease it would be one, and its old create revision would put
+    it before the holder.
+    """
+    key = claim_key(name, lease)
+    is_no_claim = [
+        pb.Compare(key=key, target=pb.Compare.VERSION, result=pb.Compare.GREATER, version=0),
+        pb.Compare(key=key, target=pb.Compare.LEASE, result=pb.Compare.NOT_EQUAL, lease=lease),
+    ]
+    put = pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease, prev_kv=True))
+    delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
+
+    def withdraw(done: "asyncio.Future[pb.TxnResponse]") -> None:
+        if done.cancelled() or done.exception() is not None:
+            return  # If it was applied after all, it ends with its lease.
+        for step in done.result().responses:
+            _withdraw(call, name, lease, step.response_put)
+
+    while True:
+        claiming = call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, failure=[put]))
+        try:
+            answer: pb.TxnResponse = await asyncio.shield(claiming)
+        except BaseException:
+            claiming.add_done_callback(withdraw)
+            raise
+        if not answer.succeeded:
+            return answer.responses[0].response_put
+        # A call with a wrong lease must not delete the key.
+        if (await call.invoke(leases.time_to_live, pb.LeaseTimeToLiveRequest(ID=lease))).TTL < 0:
+            raise EtcdError(*errors.NO_LEASE)
+        await call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, success=[delete]))
 
 
 def _predecessor(call: Call, name: bytes, key: bytes, created: int) -> bytes | None:
@@ -213,13 +242,9 @@ def _deletion(key: bytes, put: pb.PutResponse) -> pb.TxnRequest:
     return pb.TxnRequest(compare=[unchanged], success=[delete])
 
 
-def _withdraw(
-    call: Call, name: bytes, lease: int, claiming: "asyncio.Future[pb.PutResponse]"
-) -> None:
+def _withdraw(call: Call, name: bytes, lease: int, put: pb.PutResponse) -> None:
     """Delete a claim, unless another call with the same lease holds it or has made it again."""
-    if claiming.cancelled() or claiming.exception() is not None:
-        return  # If it was applied after all, it ends with its lease.
-    put, key = claiming.result(), claim_key(name, lease)
+    key = claim_key(name, lease)
     call.deadline_ms = 0
     if put.prev_kv.lease == lease:
         _withdraw_shared(call, name, key, put)

@@ -85,3 +85,34 @@ def test_an_old_key_without_the_lease_does_not_pass_the_holder(tmp_path):
             assert json.loads((await waiter).body)["key"] == b64(claim_key(NAME, 2))
 
     asyncio.run(run())
+
+
+def test_an_old_key_is_never_a_claim_even_for_one_revision(tmp_path):
+    async def run():
+        async with node_in_this_loop(tmp_path) as port:
+            await grant(port, 1, 2)
+            key = b64(claim_key(NAME, 2))
+            await port.post("kv/put", {"key": key})
+            await port.post("lock/lock", {"name": b64(NAME), "lease": 1})
+            held = port.backend.machine.revision
+            await begin_lock(port, 2)
+            await until(port, lambda: queue(port) == [1, 2])
+            # The node could have crashed after any of these revisions.
+            for revision in range(held, port.backend.machine.revision + 1):
+                found = await port.post("kv/range", {"key": key, "revision": revision})
+                for pair in found.get("kvs", ()):
+                    assert "lease" not in pair or int(pair["create_revision"]) > held
+
+    asyncio.run(run())
+
+
+def test_a_call_with_an_unknown_lease_leaves_an_old_key(tmp_path):
+    async def run():
+        async with node_in_this_loop(tmp_path) as port:
+            key = b64(claim_key(NAME, 2))
+            await port.post("kv/put", {"key": key})
+            answer = await port.begin("lock/lock", {"name": b64(NAME), "lease": 2})[1]
+            assert b"requested lease not found" in answer.body
+            assert (await port.post("kv/range", {"key": key}))["count"] == "1"
+
+    asyncio.run(run())
