@@ -9,10 +9,11 @@ import heapq
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from raftd.consensus.context import Timer
+from raftd.consensus.lease_revocations import unapplied_revocations
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
@@ -259,7 +260,33 @@ class LeaseKeeper:
     # --- ends ---------------------------------------------------------------------------------
 
     def _end_due(self, now: float) -> None:
+        """Append the end of leases that are due, directly after a log that was checked.
+
+        An end names only the id of its lease, so no revocation of that id may get before it: the
+        id could be granted again in between.
+        """
+        if not self._queue or self._queue[0][0] > now or not self._append_proposals():
+            return
+        self._propose_ends(now)
+        if not self._append_proposals():
+            # Proposals that followers forward would get before those that are still held.
+            error = AdminError(Code.NO_LEADER, "the leader cannot append entries now")
+            for proposal in self._node.proposals.waiting.take_held():
+                proposal.client.request_failed(proposal.request_id, error)
+
+    def _append_proposals(self) -> bool:
+        """Append the proposals that wait for the next turn; return whether none is left."""
+        node = self._node
+        try:
+            node.call(node.proposals.turn)
+        except Exception as error:
+            node.fail(error)
+        return not (node.failed or node.proposals.held)
+
+    def _propose_ends(self, now: float) -> None:
         """Propose the end of leases that are due, as many as may be in flight."""
+        # Most often the first lease of the queue was renewed, and the log need not be read.
+        revoked = cache(partial(unapplied_revocations, self._node, self._applier))
         for _ in range(_STEPS_MAX):
             queue = self._queue
             if not queue or queue[0][0] > now or self._ends_in_flight >= ENDS_IN_FLIGHT_MAX:
@@ -270,6 +297,8 @@ class LeaseKeeper:
                 heapq.heappop(queue)
             elif end > now:
                 heapq.heapreplace(queue, (max(end, self._slot(end)), lease))
+            elif lease in revoked():
+                heapq.heapreplace(queue, (now + CHECK_SECONDS * self._second, lease))
             else:
                 keys = self._count_keys(lease)
                 if self._ends_in_flight and self._keys_in_flight + keys > KEYS_IN_FLIGHT_MAX:

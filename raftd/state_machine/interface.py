@@ -259,6 +259,10 @@ class LeaseHolder(StateMachine):
     leases: Mapping[int, int]
     changed_leases: set[int]
 
+    def sees_lease(self, lease: int, scope: bytes) -> bool:
+        """Return whether a lease exists for a client with this ``scope``; empty: any client."""
+        return lease in self.leases
+
     def end_lease(self, lease: int, term: int) -> bytes:
         """Return the command that ends a lease, and is refused if its entry has another term.
 

@@ -14,6 +14,7 @@ from raftd.consensus.lease_expiry import (
     RETRY_SECONDS,
     LeaseKeeper,
 )
+from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv import KvMachine
 from raftd.storage.cluster_settings import ClusterSettings
@@ -58,10 +59,11 @@ class Loop:
 class Node:
     """A leader. Its proposals wait in `log` until they are committed."""
 
-    id, failed = 1, False
+    id, failed, held = 1, False, 0
 
     def __init__(self, version=2):
         self.loop, self.proposals = Loop(), self
+        self.raft = self.raft_log = self
         self.leading_term = 1
         self.store = LogStore.create(
             MemoryStore(),
@@ -92,6 +94,18 @@ class Node:
 
     def propose_control(self, client, request_id, data, seconds, local):
         self.log.append((client, CONTROL, data))
+
+    def call(self, action):
+        action()
+
+    def turn(self):
+        """Do nothing: proposals are appended at once."""
+
+    def last_index(self):
+        return self.applier.index + len(self.log)
+
+    def scan(self, low, high, page_size):
+        yield [Entry(context=pack_origin(kind, 1, 1, 1), data=data) for _, kind, data in self.log]
 
     def apply(self, context, data):
         entry = Entry(
@@ -230,6 +244,34 @@ def test_a_deadline_does_not_end_a_later_lease_with_the_same_id():
     node.commit()
     node.restart(0)
     assert node.keeper.left([1]) == {1: 100}
+
+
+def test_an_end_waits_for_a_revocation_that_is_in_the_log(node):
+    node.command(kv.lease_grant(1, 1))
+    for command in (b"\xff", kv.lease_revoke(1), kv.lease_grant(1, 100)):
+        node.log.append((CallbackClient(), PROPOSAL, command))
+    node.run(5, commit=False)
+    node.commit()
+    assert node.renew(1) == {1: 100}
+
+
+def test_a_lease_expires_although_its_revocation_was_not_applied(node):
+    node.command(kv.lease_grant(1, 1))
+    of_another_term = node.applier.lease_holder.end_lease(1, node.leading_term - 1)
+    node.log.append((CallbackClient(), PROPOSAL, of_another_term))
+    node.run(5, commit=False)
+    node.commit()
+    node.run(2 * CHECK_SECONDS)
+    assert not node.leases
+
+
+def test_a_revocation_by_a_client_of_another_prefix_does_not_delay_the_end():
+    node = Node()
+    node.command(kv.lease_grant(1, 1))
+    command = KvCommand(lease_revoke={"id": 1}, scope=b"other/")
+    node.log.append((CallbackClient(), PROPOSAL, command.SerializeToString()))
+    node.run(2, commit=False)
+    assert node.ended
 
 
 def test_deadlines_of_an_earlier_leader_are_refused():
