@@ -47,6 +47,9 @@ def wait(
     applied INDEX      the node has applied the entry
     member ID ROLE     the member is a voter, learner, or absent
 
+    For stable-config and member, a majority must confirm that the node's view is current. A node
+    that is not a member reports only its own absence.
+
     Exit code 0: the condition holds. If it did not hold in time: 5 for leader, 7 for the others,
     and 3 if the node could not be reached.
     """  # noqa: D301 - click reads the \b

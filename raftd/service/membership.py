@@ -46,9 +46,7 @@ class MembershipService(HandlerGroup):
         if node.cluster.status in OUTSIDE:
             raise node.cluster.not_member_error()
         if change.dry_run:
-            if node.is_leader or (abort and change.campaign):
-                return self._member.membership.describe(change)
-            return await self._service.relay(caller, request)
+            return await self._dry_run(caller, request)
         try:
             if abort and change.campaign and not node.is_leader and not node.cluster.leader:
                 reply = await self._member.membership.abort_by_force(end)
@@ -64,6 +62,21 @@ class MembershipService(HandlerGroup):
             await self._member.membership.complete(change, reply, end)
         reply.took_ms = int((node.loop.time() - started) * 1000)
         return reply
+
+    async def _dry_run(self, caller: Caller, request: Request) -> Message:
+        """Have a leader that a majority has confirmed describe a change."""
+        node, change = self._node, request.member_change
+        if change.kind == pb.MemberChangeRequest.ABORT and change.campaign:
+            # This is for a cluster without a leader, in which nothing can be confirmed.
+            reply = self._member.membership.describe(change)
+            reply.warnings.append(f"this is the view of node {node.id}; no majority confirmed it")
+            return reply
+        if node.is_leader:
+            client = FutureClient()
+            await client.result(node.read(client, 0, None, seconds_of(request)))
+        if node.is_leader:  # It may have been replaced during the read.
+            return self._member.membership.describe(change)
+        return await self._service.relay(caller, request)
 
     async def _record(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
         """Have the leader check and record a change; ask the next one if it dies meanwhile.

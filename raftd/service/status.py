@@ -1,7 +1,10 @@
 """Serves requests that change nothing: version, status, progress, health, members, waiting."""
 
+import asyncio
+
 from google.protobuf.message import Message
 
+from raftd.consensus.pending import FutureClient
 from raftd.member import Member
 from raftd.membership.peer_requests import answers_of
 from raftd.service import replies
@@ -44,6 +47,11 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
         except AdminError as error:
             member.consensus.log.debug("no progress from the leader", reason=str(error))
     return replies.progress_reply(member)
+
+
+def _timed_out(wait: pb.WaitRequest, why: str) -> AdminError:
+    name = pb.WaitRequest.What.Name(wait.what).lower() if wait.what in range(7) else "that"
+    return AdminError(Code.TIMEOUT, f"the wait for {name} timed out; {why}")
 
 
 class StatusService(HandlerGroup):
@@ -116,11 +124,40 @@ class StatusService(HandlerGroup):
     async def _wait(self, caller: Caller, request: Request) -> Message:
         wait, node = request.wait, self._node
         started = node.loop.time()
-        detail = await node.until(lambda: self._reached(wait), started + seconds_of(request))
-        if not detail:
-            name = pb.WaitRequest.What.Name(wait.what).lower() if wait.what in range(7) else "that"
-            raise AdminError(Code.TIMEOUT, f"the wait for {name} timed out; {self._obstacle(wait)}")
-        return pb.WaitReply(took_ms=int((node.loop.time() - started) * 1000), detail=detail)
+        end = started + seconds_of(request)
+        while await node.until(lambda: self._reached(wait), end):
+            try:
+                await self._confirm_view(wait, end)
+            except AdminError as error:
+                if error.code in (Code.NOT_MEMBER, Code.SHUTTING_DOWN):
+                    raise
+                if node.loop.time() + node.config.heartbeat >= end:
+                    raise _timed_out(wait, f"no majority confirmed it: {error.message}") from error
+                await asyncio.sleep(node.config.heartbeat)
+                continue
+            if detail := self._reached(wait):
+                return pb.WaitReply(took_ms=int((node.loop.time() - started) * 1000), detail=detail)
+        raise _timed_out(wait, self._obstacle(wait))
+
+    async def _confirm_view(self, wait: pb.WaitRequest, end: float) -> None:
+        """For a condition about the members, apply all that the cluster has committed by now.
+
+        A node that lags or is cut off does not know that the membership has changed.
+        """
+        node, view = self._node, self._view
+        if wait.what not in (pb.WaitRequest.STABLE_CONFIG, pb.WaitRequest.MEMBER):
+            return
+        if wait.what == pb.WaitRequest.MEMBER and (view.outside or not view.members.ids()):
+            return  # It reports its own absence, and no leader would answer it.
+        if view.outside:
+            raise view.not_member_error()
+        client = FutureClient()
+        try:
+            # A read that was sent is checked against its deadline only once an election timeout.
+            async with asyncio.timeout_at(end):
+                await client.result(node.read(client, 0, None, end - node.loop.time()))
+        except TimeoutError:
+            raise view.no_leader_error() from None
 
     def _reached(self, wait: pb.WaitRequest) -> str:
         """Describe the awaited state if it has been reached; else return the empty string."""
