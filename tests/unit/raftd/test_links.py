@@ -13,8 +13,9 @@ import pytest
 
 from raft.eraftpb import ConfState
 from raftd.membership.addresses import AddressBook
+from raftd.membership.peers import Peers
 from raftd.transport.dial import ONCE, Dialer, Timeouts, dial
-from raftd.transport.links import Outbound
+from raftd.transport.links import Link, Outbound
 from raftwire.frame import encode_frame
 from raftwire.peer import Expectations, Hello, HelloReply
 
@@ -118,3 +119,21 @@ def test_an_invalid_address_can_be_corrected() -> None:
             server.close()
 
     asyncio.run(correct())
+
+
+def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
+    async def reasons() -> list[str]:
+        peers = MagicMock(absent={})
+        link = peers.outbound.link.return_value = Link(MagicMock(), 1, ())
+        link.close()  # It does not dial.
+        link._loop = peers.loop
+        link.state.reachable = True
+        found = []
+        for second in range(100, 106):  # The last frame arrived at second 100.
+            peers.loop.time.return_value = second
+            link.check_silence(100.0)
+            if not link.state.reachable:
+                found.append(Peers.why_unreachable(peers, 1))
+        return found
+
+    assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]
