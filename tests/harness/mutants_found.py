@@ -49,7 +49,23 @@ plant(
         "if proposal is None or proposal.term != refused.term:",
         "if proposal is None:",
     ),
-    needs={"mode": "engine"},
+    # An overloaded leader refuses a proposal; its successor appends it before that is known.
+    needs={
+        "mode": "engine",
+        "voters": 3,
+        "clients": 5,
+        "think_ms": 2.0,
+        "delay_ms": (1.0, 5.0),
+        "flush_ms": (1.0, 10.0),
+        "loss": 0.0,
+        "lost_types": {},
+        "timeout_ms": 400.0,
+        "max_pending": 10_000,
+        "max_size_per_msg": 60,
+        "max_uncommitted_size": 60,
+        "late_refusals_ms": 150.0,
+        "faults": {"transfer": 60.0},
+    },
 )
 plant(
     "found-commit-in-an-old-refusal-ignored",

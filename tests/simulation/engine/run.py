@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 from zlib import crc32
 
 from raft.eraftpb import Message, MessageType, MsgSnapshot
+from raftwire.peer import PeerFrame
 from tests.harness.checkers import REFUSED, Violation
 from tests.harness.cluster import Op, World
 from tests.harness.linearizability import check_linearizable
@@ -292,7 +293,10 @@ class Run:
             else:
                 self.world.deliver_frame(to, from_, data)
 
-        self.at(self.between(self.delay), CALL, arrive)
+        delay, late = self.between(self.delay), self.settings.late_refusals_ms
+        if late and not self.without_faults and PeerFrame.FromString(data).HasField("refused"):
+            delay += self.between((0.0, late))
+        self.at(delay, CALL, arrive)
 
     def links_change(self) -> None:
         """Let each daemon detect after some time which links are up."""

@@ -58,6 +58,8 @@ class Settings:
     replay: float = 0.0
     lost_types: dict[str, float] = field(default_factory=dict)
     """Types of messages that are lost more often than others, by name."""
+    late_refusals_ms: float = 0.0
+    """Refusals of forwarded proposals take up to this much longer than other frames."""
     tell_unreachable: float = 0.0
     serialise: bool = False
     # Clocks: on each node a tick is tick_ms times a factor in this range. With leases the factor is
