@@ -119,7 +119,8 @@ class LeaseKeeper:
         command = ControlCommand()
         found: dict[int, float] = {}
         for lease in leases:
-            ttl = found[lease] = 0 if self._ending[lease] else known.get(lease, 0) * self._second
+            ending = self._ending[lease] or lease in self._holder.revoking
+            ttl = found[lease] = 0 if ending else known.get(lease, 0) * self._second
             if ttl:
                 self._ends[lease] = now + ttl
                 self._record_later(lease)

@@ -10,7 +10,7 @@ only. raftd-machine(7) explains the rest, with an example that a test runs.
 """
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -254,10 +254,13 @@ class LeaseHolder(StateMachine):
         leases: The TTL of each lease in seconds, by id. Only the leader tracks the time left.
         changed_leases: Leases that were granted or have ended. The applier reads and clears the
             set after each command.
+        revoking: Leases that have lost some of their keys to a revocation in several steps. This is
+            not stored: it lacks those whose steps were applied before the state was opened.
     """
 
     leases: Mapping[int, int]
     changed_leases: set[int]
+    revoking: Container[int] = ()
 
     def sees_lease(self, lease: int, scope: bytes) -> bool:
         """Return whether a lease exists for a client with this ``scope``; empty: any client."""
