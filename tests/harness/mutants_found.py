@@ -63,6 +63,7 @@ plant(
         "max_pending": 10_000,
         "max_size_per_msg": 60,
         "max_uncommitted_size": 60,
+        "max_inflight_bytes": 0,
         "late_refusals_ms": 150.0,
         "faults": {"transfer": 60.0},
     },
