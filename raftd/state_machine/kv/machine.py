@@ -94,6 +94,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.leases: dict[int, int] = {}
         self.lease_owners: dict[int, bytes] = {}
         self.changed_leases: set[int] = set()
+        self.revoking: set[int] = set()
         self.denied: set[str] = set()
         self.history = History(b"h")
         self.leased_keys = LeasedKeys()
@@ -107,6 +108,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         stored = reader.get(REVISION)
         self.revision = self._stored_revision = U64.unpack(stored)[0] if stored else 1
         self.leases, self.lease_owners = {}, {}
+        self.revoking.clear()
         for key, record in reader.scan(LEASE, LEASE_END):
             (lease,) = U64.unpack_from(key, 1)
             (self.leases[lease],) = U64.unpack_from(record)
@@ -222,9 +224,11 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         txn.commit()
         if len(keys) > DELETE_KEYS_MAX:
             result.deleted, result.more = DELETE_KEYS_MAX, True
+            self.revoking.add(lease)
             return
         result.deleted = len(keys)
         del self.leases[lease]
+        self.revoking.discard(lease)
         self.lease_owners.pop(lease, None)
         self.leased_keys.forget(lease)
         self.changed_leases.add(lease)

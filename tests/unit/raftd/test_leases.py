@@ -335,6 +335,21 @@ def test_a_lease_is_not_renewed_while_its_end_may_be_applied():
     assert node.renew(1) == {1: 0}, "an earlier end may still be applied"
 
 
+def test_a_lease_is_not_renewed_once_its_revocation_has_begun(node, monkeypatch):
+    monkeypatch.setattr("raftd.state_machine.kv.machine.DELETE_KEYS_MAX", 2)
+    node.command(kv.lease_grant(1, 10))
+    node.command(kv.txn([], [kv.put(key, b"", lease=1) for key in "abcde"]))
+    node.command(kv.lease_revoke(1))
+    assert node.renew(1) == {1: 0}
+    node.leading_term += 1
+    node.apply(b"", b"")
+    assert node.renew(1) == {1: 0}, "in a later term"
+    node.run(11)
+    assert not node.leases, "its expiry completes the revocation"
+    node.command(kv.lease_grant(1, 10))
+    assert node.renew(1) == {1: 10}
+
+
 def test_a_refused_end_is_repeated_after_a_pause(node):
     node.refusal = AdminError(Code.OVERLOADED, "not now")
     node.command(kv.lease_grant(1, 1))
