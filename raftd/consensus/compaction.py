@@ -19,8 +19,9 @@ from raftwire.limits import KIB, MIB
 HELD_FACTOR: Final = 8
 """Multiple of the usual byte limit that is kept for a follower that receives a snapshot."""
 
-_RECLAIM_BYTES: Final = 32 * MIB
-"""Reclaim disk space once this many bytes of entries have been dropped."""
+_RECLAIM_BYTES: Final = 64 * MIB
+"""Reclaim disk space once the dropped entries had this many bytes, with the changes that they made.
+That rewrites all entries that are kept."""
 
 _KEPT_BYTES: Final = 256 * KIB
 """Bytes of entries kept even on a full disk, for slightly lagging followers."""

@@ -114,6 +114,7 @@ class History:
         self._recent_first = self.last + 1
         self._recent_bytes = 0
         self._stored_state = state
+        self._deleted_to = self._chunk_prefix  # No chunk is stored before this key.
 
     def append(self, context: ApplyContext, number: int, payload: bytes) -> None:
         """Add a record, numbered above all before it. Reads see it at once; `flush` stores it."""
@@ -175,8 +176,10 @@ class History:
             self._closed_count -= block.records
             self._closed_bytes -= block.size
             context.delete(self._block_prefix + _NUMBER.pack(block.last))
+            # Ranges that overlap would make RocksDB count their bytes again, and compact too often.
             end = self._chunk_prefix + _NUMBER.pack(block.last + 1)
-            context.delete_range(self._chunk_prefix, end)
+            context.delete_range(self._deleted_to, end)
+            self._deleted_to = end
 
     def _end_block(self, context: ApplyContext) -> None:
         self._store_chunk(context)

@@ -98,7 +98,9 @@ def options_for(
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_is_fd_close_on_exec(True)
-    options.set_compression_type(rocksdict.DBCompressionType.lz4())
+    # Most of what is flushed is overwritten or dropped soon, so only compactions compress.
+    compression = rocksdict.DBCompressionType
+    options.set_compression_per_level([compression.none(), compression.lz4()])
     options.set_level_compaction_dynamic_level_bytes(True)
     # A stalled write would stop the node's loop, with the GIL held: let level 0 grow first.
     options.set_level_zero_slowdown_writes_trigger(64)
@@ -109,7 +111,9 @@ def options_for(
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
     is_large = family is ColumnFamily.LOG or family in _LOOKED_UP
     options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
-    options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
+    # Level 0 is also compacted when it reaches this size, and RocksDB adds to its size the bytes
+    # that its deleted ranges cover: for the history, as many again.
+    options.set_max_bytes_for_level_base(2 * _LEVEL_0_BYTES if is_large else 16 * MIB)
     if is_large:
         options.set_target_file_size_base((8 if family is ColumnFamily.LOG else 16) * MIB)
     if family in _LOOKED_UP:

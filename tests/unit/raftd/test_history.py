@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import random
+from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 
@@ -112,6 +114,21 @@ def test_the_history_depends_only_on_its_records(
         flush(context, kv, journal)
         stored = [key for key, _ in kv.scan(ColumnFamily.STATE)]
         assert len(stored) <= len(model) + len(blocks), "chunks of removed records are stored"
+
+
+def test_each_forgotten_chunk_is_deleted_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history_module, "BLOCK_RECORDS", 2)
+    kv = MemoryStore()
+    context = WriteBuffer(kv, 0, ClusterSettings(history_count=2), ClusterClock(kv))
+    context.delete_range = Mock(wraps=context.delete_range)
+    history = History(b"j")
+    for context.index in range(1, 11):
+        history.append(context, context.index, b"payload")
+        flush(context, kv, history)
+    ranges = [call.args for call in context.delete_range.call_args_list]
+    assert len(ranges) == 4
+    assert all(before[1] == after[0] for before, after in pairwise(ranges))
+    assert len(list(stored_records(kv).scan(b"jc", b"jd"))) == 2
 
 
 def test_damaged_chunks_are_refused() -> None:
