@@ -56,6 +56,7 @@ _LONG = (
     "embed",
     "releases",
     "etcd",
+    "unit/raftwire",  # These wait for timeouts, which costs nothing beside other tests.
     "cli",
     "legacy",
     "mutation",
@@ -68,8 +69,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the longest tests first, so that no worker is idle at the end."""
 
     def rank(item: pytest.Item) -> int:
-        folder = item.nodeid.split("/")[1]
-        return _LONG.index(folder) if folder in _LONG else len(_LONG)
+        path = item.nodeid.partition("/")[2]
+        folders = (at for at, folder in enumerate(_LONG) if path.startswith(f"{folder}/"))
+        return next(folders, len(_LONG))
 
     items.sort(key=rank)
 

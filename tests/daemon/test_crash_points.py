@@ -94,7 +94,7 @@ class Keyed:
         assert len({pair.mod_revision for pair in pairs.values()}) == len(pairs)
 
 
-@pytest.mark.parametrize("times", [3, 17])
+@pytest.mark.parametrize("times", [3, pytest.param(17, marks=pytest.mark.long)])
 @pytest.mark.parametrize("place", LOOP)
 def test_a_single_node_keeps_what_it_acknowledged(place: str, times: int) -> None:
     options = ("--state-machine", "kv", *QUICK)

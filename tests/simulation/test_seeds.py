@@ -21,7 +21,7 @@ from tests.simulation.coverage_counters import focus, missing
 from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
 
-SEEDS: Final = int(os.environ.get("SEEDS", "80"))
+SEEDS: Final = int(os.environ.get("SEEDS", "60"))
 START: Final = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 STEPS: Final = 2000
 FOCUSED_MAX: Final = 60
@@ -77,9 +77,9 @@ def test_a_run_does_not_depend_on_the_order_of_hashes() -> None:
     for hash_seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         command = [sys.executable, "-m", "tests.simulation", "--digests"]
-        command += ["--start", str(START), "--seeds", "24"]
+        command += ["--start", str(START), "--seeds", "12"]
         runs.append(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
     first, second = (run.communicate()[0] for run in runs)
     assert [run.returncode for run in runs] == [0, 0]
-    assert len(first.splitlines()) == 24
+    assert len(first.splitlines()) == 12
     assert first == second

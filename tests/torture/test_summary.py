@@ -73,6 +73,7 @@ def test_a_round_that_fails_leaves_its_remains(tmp_path: Path) -> None:
     assert any(op["returned"] and op["kind"] == "put" for op in heard)
 
 
+@pytest.mark.long
 def test_stopped_early_it_judges_the_round(tmp_path: Path) -> None:
     arguments = ("--mode", "loopback", "--faults", "kill", "--folder", str(tmp_path))
     command = [sys.executable, "-m", "tests.torture", *arguments, "--seed", "3", "--minutes", "9"]

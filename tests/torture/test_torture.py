@@ -1,4 +1,4 @@
-"""Two minutes of torture on loopback with fixed seeds; `make torture` goes on for longer."""
+"""Short rounds of torture on loopback with fixed seeds; `make torture` goes on for longer."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from tests.torture.kinds import KINDS
 from tests.torture.round import Round
 
 ROUNDS = [
-    pytest.param(1, 15.0, {"kill", "crash"}, id="kills"),
-    pytest.param(2, 15.0, {"net", "transfer"}, id="links"),
+    pytest.param(1, 15.0, {"kill", "crash"}, id="kills", marks=pytest.mark.long),
+    pytest.param(2, 15.0, {"net", "transfer"}, id="links", marks=pytest.mark.long),
     pytest.param(3, 15.0, {"member", "transfer"}, id="membership"),
-    pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses and snapshots"),
+    pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses", marks=pytest.mark.long),
     pytest.param(5, 40.0, {kind.kind for kind in KINDS}, id="everything"),
 ]
 

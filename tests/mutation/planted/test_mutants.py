@@ -51,7 +51,9 @@ def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
     assert verdict.check in {check, *MUTANTS[name].caught_by}
 
 
-@pytest.mark.parametrize("name", ["read-before-applied", "lease-too-long"])
+@pytest.mark.parametrize(
+    "name", [pytest.param("read-before-applied", marks=pytest.mark.long), "lease-too-long"]
+)
 def test_wrong_answers_are_also_detected_without_the_golden_log(name: str) -> None:
     assert name in seen_by_clients()
     assert hunt_with_linearizability(name, 0, NEIGHBOURS).check == "linearizability"
@@ -74,6 +76,7 @@ def test_every_family_is_planted() -> None:
     assert harmless() == ["rollback-e", "rollback-h1", "rollback-i1"]
 
 
+@pytest.mark.long
 def test_the_canary_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A violation is reported with seed and commit, reduced, written to a file, and replayed."""
     arguments = ["--mutant", "canary", "--seeds", "40", "--jobs", "1", "--found", str(tmp_path)]
