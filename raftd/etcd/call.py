@@ -17,7 +17,7 @@ from raftd.consensus.context import Timer
 from raftd.etcd import errors
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.service.access import User
+from raftd.service.access import User, logged_keys
 from raftd.service.answers import refused_by_machine
 from raftd.service.budget import Account
 from raftd.service.handler import Caller, seconds_within
@@ -331,13 +331,8 @@ class Call(Caller):
         self, log: Callable[..., None], verb: str, wanted: Message, result: str, revision: int
     ) -> None:
         """Log a request with its keys, but never its values."""
-        keys = {
-            name: getattr(wanted, name)[:800].decode("utf-8", "backslashreplace")[:200]
-            for name in ("key", "range_end")
-            if getattr(wanted, name, b"")
-        }
         facts = {"verb": verb, "result": result, "revision": revision}
-        log(role=self.user.role, serial=self.user.serial, **facts, **keys)
+        log(role=self.user.role, serial=self.user.serial, **facts, **logged_keys(wanted))
 
     # --- answering ----------------------------------------------------------------------------
 

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from google.protobuf.message import Message
+
 from raftd.config.daemon_config import DaemonConfig
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request
@@ -220,6 +222,18 @@ class AccessLog:
             return None
         more = {"left_out": left_out} if left_out else {}
         return lambda **facts: self._log.info("client request", client=user.name, **more, **facts)
+
+
+def logged_keys(operation: Message) -> dict[str, object]:
+    """Return the keys of an operation of ``kv`` as the log shows them."""
+    if compare := getattr(operation, "compare", ()):
+        operation = compare[0]  # A lock or a compare-and-swap is about this key.
+    found: dict[str, object] = {
+        name: key[:800].decode("utf-8", "backslashreplace")[:200]
+        for name in ("key", "range_end")
+        if (key := getattr(operation, name, b""))
+    }
+    return found | ({"prefix": True} if getattr(operation, "prefix", False) else {})
 
 
 def _identity_of(user: User, via: int) -> dict[str, object]:

@@ -12,7 +12,7 @@ from typing import Final, Protocol, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from raftd.config.certificates import Certificate
-from raftd.service.access import User
+from raftd.service.access import User, logged_keys
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
 from raftwire import limits
@@ -139,7 +139,7 @@ class RemoteConnection(AdminConnection):
             query = _parsed(KvQuery(), request.query.data)
             if not query.HasField("range"):
                 return
-            facts = {"verb": "range", **_keys(query.range)}
+            facts = {"verb": "range", **logged_keys(query.range)}
         user = self.user
         self._service.record.client_wrote(
             user, role=user.role, serial=user.serial, result="ok", **facts
@@ -155,7 +155,7 @@ class RemoteConnection(AdminConnection):
             command = _parsed(KvCommand(), request.propose.data)
             if kind := command.WhichOneof("command"):
                 revision = _parsed(KvResult(), response.propose.result).revision
-                facts = {"verb": kind, "revision": revision, **_keys(getattr(command, kind))}
+                facts = {"verb": kind, "revision": revision, **logged_keys(getattr(command, kind))}
         elif request.HasField("propose"):
             facts |= {"state_machine": machine, "entry": response.propose.index}
         write(
@@ -172,12 +172,3 @@ def _parsed(message: M, data: bytes) -> M:
     except DecodeError:
         message.Clear()
     return message
-
-
-def _keys(operation: Message) -> dict[str, object]:
-    found: dict[str, object] = {
-        name: key.decode("utf-8", "backslashreplace")[:200]
-        for name in ("key", "range_end")
-        if (key := getattr(operation, name, b""))
-    }
-    return found | ({"prefix": True} if getattr(operation, "prefix", False) else {})

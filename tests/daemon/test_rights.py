@@ -418,6 +418,22 @@ def test_writes_and_large_reads_are_logged_without_values(cluster):
     assert "classified" not in cluster[1].log_path.read_text()
 
 
+def test_the_claim_of_a_lock_is_logged_with_its_key(cluster):
+    serial = cluster.issue("claimant", "--read-write")["serial"]
+    context = cluster.context("claimant")
+    connection = http.client.HTTPSConnection("127.0.0.1", cluster.ports[1], context=context)
+    with contextlib.closing(connection):
+        name = base64.b64encode(b"audited").decode()
+        connection.request("POST", "/v3/lock/lock", json.dumps({"name": name}))
+        assert connection.getresponse().status == 200
+    (claim,) = (
+        line
+        for line in logged(cluster[1], "client request")
+        if line["serial"] == serial and line["verb"] == "txn"
+    )
+    assert claim["key"].startswith("audited/")
+
+
 def test_the_limits_of_the_admin_socket_apply(cluster):
     cluster.issue("greedy")
     with contextlib.ExitStack() as stack:
