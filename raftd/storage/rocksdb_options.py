@@ -111,12 +111,13 @@ def options_for(
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
     is_large = family is ColumnFamily.LOG or family in _LOOKED_UP
     options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
-    # Level 0 is also compacted when it reaches this size, and RocksDB adds to its size the bytes
-    # that its deleted ranges cover: for the history, as many again.
-    options.set_max_bytes_for_level_base(2 * _LEVEL_0_BYTES if is_large else 16 * MIB)
+    options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
     if is_large:
         options.set_target_file_size_base((8 if family is ColumnFamily.LOG else 16) * MIB)
     if family in _LOOKED_UP:
+        # Level 0 is also compacted when it reaches this size, and RocksDB adds to its size the
+        # bytes that its deleted ranges cover: for the history, as many again.
+        options.set_max_bytes_for_level_base(2 * _LEVEL_0_BYTES)
         # A scan steps over deleted keys, however few pairs it is to return.
         options.add_compact_on_deletion_collector_factory(*_DELETED_RUN)
         # Most lookups are for keys that the memtable does not have.
