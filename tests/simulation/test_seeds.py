@@ -10,6 +10,7 @@ import datetime
 import os
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import Final
 
@@ -24,8 +25,8 @@ from tests.simulation.recordings import REGRESSIONS, read
 SEEDS: Final = int(os.environ.get("SEEDS", "60"))
 START: Final = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 STEPS: Final = 2000
-FOCUSED_MAX: Final = 60
-"""How many further seeds are run for each event that was not covered."""
+FOCUSED_MAX: Final = 200
+"""How many further seeds are run for an event that was not covered. The rarest needs about 70."""
 
 # A seed needs a tenth of a second of CPU time, but the machine may be busy.
 pytestmark = pytest.mark.timeout(1200)
@@ -60,15 +61,17 @@ def test_new_seeds_violate_nothing(campaign: Total, tmp_path: Path) -> None:
 
 
 def test_new_seeds_cover_everything(campaign: Total) -> None:
-    # Missing events are made more frequent, otherwise this test would fail by chance.
-    start = START + SEEDS
+    # For missing events it runs seeds that make them more frequent. These do not depend on the
+    # date, or the test would fail on some days.
+    tried: Counter[str] = Counter()
     for counter in missing(campaign.counters):
-        for first in range(start, start + FOCUSED_MAX, 5):
-            if campaign.counters[counter]:
-                break
-            more = run_some(first, 5, STEPS, focus(counter))
+        settings = focus(counter)
+        name = repr(settings)
+        while not campaign.counters[counter] and tried[name] < FOCUSED_MAX:
+            more = run_some(tried[name], 1, STEPS, settings)
             assert not more.failures
             campaign.counters.update(more.counters)
+            tried[name] += 1
     assert not missing(campaign.counters)
 
 
