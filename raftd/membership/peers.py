@@ -478,6 +478,9 @@ class Peers:
             self.requests[peer_id] = self._request_server.for_member(peer_id)
         if previous is None:
             return
+        older = self._draining.pop(peer_id, None)
+        if older is not None:
+            older.hang_up()
         if not known:
             # The peer has restarted, so anything left on the old connection is stale.
             previous.hang_up()
@@ -485,11 +488,13 @@ class Peers:
         # The same process has reconnected, for example because this node's address changed. It
         # closes the old connection after its last frame. Closing it here would lose those frames,
         # and the client of a forwarded proposal would never get its answer.
-        older = self._draining.get(peer_id)
-        if older is not None:
-            older.hang_up()
         self._draining[peer_id] = previous
-        self.loop.call_later(_REPLACED_SECONDS, previous.hang_up)
+        self.loop.call_later(_REPLACED_SECONDS, self._end_draining, peer_id, previous)
+
+    def _end_draining(self, peer_id: int, connection: Connection) -> None:
+        if self._draining.get(peer_id) is connection:
+            del self._draining[peer_id]
+            connection.hang_up()
 
     def _end_requests(self, peer_id: int) -> None:
         requests = self.requests.pop(peer_id, None)
@@ -505,6 +510,9 @@ class Peers:
         for kept in (self.connections, self._draining):
             if kept.get(peer_id) is connection:
                 del kept[peer_id]
+        if peer_id not in self.connections and peer_id in self._draining:
+            # The peer dialed two addresses at once, and keeps the connection that came first.
+            self.connections[peer_id] = self._draining.pop(peer_id)
         if peer_id not in self.connections:
             self._duplicates.pop(peer_id, None)
             self.versions.lost(peer_id)
