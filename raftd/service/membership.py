@@ -72,8 +72,7 @@ class MembershipService(HandlerGroup):
             reply.warnings.append(f"this is the view of node {node.id}; no majority confirmed it")
             return reply
         if node.is_leader:
-            client = FutureClient()
-            await client.result(node.read(client, 0, None, seconds_of(request)))
+            await self._service.linearize(request)
         if node.is_leader:  # It may have been replaced during the read.
             return self._member.membership.describe(change)
         return await self._service.relay(caller, request)
