@@ -73,7 +73,8 @@ def record_data(release, target):
 def example_programs(release):
     """Yield name and text of each program of the manual and the README."""
     for path in sorted((release.source / "man").rglob("*.py")):
-        yield path.stem, path.read_text()
+        if path.parent.name != "tools":
+            yield path.stem, path.read_text()
     for page in sorted((release.source / "man").rglob("*.in")):
         pattern = r'(?s)\.\\" example: (\w+)\n\.Bd -literal\n(.*?)\.Ed\n'
         for name, text in re.findall(pattern, page.read_text()):
@@ -91,12 +92,19 @@ def record_examples(release, target):
     folder = target / "examples"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
+    seen = set()
     for name, text in example_programs(release):
+        if text in seen:  # The pages show the files of man/examples again.
+            continue
+        seen.add(text)
         # Not .py: formatters and linters must leave them as they were published.
         (folder / f"{name}.py.txt").write_text(text)
-        if not re.search(r"\braft(d|wire)\b", text):
-            command = [release.program("python"), "-I", "-c", text]
-            (folder / f"{name}.out").write_bytes(subprocess.check_output(command))
+        if not re.search(r"\b(raftd|raftwire|etcd3gw|pytest)\b", text):
+            # An example may import another.
+            command = [release.program("python"), "-B", "-c", text]
+            beside = find(release, "bank.py").parent
+            printed = subprocess.check_output(command, cwd=beside, env=clean_environment())
+            (folder / f"{name}.out").write_bytes(printed)
 
 
 def record_surface(release, target):

@@ -28,6 +28,12 @@ def example(release, name):
     return (RECORDED / release / "examples" / f"{name}.py.txt").read_text()
 
 
+def write_examples(release, folder):
+    """Write all programs of a release into a folder, where they can import each other."""
+    for path in (RECORDED / release / "examples").glob("*.py.txt"):
+        (folder / path.stem).write_text(path.read_text())
+
+
 def offer_bank(release, cluster):
     """Let the nodes find the state machine of that release's manual; return the variables."""
     folder = cluster.folder / "plug-in"

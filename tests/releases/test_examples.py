@@ -2,8 +2,9 @@
 
 import contextlib
 import http.client
-import io
+import os
 import re
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -12,20 +13,44 @@ import pytest
 
 from raftctl.ports import free_port
 from tests.harness.processes import environment, running_cluster, wait_for
-from tests.releases import RECORDED, RELEASES, ROOT
-from tests.releases.fixtures import example
+from tests.harness.secured import Secured
+from tests.releases import RECORDED, RELEASES, ROOT, THIRD
+from tests.releases.fixtures import example, write_examples
 
 ALONE = [(path.parts[-3], path.stem) for path in sorted(RECORDED.glob("*/examples/*.out"))]
-WITH_A_SOCKET = {("8f384db", "readme_2"): r"\d+", ("5dae991", "readme_1"): r"running, token \d+"}
+WITH_A_SOCKET = {
+    ("8f384db", "readme_2"): r"\d+",
+    ("5dae991", "readme_1"): r"running, token \d+",
+    (THIRD, "raftwire_1"): "",
+    (THIRD, "readme_client"): r"count 1 with fencing token \d+",
+}
+WITH_ARGUMENTS = {
+    (THIRD, "lock_election"): (["ann"], ["ann leads"]),
+    (THIRD, "lock_fencing"): ([], ["True", "True", "False"]),
+    (THIRD, "lock_report"): ([], ["written"]),
+    (THIRD, "transfer"): ([], ["True", "accounts/ann 20", "accounts/bob 30"]),
+}
+"""The arguments before the socket, and the lines printed."""
 EMBEDDED = {
     ("5dae991", "raftd_embed_1"): "\n10\n",
     ("5dae991", "raftd_embed_2"): "working in term",
     ("5dae991", "readme_2"): "working",
+    (THIRD, "counter"): "\n10\n",
+    (THIRD, "leader_job"): "working in term",
+    (THIRD, "readme_node"): "\n3\n",
 }
 """What each prints."""
 WEB = ("5dae991", "raftd_embed_3")
-OF_EVERY_RELEASE = {"admin_client", "bank", "example_async", "example_blocking"}
-"""``bank`` is the state machine of test_data.py."""
+WEB_SERVERS = {
+    (THIRD, "flask_app"): "gunicorn -w 2 -b 127.0.0.1:{port} flask_app:app",
+    (THIRD, "fastapi_app"): "uvicorn --port {port} fastapi_app:app",
+}
+BY_NAME = {
+    *("admin_client", "admin_protocol", "example_async", "example_blocking", "mirror"),
+    *("account", "objects_tour", "test_account", "register", "etcd3gw_lock", "lock_remote"),
+    "bank",  # The state machine of test_data.py.
+}
+"""Programs that have a test of their own."""
 
 
 @pytest.fixture(scope="module")
@@ -34,10 +59,10 @@ def kv():
         yield cluster
 
 
-def run(text, *arguments, options=(), **variables):
+def run(text, *arguments, options=(), cwd=None, **variables):
     command = [sys.executable, *options, "-c", text, *map(str, arguments)]
     done = subprocess.run(
-        command, env=environment() | variables, capture_output=True, text=True, check=False
+        command, cwd=cwd, env=environment() | variables, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
@@ -46,15 +71,15 @@ def run(text, *arguments, options=(), **variables):
 def test_every_recorded_program_is_run():
     programs = RECORDED.glob("*/examples/*.py.txt")
     found = {(path.parts[-3], path.name.removesuffix(".py.txt")) for path in programs}
-    unrun = found - {*ALONE, *WITH_A_SOCKET, *EMBEDDED, WEB}
-    assert {name for _, name in unrun} == OF_EVERY_RELEASE
+    unrun = found - {*ALONE, *WITH_A_SOCKET, *WITH_ARGUMENTS, *EMBEDDED, WEB, *WEB_SERVERS}
+    assert {name for _, name in unrun} == BY_NAME
 
 
 @pytest.mark.parametrize(("release", "name"), ALONE)
-def test_a_program_of_the_library_prints_the_same(release, name):
-    with contextlib.redirect_stdout(io.StringIO()) as printed:
-        exec(example(release, name), {"__name__": "__main__"})
-    assert printed.getvalue() == (RECORDED / release / "examples" / f"{name}.out").read_text()
+def test_a_program_of_the_library_prints_the_same(release, name, tmp_path):
+    write_examples(release, tmp_path)
+    expected = (RECORDED / release / "examples" / f"{name}.out").read_text()
+    assert run(example(release, name), cwd=tmp_path) == expected.splitlines()
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -74,7 +99,7 @@ def test_the_asyncio_client_and_the_client_of_generated_code(release, tmp_path):
         socket = cluster[1].socket
         lines = run(example(release, "example_async"), socket)
         assert lines == ["1000 of 1000 applied", "1000 read back"]
-        program = example(release, "admin_client")
+        program = example(release, "admin_protocol" if release == THIRD else "admin_client")
         lines = run(program, socket, "a", "b", options=["-S"], PYTHONPATH=only_protobuf)
         assert [line.split()[1] for line in lines[1:]] == ["a", "b"]
 
@@ -84,7 +109,7 @@ def three_members(text, folder, arguments):
     """Run a program three times, on free ports in place of 7001 to 7003."""
     ports = {n: free_port() for n in (1, 2, 3)}
     text = text.replace("ADDRESS % id for id in", f'"127.0.0.1:%d" % {ports}[id] for id in')
-    text = re.sub(r":700(\d)", lambda n: f":{ports[int(n[1])]}", text)
+    text = re.sub(r":7[01]0(\d)", lambda n: f":{ports[int(n[1])]}", text)
     with (folder / "out").open("ab") as out:
         started = [
             subprocess.Popen(
@@ -107,7 +132,9 @@ def three_members(text, folder, arguments):
 def test_the_client_of_the_readme(release, name):
     program = example(release, name)
     with running_cluster(1, "--state-machine", "log" if "propose" in program else "kv") as cluster:
-        lines = run(re.sub(r"/run/raftd/\d.sock", str(cluster[1].socket), program))
+        lines = run(
+            re.sub(r"/run/raftd/\d.sock|http://127.0.0.1:2379", str(cluster[1].socket), program)
+        )
     assert re.fullmatch(WITH_A_SOCKET[release, name], "\n".join(lines))
 
 
@@ -136,3 +163,100 @@ def test_the_web_application_with_an_embedded_node(short_dir):
     with three_members(example(*WEB), short_dir, lambda n: [n, ports[n]]):
         wait_for("a write", lambda: ask(1, "PUT", "blue") == b"stored", 60)
         wait_for("a read on another member", lambda: ask(3, "GET") == b"blue", 60)
+
+
+@pytest.mark.parametrize(("release", "name"), WITH_ARGUMENTS)
+def test_a_client_that_is_given_its_socket(release, name, kv):
+    arguments, printed = WITH_ARGUMENTS[release, name]
+    assert run(example(release, name), *arguments, kv[1].socket) == printed
+
+
+def test_the_mirror(kv):
+    command = [sys.executable, "-c", example(THIRD, "mirror"), kv[1].socket]
+    with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as mirror:
+        try:
+            assert mirror.stdout.readline() == b"{}\n"
+            with kv.client() as client:
+                client.kv.put("config/a", "1")
+            assert mirror.stdout.readline() == b"{b'config/a': b'1'}\n"
+        finally:
+            mirror.kill()
+
+
+def test_the_clients_on_other_hosts():
+    with Secured(1) as cluster:
+        cluster.issue("orders", "--read-write")
+        cluster.issue("reports", "--read-write")
+        cluster.start()
+        [line] = run(example(THIRD, "lock_remote"), cluster.url(1), cwd=cluster.folder)
+        assert line.startswith("written with fencing token")
+        address = f"127.0.0.1:{cluster.ports[1]}"
+        # The library requests prefers a CA from the environment to that of the program.
+        printed = run(
+            example(THIRD, "etcd3gw_lock"),
+            address,
+            cwd=cluster.tls,
+            REQUESTS_CA_BUNDLE="",
+            CURL_CA_BUNDLE="",
+        )
+        assert printed == ["running"]
+
+
+def test_the_tour_of_the_objects(short_dir):
+    write_examples(THIRD, short_dir)
+    program = example(THIRD, "objects_tour").replace(":7001", f":{free_port()}")
+    assert run(program, cwd=short_dir)[1:] == [
+        "changed: colour to green 10",
+        "working: send the invoice",
+        "paid once: 7 7 balance 7",
+    ]
+
+
+@pytest.mark.long
+def test_the_tests_of_an_object(short_dir):
+    write_examples(THIRD, short_dir)
+    assert "3 passed" in run("import pytest; pytest.main()", "-q", cwd=short_dir)[-1]
+
+
+def test_the_state_machine_with_features(short_dir):
+    program = (
+        example(THIRD, "register")
+        + f"""
+with raftd.BlockingNode(
+    1, {{1: "127.0.0.1:{free_port()}"}}, data_dir="data", state_machine=Register()
+) as node:
+    node.ready()
+    node.propose(b"double ab")
+    print(node.query(b""))
+"""
+    )
+    assert run(program, cwd=short_dir) == ["b'abab'"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("release", "name"), WEB_SERVERS)
+def test_a_web_application_with_a_shared_node(release, name, short_dir):
+    port, peers = free_port(), {1: f"127.0.0.1:{free_port()}"}
+    program = re.sub("PEERS = .*", f"PEERS = {peers}", example(release, name))
+    (short_dir / f"{name}.py").write_text(program)
+
+    def ask(method, body=None):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as web:
+            try:
+                web.request(method, "/settings/colour", body, {"Content-Type": "application/json"})
+                return web.getresponse().read().strip()
+            except OSError:  # It does not listen yet.
+                return None
+
+    server = subprocess.Popen(
+        [sys.executable, "-m", *WEB_SERVERS[release, name].format(port=port).split()],
+        cwd=short_dir,
+        env=environment() | {"NODE_ID": "1", "HOME": str(short_dir)},
+        start_new_session=True,
+    )
+    try:
+        wait_for("a write", lambda: ask("PUT", '"blue"') == b'"stored"', 60)
+        assert ask("GET") == b'"blue"'
+    finally:
+        os.killpg(server.pid, signal.SIGKILL)
+        server.wait()

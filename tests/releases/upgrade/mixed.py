@@ -11,7 +11,6 @@ from tests.releases import PROGRAMS
 from tests.releases.build import build, clean_environment
 
 TODAY = "today"
-FIRST, SECOND = "8f384db", "5dae991"
 
 
 def python(release):

@@ -6,7 +6,8 @@ import pytest
 
 from tests.harness.ctl import on
 from tests.harness.processes import wait_for
-from tests.releases.upgrade.mixed import FIRST, SECOND, TODAY, Mixed, ctl
+from tests.releases import FIRST, SECOND, THIRD
+from tests.releases.upgrade.mixed import TODAY, Mixed, ctl
 
 
 def applied(node):
@@ -72,7 +73,8 @@ MAY_BE_REFUSED = {
 
 
 @pytest.mark.parametrize(
-    ("client", "daemon"), [(FIRST, TODAY), (SECOND, TODAY), (TODAY, FIRST), (TODAY, SECOND)]
+    ("client", "daemon"),
+    [pair for release in (FIRST, SECOND, THIRD) for pair in ((release, TODAY), (TODAY, release))],
 )
 def test_a_client_is_understood_or_refused(client, daemon):
     with Mixed([daemon], "--state-machine", "kv") as cluster:

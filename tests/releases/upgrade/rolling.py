@@ -6,11 +6,9 @@ import pytest
 
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import wait_for
-from tests.releases import ROOT
+from tests.releases import FIRST, ROOT, SECOND, THIRD
 from tests.releases.programs.contents import contents
 from tests.releases.upgrade.mixed import (
-    FIRST,
-    SECOND,
     TODAY,
     Mixed,
     Workload,
@@ -67,7 +65,9 @@ def test_a_rolling_upgrade_with_one_node_back_and_forward_again():
         check_membership_commands(cluster)
 
 
-@pytest.mark.parametrize(("sender", "receiver"), [(TODAY, SECOND), (SECOND, TODAY)])
+@pytest.mark.parametrize(
+    ("sender", "receiver"), [(TODAY, SECOND), (SECOND, TODAY), (TODAY, THIRD), (THIRD, TODAY)]
+)
 def test_a_snapshot_goes_from_one_release_to_the_other(sender, receiver):
     with Mixed([sender, sender, receiver], "--state-machine", "kv") as cluster:
         cluster.start()
