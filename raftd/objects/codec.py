@@ -29,6 +29,8 @@ _quote = json.encoder.encode_basestring_ascii
 class Unstorable(TypeError):
     """A value cannot be stored; the text names the attribute or argument that holds it."""
 
+    __module__ = "raftd.objects.codec"  # Part of results and digests, so it never changes.
+
 
 class ItemView:
     """A collection that is stored item by item. As part of another value it is copied."""

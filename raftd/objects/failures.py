@@ -19,6 +19,8 @@ class MethodFailed(Exception):
     If this process has loaded the exception's class, the error is an instance of that class too.
     """
 
+    __module__ = "raftd.objects.failures"  # Part of results and digests, so it never changes.
+
 
 def describe(error: Exception) -> dict[str, Any]:
     """Return the class, arguments and attributes of an exception, as far as they are JSON."""

@@ -40,6 +40,8 @@ _PAUSE_SECONDS: Final = 1.0
 class QueueEmpty(IndexError):
     """A queue had no item before the timeout."""
 
+    __module__ = "raftd.objects.queue"  # Part of results and digests, so it never changes.
+
 
 @built_in
 class ReplicatedQueue(Replicated, Generic[T]):

@@ -41,6 +41,8 @@ class ChangesLost(Exception):
     Read the object again. The watch can be used further: it continues after ``revision``.
     """
 
+    __module__ = "raftd.objects.watch"  # Part of results and digests, so it never changes.
+
     def __init__(self, revision: int) -> None:
         super().__init__(revision)
         self.revision = revision
