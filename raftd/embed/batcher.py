@@ -18,10 +18,10 @@ from typing import Final
 
 from raftd.consensus.pending import CallbackClient
 from raftd.embed.access import Access
-from raftd.objects.batch import batch_command, results_in
-from raftd.objects.calls import Call
-from raftd.objects.machine import ObjectMachine
-from raftd.objects.retries import ATTEMPT_SECONDS, Unanswered
+from raftd.objects.apply.machine import ObjectMachine
+from raftd.objects.calling.retries import ATTEMPT_SECONDS, Unanswered
+from raftd.objects.format.batch import batch_command, results_in
+from raftd.objects.format.calls import Call
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftwire.admin import new_key

@@ -14,7 +14,7 @@ from raftd.embed.machines import Machine
 from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
-from raftd.objects.link import CALL_TIMEOUT
+from raftd.objects.state.link import CALL_TIMEOUT
 from raftwire import Client
 
 T = TypeVar("T")

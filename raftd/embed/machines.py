@@ -8,9 +8,9 @@ from typing import Final
 from raftd.embed.access import Access
 from raftd.embed.object_link import NodeLink
 from raftd.objects import Replicated
-from raftd.objects.local import capture
-from raftd.objects.machine import machine_of
-from raftd.objects.methods import check_timeout
+from raftd.objects.apply.machine import machine_of
+from raftd.objects.calling.local import capture
+from raftd.objects.calling.methods import check_timeout
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 

@@ -18,7 +18,7 @@ from raftd.embed.machines import Machine, Machines
 from raftd.embed.options import NodeOptions, config_of
 from raftd.embed.term import Term
 from raftd.member import Member
-from raftd.objects.link import CALL_TIMEOUT
+from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.service.answers import refused_query

@@ -7,13 +7,19 @@ from typing import Any
 
 from raftd.embed.access import Access
 from raftd.embed.batcher import Batcher
-from raftd.objects.batch import EMPTY_BATCH
-from raftd.objects.calls import Call, initialize_command
-from raftd.objects.link import Link, Pause
-from raftd.objects.machine import ObjectMachine
-from raftd.objects.persist import initial_values
-from raftd.objects.retries import Retries, Unanswered, batch_forgotten, ignoring_refusal, result_of
-from raftd.objects.runner import run_read
+from raftd.objects.apply.machine import ObjectMachine
+from raftd.objects.apply.persist import initial_values
+from raftd.objects.calling.retries import (
+    Retries,
+    Unanswered,
+    batch_forgotten,
+    ignoring_refusal,
+    result_of,
+)
+from raftd.objects.format.batch import EMPTY_BATCH
+from raftd.objects.format.calls import Call, initialize_command
+from raftd.objects.state.link import Link, Pause
+from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -182,7 +188,7 @@ class NodeLink(Link):
                 await self._back_off(retries, error)
 
     async def _settle_batch(self, retries: Retries) -> list[bytes | None]:
-        """Find out whether a call has run in its batch; see `raftd.objects.retries`."""
+        """Find out whether a call has run in its batch; see `raftd.objects.calling.retries`."""
         with ignoring_refusal():
             await self.access.propose(EMPTY_BATCH, retries.batch_key, retries.seconds, self._name)
         record = self.access.running().applier.sessions.lookup(retries.batch_key.encode())

@@ -16,8 +16,8 @@ from raftd.embed.machines import Machine
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
-from raftd.objects.link import CALL_TIMEOUT
-from raftd.objects.local import clone
+from raftd.objects.calling.local import clone
+from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log

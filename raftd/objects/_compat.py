@@ -1,16 +1,27 @@
-"""A `Replicated` of release 0.1 was its own state machine; programs that rely on it still work."""
+"""Names and methods that programs of earlier releases rely on.
+
+A `Replicated` of release 0.1 was its own state machine. Three exceptions name old modules.
+"""
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from raftd.objects.base import Stateful
-from raftd.objects.calls import Call, outcome
-from raftd.objects.local import LocalLink, place_of
-from raftd.objects.machine import machine_of
-from raftd.objects.signatures import signature_of
-from raftd.objects.state import State
+from raftd.objects.apply.machine import machine_of
+from raftd.objects.calling import watch
+from raftd.objects.calling.local import LocalLink, place_of
+from raftd.objects.format import codec, failures
+from raftd.objects.format.calls import Call, outcome
+from raftd.objects.format.signatures import signature_of
+from raftd.objects.state.base import Stateful
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import ApplyContext, Reader, StateMachine
+
+# pickle finds a class by its ``__module__``, which is fixed for these exceptions.
+sys.modules[codec.Unstorable.__module__] = codec
+sys.modules[failures.MethodFailed.__module__] = failures
+sys.modules[watch.ChangesLost.__module__] = watch
 
 Propose = Callable[[bytes], bytes | Awaitable[bytes]]
 

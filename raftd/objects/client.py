@@ -5,18 +5,18 @@ import os
 import time
 from typing import Any, Final, Self, TypeVar
 
-from raftd.objects.base import BUILT_IN, Place, Stateful, layout
-from raftd.objects.batch import EMPTY_BATCH
-from raftd.objects.calls import Call, join, outcome
-from raftd.objects.link import CALL_TIMEOUT, Link, Pause
-from raftd.objects.local import capture
-from raftd.objects.machine import machine_of
-from raftd.objects.methods import check_timeout
-from raftd.objects.queries import CHUNK, READ
-from raftd.objects.retries import Retries, batch_forgotten, ignoring_refusal, result_of
-from raftd.objects.runner import ATTRIBUTE
-from raftd.objects.tables import DICT
-from raftd.objects.views import FrozenItems, FrozenList
+from raftd.objects.apply.machine import machine_of
+from raftd.objects.apply.queries import CHUNK, READ
+from raftd.objects.calling.local import capture
+from raftd.objects.calling.methods import check_timeout
+from raftd.objects.calling.retries import Retries, batch_forgotten, ignoring_refusal, result_of
+from raftd.objects.format.batch import EMPTY_BATCH
+from raftd.objects.format.calls import Call, join, outcome
+from raftd.objects.format.tables import DICT
+from raftd.objects.state.base import BUILT_IN, Place, Stateful, layout
+from raftd.objects.state.link import CALL_TIMEOUT, Link, Pause
+from raftd.objects.state.runner import ATTRIBUTE
+from raftd.objects.state.views import FrozenItems, FrozenList
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
 from raftwire.proto.admin_pb2 import OutcomeReply

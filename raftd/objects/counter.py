@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Generic
 
-from raftd.objects.base import built_in
-from raftd.objects.methods import Marker, readonly, replicated
+from raftd.objects.calling.methods import Marker, readonly, replicated
 from raftd.objects.object import Replicated
+from raftd.objects.state.base import built_in
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

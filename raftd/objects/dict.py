@@ -6,12 +6,12 @@ import builtins
 from collections.abc import ItemsView, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic
 
-from raftd.objects.base import ItemTable, built_in
-from raftd.objects.codec import string_key
-from raftd.objects.methods import Marker, listing, readonly, replicated
+from raftd.objects.calling.methods import Marker, listing, readonly, replicated
+from raftd.objects.format.codec import string_key
+from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
-from raftd.objects.tables import DICT
-from raftd.objects.views import Items
+from raftd.objects.state.base import ItemTable, built_in
+from raftd.objects.state.views import Items
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

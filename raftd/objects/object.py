@@ -4,10 +4,10 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from raftd.objects._compat import StateMachineMethods
-from raftd.objects.base import Place, Scope, Stateful, built_in
-from raftd.objects.calls import join
-from raftd.objects.local import capture, place_of
-from raftd.objects.methods import check_version
+from raftd.objects.calling.local import capture, place_of
+from raftd.objects.calling.methods import check_version
+from raftd.objects.format.calls import join
+from raftd.objects.state.base import Place, Scope, Stateful, built_in
 
 
 @built_in

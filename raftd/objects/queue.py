@@ -12,14 +12,21 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, overload
 
-from raftd.objects.base import ItemTable, Place, Scope, built_in
-from raftd.objects.calls import Call, join
-from raftd.objects.delivery import Delivery as Delivery
-from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
-from raftd.objects.local import place_of
-from raftd.objects.methods import Marker, check_timeout, listing, readonly, replicated, waiting
+from raftd.objects.calling.delivery import Delivery as Delivery
+from raftd.objects.calling.local import place_of
+from raftd.objects.calling.methods import (
+    Marker,
+    check_timeout,
+    listing,
+    readonly,
+    replicated,
+    waiting,
+)
+from raftd.objects.format.calls import Call, join
+from raftd.objects.format.tables import DICT, LIST
 from raftd.objects.object import Replicated
-from raftd.objects.tables import DICT, LIST
+from raftd.objects.state.base import ItemTable, Place, Scope, built_in
+from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftwire.errors import AdminError, Outcome
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import builtins
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Generic
 
-from raftd.objects.base import ItemTable, built_in
-from raftd.objects.codec import encode, hashable
-from raftd.objects.methods import Marker, listing, readonly
+from raftd.objects.calling.methods import Marker, listing, readonly
+from raftd.objects.format.codec import encode, hashable
+from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
-from raftd.objects.tables import DICT
+from raftd.objects.state.base import ItemTable, built_in
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, Self, TypeVar, Unpack
 from raftd.embed import BlockingNode, NodeOptions
 from raftd.embed.machines import Machine
 from raftd.member import Member
-from raftd.objects.link import CALL_TIMEOUT
+from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.testing.ports import ReservedPort
 from raftwire.errors import AdminError
 

@@ -7,8 +7,8 @@ import pytest
 
 import raftd
 from raftd.embed import batcher
-from raftd.objects.batch import BATCH_FEATURE, EMPTY_BATCH
-from raftd.objects.machine import ObjectMachine
+from raftd.objects.apply.machine import ObjectMachine
+from raftd.objects.format.batch import BATCH_FEATURE, EMPTY_BATCH
 from raftwire.errors import AdminError, Code
 from tests.embed.faults import lose_the_answer
 

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 import raftd
-from raftd.objects import costs
+from raftd.objects.apply import costs
 from raftwire.errors import AdminError
 from tests.embed.test_batches import commands, together
 

@@ -9,7 +9,7 @@ import threading
 import pytest
 
 import raftd
-from raftd.objects import history
+from raftd.objects.state import history
 
 
 class Store(raftd.Replicated):
@@ -89,7 +89,7 @@ def test_collections_equal_pythons_own_through_restarts(start):
 
 
 def test_a_call_reads_and_writes_only_the_items_that_it_uses(start, monkeypatch):
-    from raftd.objects import views
+    from raftd.objects.state import views
 
     cluster = start(raftd.ReplicatedDict)
     shared, context = cluster[1], cluster.node(1)._node._running().applier.default.context

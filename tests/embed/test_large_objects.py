@@ -7,7 +7,8 @@ import threading
 import pytest
 
 import raftd
-from raftd.objects import listing, loader, queries
+from raftd.objects.apply import loader, queries
+from raftd.objects.format import listing
 from raftd.testing.ports import ReservedPort
 
 

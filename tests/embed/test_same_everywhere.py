@@ -192,7 +192,7 @@ def test_an_unstorable_value_is_reported_and_changes_nothing(subject):
 
 
 def test_conversions_are_reported(subject, caplog):
-    from raftd.objects import codec
+    from raftd.objects.format import codec
 
     codec._warn.cache_clear()
     subject.run("setattr(self, 'value', [(1, 2), Colour.RED])")
@@ -224,7 +224,7 @@ def test_exceptions_arrive_as_themselves(subject):
 
 
 def test_an_exception_is_never_imported():
-    from raftd.objects.failures import rebuild
+    from raftd.objects.format.failures import rebuild
 
     error = rebuild("Error", "text", {"module": "xdrlib", "class": "Error"})
     assert (type(error), str(error)) == (raftd.MethodFailed, "Error: text")

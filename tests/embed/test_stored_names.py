@@ -5,8 +5,8 @@ import pickle
 import pytest
 
 import raftd
-from raftd.objects.codec import Unstorable
-from raftd.objects.failures import describe, rebuild
+from raftd.objects.format.codec import Unstorable
+from raftd.objects.format.failures import describe, rebuild
 
 NAMES = [
     (Unstorable, "raftd.objects.codec"),

@@ -8,27 +8,27 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects.base import VIEWS, Stateful, layout
-from raftd.objects.batch import BATCH, BATCH_FEATURE, groups_in
-from raftd.objects.calls import (
+from raftd.objects.apply.costs import Costs
+from raftd.objects.apply.executor import AppliedCommand, Executor
+from raftd.objects.apply.loader import Loader
+from raftd.objects.apply.persist import load_added, load_header
+from raftd.objects.apply.queries import CHUNK, READ, Queries
+from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
+from raftd.objects.calling.local import capture, place_of
+from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
+from raftd.objects.format.calls import (
     INITIALIZE,
     Command,
     MethodSpec,
     join,
     parse_command,
 )
-from raftd.objects.codec import decode
-from raftd.objects.costs import Costs
-from raftd.objects.executor import AppliedCommand, Executor
-from raftd.objects.loader import Loader
-from raftd.objects.local import capture, place_of
-from raftd.objects.persist import load_added, load_header
-from raftd.objects.publish import replace
-from raftd.objects.queries import CHUNK, READ, Queries
-from raftd.objects.runner import describe_need, fits
-from raftd.objects.state import State
-from raftd.objects.tables import DELETED, OBJECT, Draft
-from raftd.objects.version1 import RECORD_KEY, apply_call, first_record, tables_of
+from raftd.objects.format.codec import decode
+from raftd.objects.format.tables import DELETED, OBJECT, Draft
+from raftd.objects.state.base import VIEWS, Stateful, layout
+from raftd.objects.state.publish import replace
+from raftd.objects.state.runner import describe_need, fits
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
     ApplyContext,
     CannotApply,

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, cast
 
-from raftd.objects.codec import Unstorable, decode, encode
+from raftd.objects.format.codec import Unstorable, decode, encode
 
 
 class MethodFailed(Exception):

@@ -11,14 +11,14 @@ from types import MethodType
 from typing import Any, Final
 from zlib import crc32
 
-from raftd.objects.base import VIEWS, Scope, Stateful, layout
-from raftd.objects.calls import parse_command
-from raftd.objects.codec import decode, encode
-from raftd.objects.link import applying
-from raftd.objects.methods import BoundMethod
-from raftd.objects.runner import LOCAL_FAULTS, find_method
-from raftd.objects.state import State
-from raftd.objects.tables import DICT, STAMP, Table
+from raftd.objects.calling.methods import BoundMethod
+from raftd.objects.format.calls import parse_command
+from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.tables import DICT, STAMP, Table
+from raftd.objects.state.base import VIEWS, Scope, Stateful, layout
+from raftd.objects.state.link import applying
+from raftd.objects.state.runner import LOCAL_FAULTS, find_method
+from raftd.objects.state.state import State
 
 RECORD_KEY: Final = b""
 

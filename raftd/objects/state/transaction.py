@@ -4,7 +4,10 @@ import copy
 from collections import deque
 from typing import Any, NamedTuple
 
-from raftd.objects.base import (
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import Unstorable, decode, encode
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
+from raftd.objects.state.base import (
     VIEWS,
     Place,
     Scope,
@@ -14,11 +17,8 @@ from raftd.objects.base import (
     class_at,
     layout,
 )
-from raftd.objects.calls import join
-from raftd.objects.codec import Unstorable, decode, encode
-from raftd.objects.state import State
-from raftd.objects.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
-from raftd.objects.views import RowView
+from raftd.objects.state.state import State
+from raftd.objects.state.views import RowView
 
 Drafts = list[tuple[str, Draft]]
 """Paths with their drafts."""

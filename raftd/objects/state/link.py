@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator
 from typing import Any, Final, NamedTuple, TypeVar
 
-from raftd.objects.calls import Call
+from raftd.objects.format.calls import Call
 
 T = TypeVar("T")
 

@@ -17,8 +17,8 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from raftd.objects.batch import results_in
-from raftd.objects.calls import Call, outcome
+from raftd.objects.format.batch import results_in
+from raftd.objects.format.calls import Call, outcome
 from raftd.state_machine.sessions import KEPT_MS
 from raftwire.admin import new_key
 from raftwire.errors import AdminError, Code, Outcome

@@ -8,9 +8,9 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
-from raftd.objects.history import History
-from raftd.objects.link import Link, Pause
-from raftd.objects.tables import Table
+from raftd.objects.format.tables import Table
+from raftd.objects.state.history import History
+from raftd.objects.state.link import Link, Pause
 
 _STATES: Final[WeakSet["State"]] = WeakSet()
 

@@ -6,12 +6,12 @@ from threading import get_ident
 from types import MemberDescriptorType
 from typing import Any, ClassVar, Final, NamedTuple
 
-from raftd.objects.calls import MethodSpec, join
-from raftd.objects.codec import ItemView
-from raftd.objects.listing import Listing
-from raftd.objects.state import State
-from raftd.objects.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
-from raftd.objects.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
+from raftd.objects.format.calls import MethodSpec, join
+from raftd.objects.format.codec import ItemView
+from raftd.objects.format.listing import Listing
+from raftd.objects.format.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
+from raftd.objects.state.state import State
+from raftd.objects.state.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
 
 VIEWS: Final[dict[bytes, type[RowView]]] = {DICT: DictView, LIST: ListView}
 

@@ -10,12 +10,12 @@ from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
-from raftd.objects.base import BUILT_IN, VIEWS
-from raftd.objects.calls import join
-from raftd.objects.codec import decode, encode
-from raftd.objects.state import State
-from raftd.objects.tables import DELETED, DICT, OBJECT, Draft, is_below
-from raftd.objects.transaction import Drafts, Transaction
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, Draft, is_below
+from raftd.objects.state.base import BUILT_IN, VIEWS
+from raftd.objects.state.state import State
+from raftd.objects.state.transaction import Drafts, Transaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, Reader
 
 ROWS_START: Final = b"t"

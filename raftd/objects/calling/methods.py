@@ -9,19 +9,19 @@ from threading import get_ident
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
-from raftd.objects.base import Scope, Stateful
-from raftd.objects.calls import Call, MethodSpec, join
-from raftd.objects.link import Link, Procedure, applying
-from raftd.objects.listing import Part
-from raftd.objects.local import place_of
-from raftd.objects.runner import listing_at, read_here
-from raftd.objects.signatures import mismatch, signature_text
-from raftd.objects.transaction import copy_containers
+from raftd.objects.calling.local import place_of
+from raftd.objects.format.calls import Call, MethodSpec, join
+from raftd.objects.format.listing import Part
+from raftd.objects.format.signatures import mismatch, signature_text
+from raftd.objects.state.base import Scope, Stateful
+from raftd.objects.state.link import Link, Procedure, applying
+from raftd.objects.state.runner import listing_at, read_here
+from raftd.objects.state.transaction import copy_containers
 from raftwire.limits import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
-    from raftd.objects.delivery import Delivery
-    from raftd.objects.result_types import (
+    from raftd.objects.calling.delivery import Delivery
+    from raftd.objects.calling.result_types import (
         BoolResult,
         DeliveryResult,
         DictResult,

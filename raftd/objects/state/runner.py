@@ -4,16 +4,16 @@ from collections.abc import Callable
 from threading import get_ident
 from typing import Any, Final
 
-from raftd.objects.base import BUILT_IN, VIEWS, Place, Stateful, layout
-from raftd.objects.calls import Command, MethodSpec, join
-from raftd.objects.codec import decode, encode
-from raftd.objects.link import applying
-from raftd.objects.listing import Listing, Part
-from raftd.objects.signatures import mismatch
-from raftd.objects.state import State
-from raftd.objects.tables import OBJECT, is_below
-from raftd.objects.transaction import Transaction
-from raftd.objects.views import RowView
+from raftd.objects.format.calls import Command, MethodSpec, join
+from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.listing import Listing, Part
+from raftd.objects.format.signatures import mismatch
+from raftd.objects.format.tables import OBJECT, is_below
+from raftd.objects.state.base import BUILT_IN, VIEWS, Place, Stateful, layout
+from raftd.objects.state.link import applying
+from raftd.objects.state.state import State
+from raftd.objects.state.transaction import Transaction
+from raftd.objects.state.views import RowView
 from raftd.state_machine.interface import CannotApply
 
 LOCAL_FAULTS: Final = (MemoryError, RecursionError, ImportError, CannotApply)

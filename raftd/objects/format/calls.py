@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.codec import decode, encode, is_scalar, is_tagged, parse
-from raftd.objects.failures import describe, rebuild
-from raftd.objects.listing import Part
+from raftd.objects.format.codec import decode, encode, is_scalar, is_tagged, parse
+from raftd.objects.format.failures import describe, rebuild
+from raftd.objects.format.listing import Part
 
 INITIALIZE: Final = "@initialize"
 """Name of the command that stores the initial values from ``__init__``."""

@@ -3,15 +3,15 @@
 from copy import deepcopy
 from typing import Any, TypeVar
 
-from raftd.objects.base import Place, Stateful, assign, attributes_of, layout
-from raftd.objects.calls import Call, failure, join, outcome, parse_command, success
-from raftd.objects.link import Link, Pause
-from raftd.objects.publish import commit
-from raftd.objects.retries import key_reused
-from raftd.objects.runner import LOCAL_FAULTS, run_call, run_read
-from raftd.objects.state import State
-from raftd.objects.tables import Table
-from raftd.objects.transaction import Transaction
+from raftd.objects.calling.retries import key_reused
+from raftd.objects.format.calls import Call, failure, join, outcome, parse_command, success
+from raftd.objects.format.tables import Table
+from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
+from raftd.objects.state.link import Link, Pause
+from raftd.objects.state.publish import commit
+from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
+from raftd.objects.state.state import State
+from raftd.objects.state.transaction import Transaction
 
 R = TypeVar("R", bound=Stateful)
 

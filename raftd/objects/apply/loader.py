@@ -6,8 +6,8 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-from raftd.objects.persist import ROWS_END, ROWS_START
-from raftd.objects.tables import DICT, LIST, Table
+from raftd.objects.apply.persist import ROWS_END, ROWS_START
+from raftd.objects.format.tables import DICT, LIST, Table
 from raftd.state_machine.interface import Reader
 from raftd.state_machine.write_buffer import WriteBuffer
 

@@ -4,8 +4,8 @@ import heapq
 import time
 from typing import Final
 
-from raftd.objects.codec import decode
-from raftd.objects.tables import STAMP
+from raftd.objects.format.codec import decode
+from raftd.objects.format.tables import STAMP
 
 _OVERDUE_MAX: Final = 16
 """Most keys that are reported at once; several, so that concurrent consumers each get one."""

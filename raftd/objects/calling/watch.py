@@ -5,11 +5,11 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final, Literal, NamedTuple, Self
 
-from raftd.objects.base import Stateful
-from raftd.objects.calls import Call
-from raftd.objects.link import IDLE_SECONDS, Pause, Procedure, Read
-from raftd.objects.local import place_of
-from raftd.objects.runner import CHANGES
+from raftd.objects.calling.local import place_of
+from raftd.objects.format.calls import Call
+from raftd.objects.state.base import Stateful
+from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
+from raftd.objects.state.runner import CHANGES
 from raftwire.errors import AdminError, Code
 
 _PAUSE_SECONDS: Final = 1.0

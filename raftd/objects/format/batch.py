@@ -15,8 +15,8 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.calls import NO_KEYWORDS, NO_RESULT, Call, Command
-from raftd.objects.codec import encode, is_tagged
+from raftd.objects.format.calls import NO_KEYWORDS, NO_RESULT, Call, Command
+from raftd.objects.format.codec import encode, is_tagged
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
 BATCH: Final = "@batch"

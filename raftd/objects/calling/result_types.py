@@ -8,7 +8,7 @@ JSON types have a class each, and any other result is checked only after ``await
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from raftd.objects.delivery import Delivery
+from raftd.objects.calling.delivery import Delivery
 
 K = TypeVar("K")
 R = TypeVar("R")

@@ -6,10 +6,17 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from raftd.objects.calls import Command, failure, join, parse_command, success, success_in_fragments
-from raftd.objects.codec import encode
-from raftd.objects.runner import ATTRIBUTE, find_read, listing_at, run_read
-from raftd.objects.state import State
+from raftd.objects.format.calls import (
+    Command,
+    failure,
+    join,
+    parse_command,
+    success,
+    success_in_fragments,
+)
+from raftd.objects.format.codec import encode
+from raftd.objects.state.runner import ATTRIBUTE, find_read, listing_at, run_read
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import CommandRefused
 
 READ: Final = b"?"

@@ -7,8 +7,8 @@ reading thread, or sent to a client in chunks without being decoded.
 from collections.abc import Iterator
 from typing import Any, Final, Literal
 
-from raftd.objects.codec import TAG, decode, encode
-from raftd.objects.tables import DICT, STAMP, Table
+from raftd.objects.format.codec import TAG, decode, encode
+from raftd.objects.format.tables import DICT, STAMP, Table
 
 Part = Literal["items", "keys", "values"]
 

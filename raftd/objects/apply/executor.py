@@ -7,8 +7,19 @@ previous revision if that is greater, as it is for the later calls of a batch.
 import math
 from typing import NamedTuple
 
-from raftd.objects.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
-from raftd.objects.calls import (
+from raftd.objects.apply.costs import Costs
+from raftd.objects.apply.fast_set import apply_sets, table_of_sets
+from raftd.objects.apply.persist import (
+    initialize,
+    store_added,
+    store_attribute,
+    store_changes,
+    store_drafts,
+    store_header,
+)
+from raftd.objects.apply.version1 import RECORD_KEY
+from raftd.objects.format.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
+from raftd.objects.format.calls import (
     INITIALIZE,
     NO_RESULT,
     Command,
@@ -17,21 +28,10 @@ from raftd.objects.calls import (
     success,
     with_checksum,
 )
-from raftd.objects.costs import Costs
-from raftd.objects.fast_set import apply_sets, table_of_sets
-from raftd.objects.persist import (
-    initialize,
-    store_added,
-    store_attribute,
-    store_changes,
-    store_drafts,
-    store_header,
-)
-from raftd.objects.publish import commit
-from raftd.objects.runner import LOCAL_FAULTS, run_call
-from raftd.objects.state import State
-from raftd.objects.transaction import Transaction
-from raftd.objects.version1 import RECORD_KEY
+from raftd.objects.state.publish import commit
+from raftd.objects.state.runner import LOCAL_FAULTS, run_call
+from raftd.objects.state.state import State
+from raftd.objects.state.transaction import Transaction
 from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.stack import deep_stack
 

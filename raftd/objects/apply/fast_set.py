@@ -5,14 +5,14 @@ It writes the same records, checksum and history as the general path, at a tenth
 
 from typing import Any, Final
 
-from raftd.objects.base import BUILT_IN
-from raftd.objects.batch import Group
-from raftd.objects.calls import join
-from raftd.objects.codec import encode
-from raftd.objects.history import Commit
-from raftd.objects.persist import store_rows
-from raftd.objects.state import State
-from raftd.objects.tables import DICT, OBJECT, STAMP
+from raftd.objects.apply.persist import store_rows
+from raftd.objects.format.batch import Group
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import encode
+from raftd.objects.format.tables import DICT, OBJECT, STAMP
+from raftd.objects.state.base import BUILT_IN
+from raftd.objects.state.history import Commit
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import ApplyContext
 
 _DICT_MARKER: Final = OBJECT + b"ReplicatedDict"

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
 from typing import Any, Final, NoReturn
 
-from raftd.objects.codec import ItemView, decode, encode, is_scalar, string_key
-from raftd.objects.tables import STAMP, Draft
+from raftd.objects.format.codec import ItemView, decode, encode, is_scalar, string_key
+from raftd.objects.format.tables import STAMP, Draft
 
 _STAMP_BYTES: Final = STAMP.size
 

@@ -5,7 +5,10 @@ from collections import deque
 from itertools import starmap
 from typing import Any
 
-from raftd.objects.base import (
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import decode
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
+from raftd.objects.state.base import (
     VIEWS,
     Place,
     Stateful,
@@ -15,13 +18,10 @@ from raftd.objects.base import (
     layout,
     removal,
 )
-from raftd.objects.calls import join
-from raftd.objects.codec import decode
-from raftd.objects.history import RowChange
-from raftd.objects.state import State
-from raftd.objects.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
-from raftd.objects.timers import Timers
-from raftd.objects.transaction import Drafts, Transaction
+from raftd.objects.state.history import RowChange
+from raftd.objects.state.state import State
+from raftd.objects.state.timers import Timers
+from raftd.objects.state.transaction import Drafts, Transaction
 
 _Step = tuple[Any, ...]
 """A built-in function and its arguments."""

@@ -1,0 +1,1 @@
+"""The state machine that applies calls, stores their changes and loads them again."""

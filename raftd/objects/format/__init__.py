@@ -1,0 +1,1 @@
+"""The stored and sent form of values, rows, calls and failures."""
