@@ -9,7 +9,8 @@ storage/          the log, the key-value store below it, the identity of the dat
 config/           options, their values, the daemon's settings, reloading them
 state_machine/    the interface for plug-ins, applying entries, idempotency keys, ``kv``, ``log``
 transport/        sockets, TLS, frames between members
-consensus/        the loop that owns the Raft core: proposals, reads, flushes, admission, compaction
+consensus/        the loop that owns the Raft core: proposals, reads, flushes, admission, health
+duties/           periodic work beside the loop: clock, cluster version, leases, compaction, space
 membership/       the other members, their addresses, membership changes
 snapshot/         format, creating, sending, receiving, installing
 legacy/           data of release 8f384db: migration, its entries, its backups

@@ -12,11 +12,11 @@ from raftd.legacy.directory import open_store
 from raftd.member import Member
 from raftd.membership.join import find_cluster
 from raftd.offline import recover
-from raftd.service.log import LogService
-from raftd.service.maintenance import DataService
-from raftd.service.membership import MembershipService
+from raftd.service.handlers.log import LogService
+from raftd.service.handlers.maintenance import DataService
+from raftd.service.handlers.membership import MembershipService
+from raftd.service.handlers.status import StatusService
 from raftd.service.service import Service
-from raftd.service.status import StatusService
 from raftd.service.unix_socket import AdminServer
 from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine

@@ -26,7 +26,7 @@ from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
-from raftd.service.process import ProcessService
+from raftd.service.handlers.process import ProcessService
 from raftd.service.remote import RemoteConnection
 from raftd.service.service import is_fatal
 from raftd.service.unix_socket import AdminServer, SocketInUse

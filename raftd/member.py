@@ -14,12 +14,12 @@ from typing import Final, Protocol
 
 from raft import Config, RawNode, ReadOnlyOption
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
-from raftd.consensus.compaction import Compaction
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
 from raftd.consensus.flush import Threads
 from raftd.consensus.health import Health, judge
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
+from raftd.duties.compaction import Compaction
 from raftd.failpoints import armed
 from raftd.legacy.replay import Replay
 from raftd.membership.change import Membership

@@ -7,17 +7,17 @@ from dataclasses import dataclass
 
 from raft.eraftpb import ConfState
 from raftd.config.options import DaemonConfig
-from raftd.consensus.compaction import Compaction
-from raftd.consensus.conditions import Conditions
 from raftd.consensus.context import EventLoop
 from raftd.consensus.flush import Flusher
-from raftd.consensus.leader import LeaderDuties
-from raftd.consensus.lease_expiry import LeaseKeeper
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
-from raftd.consensus.quota import Quota
 from raftd.consensus.ready import Driver
-from raftd.consensus.versions import Versions
+from raftd.duties.compaction import Compaction
+from raftd.duties.conditions import Conditions
+from raftd.duties.leader import LeaderDuties
+from raftd.duties.lease_expiry import LeaseKeeper
+from raftd.duties.quota import Quota
+from raftd.duties.versions import Versions
 from raftd.membership.peers import Peers
 from raftd.membership.planned import PlannedChange
 from raftd.state_machine.applier import Applied, Applier

@@ -70,7 +70,7 @@ class Members(Protocol):
 
 
 class Reports(Protocol):
-    """The members' reports of their own condition; see `raftd.consensus.conditions`."""
+    """The members' reports of their own condition; see `raftd.duties.conditions`."""
 
     def refusals(self) -> dict[int, Refusal]:
         """Return the members that refuse writes."""

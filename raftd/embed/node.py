@@ -23,7 +23,7 @@ from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
 from raftd.service.answers import refused_query
 from raftd.service.connection import AdminConnection
-from raftd.service.process import ProcessService
+from raftd.service.handlers.process import ProcessService
 from raftd.service.unix_socket import AdminServer
 from raftd.state_machine.interface import CommandRefused
 from raftd.storage.kvstore import LockedError, StoreError

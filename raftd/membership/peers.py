@@ -10,10 +10,10 @@ from typing import Final, Protocol
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.values import is_ip_address
-from raftd.consensus.conditions import Conditions
 from raftd.consensus.health import MemberStatus
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.versions import Versions
+from raftd.duties.conditions import Conditions
+from raftd.duties.versions import Versions
 from raftd.membership.addresses import AddressBook
 from raftd.membership.join import announce
 from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
-from raftd.consensus.conditions import Conditions
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.versions import MemberVersion, Versions
+from raftd.duties.conditions import Conditions
+from raftd.duties.versions import MemberVersion, Versions
 from raftd.membership.peer_requests import Relays
 from raftd.transport.inbound import Connection, Session
 from raftd.transport.links import LinkState, Outbound

@@ -2,7 +2,7 @@
 
 Deadlines are in the time of the *lease clock*. Each leader continues that clock from the last
 reading in the log, so it stops while there is no leader and never runs ahead of real time.
-A lease without a deadline gets its full time from a new leader. See `consensus/lease_expiry.py`.
+A lease without a deadline gets its full time from a new leader. See `duties/lease_expiry.py`.
 """
 
 from struct import Struct

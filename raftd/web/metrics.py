@@ -17,7 +17,7 @@ from raftd.consensus.cluster_view import ROLES
 from raftd.consensus.health import State
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
-from raftd.service.replies import progress_reply, resident_bytes
+from raftd.service.handlers.replies import progress_reply, resident_bytes
 from raftd.telemetry.timing import Durations, now_ms
 from raftd.version import __version__
 

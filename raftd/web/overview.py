@@ -8,8 +8,8 @@ import asyncio
 from typing import Any, Final
 
 from raftd.member import Member
-from raftd.service.replies import member_list_reply
-from raftd.service.status import cluster_status, leader_progress
+from raftd.service.handlers.replies import member_list_reply
+from raftd.service.handlers.status import cluster_status, leader_progress
 from raftd.telemetry.events import Event, EventLog
 from raftwire.message_json import to_dict
 from raftwire.proto import admin_pb2 as pb

@@ -44,12 +44,12 @@ plant(
     "a leader that is elected again goes on with the times of its former term",
     "lease",
     (
-        "raftd.consensus.lease_expiry:LeaseKeeper._begin",
+        "raftd.duties.lease_expiry:LeaseKeeper._begin",
         "else now + ttl * second",
         "else self._former.get(lease, now + ttl * second)",
     ),
     (
-        "raftd.consensus.lease_expiry:LeaseKeeper._begin",
+        "raftd.duties.lease_expiry:LeaseKeeper._begin",
         "self._term, self._began = term, now",
         "self._term, self._began = term, now\n"
         "    self._former = self._ends or getattr(self, '_former', {})",
@@ -61,7 +61,7 @@ plant(
     "a renewal leaves the recorded deadline, at which the next leader ends the lease",
     "lease",
     (
-        "raftd.consensus.lease_expiry:LeaseKeeper.renew",
+        "raftd.duties.lease_expiry:LeaseKeeper.renew",
         "if lease in deadlines or lease in self._recording:",
         "if False:",
     ),
@@ -94,7 +94,7 @@ plant(
     "full-leader-stays",
     "a leader without room refuses writes, and does not hand over",
     "liveness",
-    ("raftd.consensus.conditions:Conditions._hand_over", "if target and", "if False and"),
+    ("raftd.duties.conditions:Conditions._hand_over", "if target and", "if False and"),
     needs={**_ENGINE, "fills": True, "voters": 3},
 )
 _FULL = {**_ENGINE, "quota": 200_000, "large_share": 0.5, "think_ms": 2.0}
@@ -113,7 +113,7 @@ plant(
     "full-disk-keeps-the-history",
     "what deleted keys held stays in the history for watchers, so the alarm never ends",
     "liveness",
-    ("raftd.consensus.leader:LeaderDuties.make_room", "if full and", "if False and"),
+    ("raftd.duties.leader:LeaderDuties.make_room", "if full and", "if False and"),
     needs=_FULL,
 )
 plant(

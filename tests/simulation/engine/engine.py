@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, cast
 
 from raft.eraftpb import Entry, Message, MsgSnapshot
 from raftd.consensus.flush import Flusher
-from raftd.consensus.leader import LeaderDuties
 from raftd.consensus.loop import RaftLoop
+from raftd.duties.leader import LeaderDuties
 from raftd.etcd.call import Backend
 from raftd.membership.peers import PeerSession
 from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
 from raftd.service.budget import Rounds
-from raftd.service.log import LogService
+from raftd.service.handlers.log import LogService
 from raftd.service.service import MemberRequests, Service
 from raftd.state_machine.applier import Applied
 from raftd.transport.tls import PLAINTEXT

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raftd.config.daemon_config import load
-from raftd.consensus.leader import wanted_settings
+from raftd.duties.leader import wanted_settings
 from raftd.storage.cluster_settings import ClusterSettings
 
 

@@ -6,7 +6,8 @@ from itertools import pairwise
 import pytest
 
 from raft.eraftpb import Entry
-from raftd.consensus.lease_expiry import (
+from raftd.consensus.pending import CallbackClient
+from raftd.duties.lease_expiry import (
     CHECK_SECONDS,
     CLOCK_SECONDS,
     ENDS_IN_FLIGHT_MAX,
@@ -14,7 +15,6 @@ from raftd.consensus.lease_expiry import (
     RETRY_SECONDS,
     LeaseKeeper,
 )
-from raftd.consensus.pending import CallbackClient
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv import KvMachine
 from raftd.storage.cluster_settings import ClusterSettings

@@ -1,7 +1,7 @@
 """A reload reports as changed only the settings that are really in effect."""
 
 from raftd.config.daemon_config import load
-from raftd.consensus.leader import wanted_settings
+from raftd.duties.leader import wanted_settings
 from raftd.storage.cluster_settings import ClusterSettings
 
 TLS = {"tls_cert": "/a/node.crt", "tls_key": "/a/node.key", "tls_ca": "/a/ca.crt"}

@@ -13,10 +13,10 @@ from unittest.mock import MagicMock
 import pytest
 
 from raftd.config.daemon_config import load
-from raftd.consensus.conditions import Conditions
 from raftd.consensus.flush import FlushTimes
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.quota import Quota
+from raftd.duties.conditions import Conditions
+from raftd.duties.quota import Quota
 from raftd.member import Member
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import WARN_SECONDS, Watchdog

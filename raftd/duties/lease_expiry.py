@@ -13,9 +13,9 @@ from functools import cache, partial
 from typing import Final
 
 from raftd.consensus.context import Timer
-from raftd.consensus.lease_revocations import unapplied_revocations
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import CallbackClient
+from raftd.duties.lease_revocations import unapplied_revocations
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand

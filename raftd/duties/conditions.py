@@ -17,8 +17,8 @@ from raft import majority
 from raftd.consensus.context import Timer
 from raftd.consensus.health import Refusal
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.quota import Quota
 from raftd.consensus.sync import REPORT_SECONDS
+from raftd.duties.quota import Quota
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
 from raftwire.proto.peer_pb2 import Condition

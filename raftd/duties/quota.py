@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from raftd.consensus.compaction import Compaction
-from raftd.consensus.leader import LeaderDuties
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
+from raftd.duties.compaction import Compaction
+from raftd.duties.leader import LeaderDuties
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
 

@@ -7,8 +7,8 @@ from google.protobuf.message import Message
 from raftd.consensus.pending import FutureClient
 from raftd.member import Member
 from raftd.membership.peer_requests import answers_of
-from raftd.service import replies
 from raftd.service.handler import Caller, Handler, seconds_of
+from raftd.service.handlers import replies
 from raftd.service.service import HandlerGroup
 from raftd.version import __version__
 from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request

@@ -1,0 +1,1 @@
+"""Periodic work beside the Raft loop: the clock, versions, leases, compaction, space."""

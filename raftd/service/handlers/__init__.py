@@ -1,0 +1,1 @@
+"""The handlers of admin requests, one module for each subject."""
