@@ -13,7 +13,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from raftwire import admin
-from raftwire._attempts import (
+from raftwire._old_names import module_getattr
+from raftwire._transport._attempts import (
     GRACE_S,
     POLL_STEP_S,
     Attempts,
@@ -22,11 +23,10 @@ from raftwire._attempts import (
     abandoned,
     timed_out,
 )
-from raftwire._base import BaseClient
-from raftwire._link import Link, settle, wait_on
-from raftwire._old_names import module_getattr
-from raftwire._route import Scope, scope_of
-from raftwire._waits import Waits, cancelled
+from raftwire._transport._base import BaseClient
+from raftwire._transport._link import Link, settle, wait_on
+from raftwire._transport._route import Scope, scope_of
+from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait
 from raftwire.errors import AdminError, Code, LocalError, Outcome
 from raftwire.limits import ADMIN_TASKS_MAX
@@ -113,7 +113,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     async def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
         """Return the holder of a lock; see ``raftwire.Client.holder``."""
-        from raftwire._claim import holder
+        from raftwire._locks._claim import holder
 
         return await self.call(holder(name, timeout))
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Coroutine
 from inspect import isawaitable
 from typing import Any, Protocol, Self, TypeVar, cast
 
-from raftwire._claim import DELETED, Claim
-from raftwire._lock_base import BaseLock
-from raftwire._waits import Waits
+from raftwire._locks._claim import DELETED, Claim
+from raftwire._locks._lock_base import BaseLock
+from raftwire._transport._waits import Waits
 from raftwire.admin import Response, Steps
 from raftwire.errors import LockLost
 from raftwire.kv_methods import AsyncKv

@@ -9,12 +9,12 @@ from os import getpid
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from raftwire._attempts import GRACE_S, POLL_STEP_S, Attempts, StreamAttempts, timed_out
-from raftwire._base import BaseClient
-from raftwire._connection import Connection
 from raftwire._old_names import module_getattr
-from raftwire._route import Scope, scope_of
-from raftwire._waits import Waits, cancelled
+from raftwire._transport._attempts import GRACE_S, POLL_STEP_S, Attempts, StreamAttempts, timed_out
+from raftwire._transport._base import BaseClient
+from raftwire._transport._connection import Connection
+from raftwire._transport._route import Scope, scope_of
+from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait
 from raftwire.errors import AdminError, Outcome
 from raftwire.methods import AdminMethods, BlockingCaller
@@ -102,7 +102,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         Its ``value`` is the one that the holder passed, and ``create_revision`` is the fencing
         token.
         """
-        from raftwire._claim import holder
+        from raftwire._locks._claim import holder
 
         return self.call(holder(name, timeout))
 
@@ -414,7 +414,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             inflight: The maximum number of proposals in flight, at least 1.
             wait, state_machine, timeout: As for ``propose``; they apply to each proposal.
         """
-        from raftwire._pipeline import Pipeline
+        from raftwire._transport._pipeline import Pipeline
 
         pipeline = Pipeline(self, self._waits, self.timeout if timeout is None else timeout)
         yield from pipeline.run(items, inflight, wait, state_machine)

@@ -16,9 +16,9 @@ from contextlib import suppress
 from os import getpid
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
-from raftwire._claim import DELETED, RENEWALS, Claim, Lease
-from raftwire._lock_base import BaseLock
-from raftwire._waits import Waits
+from raftwire._locks._claim import DELETED, RENEWALS, Claim, Lease
+from raftwire._locks._lock_base import BaseLock
+from raftwire._transport._waits import Waits
 from raftwire.admin import Response, Steps
 from raftwire.errors import LockLost
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 from zlib import crc32
 
-from raftwire._waits import Waits
+from raftwire._transport._waits import Waits
 from raftwire.admin import Aggregate, Call, Stream
 from raftwire.errors import AdminError, Code
 from raftwire.proto import admin_pb2 as pb

@@ -9,7 +9,8 @@ import sys
 
 import pytest
 
-from raftwire import Client, _pipeline
+from raftwire import Client
+from raftwire._transport import _pipeline
 from raftwire.proto.admin_pb2 import ProposeReply, Response
 from tests.cli.fake import FakeNode
 from tests.harness.processes import DEADLINE, environment

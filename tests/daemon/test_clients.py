@@ -291,7 +291,7 @@ def test_the_timeout_of_a_watch_counts_from_its_last_change(way):
 
 
 def test_many_watches_share_connections_and_slow_readers_miss_nothing(way, monkeypatch):
-    monkeypatch.setattr("raftwire._link._INBOX_MAX", 2)
+    monkeypatch.setattr("raftwire._transport._link._INBOX_MAX", 2)
 
     async def main():
         async with way.client(AsyncClient, 1, timeout=30) as client:

@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftwire import AdminError, AsyncClient, _claim, admin, kv
-from raftwire._channel import Channel
+from raftwire import AdminError, AsyncClient, admin, kv
+from raftwire._locks import _claim
+from raftwire._transport._channel import Channel
 from raftwire.proto.admin_pb2 import QueryRequest
 from tests.harness.processes import DEADLINE, running_cluster, wait_for
 

@@ -17,18 +17,8 @@ from itertools import pairwise
 import pexpect  # type: ignore[import-untyped]
 import pytest
 
-from raftwire import (
-    AdminError,
-    AsyncClient,
-    Client,
-    Code,
-    Fence,
-    LocalError,
-    LockLost,
-    _claim,
-    _clock,
-    kv,
-)
+from raftwire import AdminError, AsyncClient, Client, Code, Fence, LocalError, LockLost, kv
+from raftwire._locks import _claim, _clock
 from tests.harness.ctl import raftctl
 from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster, wait_for
 from tests.harness.remote import TlsCluster

@@ -11,7 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 from raftctl.ports import free_port
-from raftwire import AdminError, AsyncClient, Client, Code, LocalError, Outcome, _channel
+from raftwire import AdminError, AsyncClient, Client, Code, LocalError, Outcome
+from raftwire._transport import _channel
 from raftwire.admin import new_key
 from tests.harness.certificates import Authority
 from tests.harness.ctl import raftctl

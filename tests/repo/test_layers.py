@@ -61,26 +61,15 @@ REAL: Final = (
 )
 """Modules that run real daemons with clocks and sockets. The simulator does not load them."""
 
-CONNECTIONS: Final = tuple(
-    f"raftwire.{name}"
-    for name in [
-        "endpoints",
-        "_attempts",
-        "_base",
-        "_waits",
-        "_route",
-        "_channel",
-        "_tls",
-        "_connection",
-        "_link",
-        "_pipeline",
-        "_claim",
-        "_clock",
-        "async_lock",
-    ]
+CONNECTIONS: Final = (
+    "raftwire.endpoints",
+    "raftwire._transport",
+    "raftwire._locks",
+    "raftwire.async_lock",
 )
 """The modules of the clients that use sockets, threads or clocks."""
 
+OBJECTS: Final = ("format", "state", "calling", "apply")
 
 RULES = {
     "the source root is not imported": Rule(
@@ -120,7 +109,6 @@ RULES = {
         (*IO, "raftwire.client", "raftwire.aio", "raftwire.lock"),
         but=(
             "raftwire.client",
-            "raftwire._socket",
             "raftwire.credentials",
             "raftwire.aio",
             "raftwire.lock",
@@ -133,8 +121,16 @@ RULES = {
     "the blocking client has no event loop": Rule(
         ("raftwire",),
         ("asyncio",),
-        but=("raftwire.aio", "raftwire.lock", "raftwire._link", "raftwire.async_lock"),
+        but=("raftwire.aio", "raftwire.lock", "raftwire._transport._link", "raftwire.async_lock"),
     ),
+    **{
+        f"objects/{folder} imports only the folders before it": Rule(
+            (f"raftd.objects.{folder}",),
+            ("raftd.objects",),
+            save=tuple(f"raftd.objects.{name}" for name in OBJECTS[: position + 1]),
+        )
+        for position, folder in enumerate(OBJECTS)
+    },
     "ready has no I/O": Rule(
         ("raftd.consensus.ready",),
         (*IO, "raftwire", "raftd", "raftctl", "google"),

@@ -15,8 +15,8 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, TypeVar
 
 from raftwire import AdminError, Client, Code
-from raftwire._attempts import connection_lost, timed_out
-from raftwire._route import Scope
+from raftwire._transport._attempts import connection_lost, timed_out
+from raftwire._transport._route import Scope
 from raftwire.admin import Call
 from raftwire.errors import LockLost, WireError
 from raftwire.kv import KvQuery

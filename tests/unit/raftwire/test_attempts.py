@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from raftwire import admin
-from raftwire._attempts import Attempts, connection_lost
-from raftwire._socket import cannot_connect
+from raftwire._transport._attempts import Attempts, connection_lost
+from raftwire._transport._socket import cannot_connect
 from raftwire.admin import Call
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.lock import Lease

@@ -434,7 +434,7 @@ def test_a_refusal_is_read_when_the_request_cannot_be_written(
             sock.sendall(encode_frame(refusal(Code.PERMISSION).SerializeToString()))
 
     # It is called between connecting and writing.
-    monkeypatch.setattr("raftwire._socket.check_server", refuse)
+    monkeypatch.setattr("raftwire._transport._socket.check_server", refuse)
     with socket.create_server(str(short_dir / "s"), family=socket.AF_UNIX) as listener:
         with pytest.raises(AdminError) as caught:
             make(listener.getsockname())(*asked)

@@ -7,8 +7,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from raftwire import admin
-from raftwire._attempts import TRY_ANOTHER_MEMBER, Failover, connection_lost, wrong_answer
-from raftwire._route import Route
+from raftwire._transport._attempts import (
+    TRY_ANOTHER_MEMBER,
+    Failover,
+    connection_lost,
+    wrong_answer,
+)
+from raftwire._transport._route import Route
 from raftwire.admin import Call, Request, Response
 from raftwire.endpoints import is_url, parse_url
 from raftwire.errors import AdminError, Code, RemoteError
@@ -16,7 +21,7 @@ from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ADMIN_PIPELINE_MAX, ADMIN_RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
-    from raftwire._tls import Certificates, Session
+    from raftwire._transport._tls import Certificates, Session
 
 REFRESH_S: Final = 5.0
 """How often a connection in use refreshes the member list and checks the certificate files."""
@@ -47,7 +52,7 @@ class Channel:
         self._route = route
         self._tls: Session | None = None
         if self.url is not None and self.url.secure:
-            from raftwire import _tls
+            from raftwire._transport import _tls
 
             assert certificates is not None
             self._tls = _tls.Session(certificates, endpoint, self.url.host)

@@ -11,9 +11,9 @@ from os import getpid, read
 from time import monotonic
 from typing import Any, Final, cast
 
-from raftwire._attempts import Failover, not_greeted, not_taken
-from raftwire._channel import Channel
-from raftwire._socket import (
+from raftwire._transport._attempts import Failover, not_greeted, not_taken
+from raftwire._transport._channel import Channel
+from raftwire._transport._socket import (
     RECEIVE_BYTES,
     cannot_connect,
     connect,
@@ -22,7 +22,7 @@ from raftwire._socket import (
     resolve,
     tcp_socket,
 )
-from raftwire._waits import Waits
+from raftwire._transport._waits import Waits
 from raftwire.admin import Call, Request, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError

@@ -15,9 +15,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from raftwire import _clock, admin, kv
-from raftwire._attempts import GRACE_S, TRY_ANOTHER_MEMBER
+from raftwire import admin, kv
 from raftwire._kv_calls import read, write
+from raftwire._locks import _clock
+from raftwire._transport._attempts import GRACE_S, TRY_ANOTHER_MEMBER
 from raftwire.admin import Call, Pause, Poll, Steps
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvents

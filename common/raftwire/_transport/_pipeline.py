@@ -11,11 +11,11 @@ from time import monotonic
 from typing import Any
 
 from raftwire import admin
-from raftwire._attempts import GRACE_S, Attempts, connection_lost, timed_out
-from raftwire._base import BaseClient
-from raftwire._connection import Connection
-from raftwire._route import Scope
-from raftwire._waits import Waits, cancelled
+from raftwire._transport._attempts import GRACE_S, Attempts, connection_lost, timed_out
+from raftwire._transport._base import BaseClient
+from raftwire._transport._connection import Connection
+from raftwire._transport._route import Scope
+from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Call, Proposed, Wait
 from raftwire.errors import AdminError, Code, LocalError
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import isnan
 
-from raftwire._claim import RENEWALS, Claim
+from raftwire._locks._claim import RENEWALS, Claim
 from raftwire.errors import LocalError, LockLost
 from raftwire.kv import Fence
 from raftwire.kv_methods import whole_seconds

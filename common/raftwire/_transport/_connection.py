@@ -9,9 +9,9 @@ from os import getpid
 from time import monotonic
 from typing import Any, Final
 
-from raftwire._attempts import Failover, abandoned, not_greeted, not_taken
-from raftwire._channel import Channel
-from raftwire._socket import (
+from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_taken
+from raftwire._transport._channel import Channel
+from raftwire._transport._socket import (
     RECEIVE_BYTES,
     Address,
     cannot_connect,
@@ -21,7 +21,7 @@ from raftwire._socket import (
     resolve,
     tcp_socket,
 )
-from raftwire._waits import Waits, Wakeup
+from raftwire._transport._waits import Waits, Wakeup
 from raftwire.admin import Call, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError

@@ -13,7 +13,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Final, NamedTuple
 
-from raftwire._route import Scope
+from raftwire._transport._route import Scope
 from raftwire.admin import Call
 from raftwire.errors import AdminError, Code, ExitCode, Outcome, RemoteError, facts_of
 

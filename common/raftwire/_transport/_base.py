@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 
-from raftwire._attempts import (
+from raftwire._transport._attempts import (
     STREAM_FAILOVER,
     TRY_ANOTHER_MEMBER,
     Attempts,
@@ -17,9 +17,9 @@ from raftwire._attempts import (
     failover_of,
     wrong_answer,
 )
-from raftwire._channel import Channel
-from raftwire._route import Route, Scope, scope_of
-from raftwire._waits import Waits
+from raftwire._transport._channel import Channel
+from raftwire._transport._route import Route, Scope, scope_of
+from raftwire._transport._waits import Waits
 from raftwire.admin import Call, Response, Stream
 from raftwire.endpoints import SocketPath, is_url, listed, parse_url
 from raftwire.errors import AdminError, Code, LocalError, Outcome, RemoteError
@@ -28,7 +28,7 @@ from raftwire.limits import REQUEST_TIMEOUT_MS
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from raftwire._tls import Certificates
+    from raftwire._transport._tls import Certificates
 
 
 class BaseClient:
@@ -162,7 +162,7 @@ def _certificates(
         )
     if len(plain) == len(secure):
         return None
-    from raftwire._tls import Certificates
+    from raftwire._transport._tls import Certificates
 
     cacert, cert, key = files
     return Certificates(cacert, cert, key, context)

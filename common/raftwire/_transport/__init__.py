@@ -1,0 +1,1 @@
+"""The clients' connections: sockets, TLS, choosing a node, retries and deadlines."""
