@@ -171,7 +171,7 @@ proto: setup
 
 .PHONY: manual
 manual: setup
-	$(BIN)/python -m raftctl._schemagen
+	$(BIN)/python -m man.tools.schemas
 	$(BIN)/python -m man.tools $(PAGES)
 
 .PHONY: wheel

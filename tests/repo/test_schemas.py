@@ -9,7 +9,7 @@ from typing import Any
 import jsonschema
 import pytest
 
-from raftctl import _schemagen as schemas
+from man.tools import schemas as schemas
 from raftctl.commands.about import of_command, whole
 from raftctl.errors import CtlError
 from raftwire.message_json import to_dict

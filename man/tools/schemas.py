@@ -1,6 +1,6 @@
 """Writes raftctl/schemas.json: the JSON Schema of every answer that raftctl gives to programs.
 
-``python -m raftctl._schemagen`` writes the file, and a test compares it. Schemas for the messages
+``python -m man.tools.schemas`` writes the file, and a test compares it. Schemas for the messages
 of the admin protocol are made from their descriptors, by the rules of ``raftwire.message_json`` and
 with the comments of the .proto files. The others are written here. A message inside a message is a
 reference, because StatusReply can contain itself.
@@ -17,14 +17,14 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from raftctl._proto_comments import comments
+from man.tools.proto_comments import comments
 from raftctl.commands.about import references
 from raftctl.output import SCHEMA
 from raftwire.proto import admin_pb2 as wire, kv_pb2 as kv
 
 Schema = dict[str, Any]
 
-TARGET: Final = Path(__file__).with_name("schemas.json")
+TARGET: Final = Path(__file__).parents[2] / "raftctl" / "schemas.json"
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 
 
