@@ -132,7 +132,7 @@ $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(co
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
-$(eval $(call long,matrix,tests.daemon.matrix,kill each role at each step of a membership change (5 min)))
+$(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (5 min)))
 $(eval $(call long,search,tests.search,take a membership change through every order of events (15 min)))
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and check that the search notices))
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
@@ -152,7 +152,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from
 
 .PHONY: siege
 siege: setup
-	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/test_siege.py tests/etcd/test_siege_grpc.py $(ARGS)
+	@SIEGE_SECONDS=$(or $(SECONDS),300) $(BIN)/python -m pytest -q --timeout 0 tests/daemon/limits/test_siege.py tests/etcd/test_siege_grpc.py $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege') flood every port with hostile clients and check that writes keep their rate (5 min)
 
 .PHONY: patroni

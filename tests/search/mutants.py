@@ -1,7 +1,7 @@
 """Which planted bugs the search must find, and where it looks for each.
 
-The bugs are those of `tests.harness.rollback_mutants`, and some that were found in this code; the
-groups are the smallest that show them.
+The bugs are those of `tests.mutation.planted.rollback_mutants`, and some that were found in this
+code; the groups are the smallest that show them.
 Three bugs are found by a promise that is close to the broken rule, before any harm is done. With
 that promise overlooked the search goes on to the harm, which is what is told of them here.
 """
@@ -12,8 +12,8 @@ import gc
 import sys
 from dataclasses import dataclass, replace
 
-from tests.harness import mutants_daemon, mutants_found, rollback_mutants
-from tests.harness.mutants import MUTANTS, Mutant
+from tests.mutation.planted import mutants_daemon, mutants_found, rollback_mutants
+from tests.mutation.planted.mutants import MUTANTS, Mutant
 from tests.search.calm import RECOVERS
 from tests.search.explore import Report, explore
 from tests.search.group import Group, Network

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.harness.mutants import MUTANTS
+from tests.mutation.planted.mutants import MUTANTS
 from tests.search.mutants import HUNTS, Hunt
 
 QUICK = [one for one in HUNTS if one.quick]

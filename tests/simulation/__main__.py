@@ -2,7 +2,7 @@
 
 A failure prints its seed, the commit and the actions that cause it, and writes them to a file for
 ``--replay``. ``--keep`` creates the regression of a corrected bug: it plants the bug
-(`tests.harness.mutants_found`), looks for a seed that shows it, and records the actions.
+(`tests.mutation.planted.mutants_found`), looks for a seed that shows it, and records the actions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.harness.all_mutants import MUTANTS
+from tests.mutation.planted.all_mutants import MUTANTS
 from tests.simulation.campaign import (
     Total,
     git_commit,

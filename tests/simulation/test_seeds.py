@@ -16,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from tests.harness.all_mutants import MUTANTS
+from tests.mutation.planted.all_mutants import MUTANTS
 from tests.simulation.campaign import Total, run_some, take_apart
 from tests.simulation.coverage_counters import focus, missing
 from tests.simulation.engine.swarm import draw

@@ -11,7 +11,6 @@ import statistics
 import sys
 from concurrent.futures import ProcessPoolExecutor
 
-from tests.harness.mutants import MUTANTS
 from tests.mutation.planted.hunting import (
     FAMILIES,
     Verdict,
@@ -22,6 +21,7 @@ from tests.mutation.planted.hunting import (
     seen_by_clients,
     to_be_caught,
 )
+from tests.mutation.planted.mutants import MUTANTS
 from tests.simulation.campaign import git_commit
 
 

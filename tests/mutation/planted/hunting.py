@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Final
 from unittest.mock import patch
 
-from tests.harness.all_mutants import MUTANTS
 from tests.harness.checkers import Checker
 from tests.harness.cluster import World
-from tests.harness.mutants import Mutant
+from tests.mutation.planted.all_mutants import MUTANTS
+from tests.mutation.planted.mutants import Mutant
 from tests.search.mutants import HUNTS
 from tests.simulation.engine.run import run_seed
 

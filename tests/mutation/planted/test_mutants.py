@@ -7,7 +7,6 @@ from typing import Final
 
 import pytest
 
-from tests.harness.mutants import MUTANTS, Mutant, find_function
 from tests.mutation.planted.hunting import (
     FAMILIES,
     harmless,
@@ -17,6 +16,7 @@ from tests.mutation.planted.hunting import (
     seen_by_clients,
     to_be_caught,
 )
+from tests.mutation.planted.mutants import MUTANTS, Mutant, find_function
 from tests.simulation.__main__ import main as simulate
 from tests.simulation.engine.run import run_seed
 

@@ -1,0 +1,74 @@
+"""The disk space that a receiver requires for a snapshot, and gives back."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from raft.eraftpb import Message, MsgSnapshot
+from raftd.consensus.flush import Threads
+from raftd.consensus.persist import Replica
+from raftd.snapshot.files import SnapshotManifest, SnapshotStore
+from raftd.snapshot.receive import Receiver
+from raftd.storage import keys
+from raftd.storage.kvstore import ColumnFamily
+from raftwire.peer import PeerFrame
+from raftwire.proto.peer_pb2 import SnapshotOffer
+from tests.unit.raftd.snapshot import test_snapshot as snapshots
+
+OFFERED = SnapshotManifest("9-1-" + "a" * 16, 1000, bytes(32))
+OUTDATED = SnapshotManifest("5-1-" + "b" * 16, 1000, bytes(32))
+
+
+def refusal(files, free):
+    node, replica = Mock(), Mock()
+    node.config.min_free_disk = 100
+    replica.store.kv.free_bytes.return_value = free
+    return Receiver(node, replica, files, Mock(), Mock())._admit(Mock(), OFFERED)
+
+
+def test_a_new_snapshot_needs_twice_its_size(tmp_path):
+    assert "2100 bytes" in refusal(SnapshotStore(tmp_path), 2099)
+    assert not refusal(SnapshotStore(tmp_path), 2100)
+
+
+def test_a_partial_download_does_not_block_the_next_attempt(tmp_path):
+    """It is either resumed or deleted, so its bytes are not needed a second time."""
+    for partial in (OFFERED, OUTDATED):
+        files = SnapshotStore(tmp_path / partial.id)
+        receiver = files.receive(partial)
+        receiver.write(0, bytes(900))
+        receiver.stream.close()
+        assert refusal(files, 1199)
+        assert not refusal(files, 1200)
+
+
+def session_offering(file):
+    message = Message(msg_type=MsgSnapshot, from_=2, snapshot=file.message())
+    offer = SnapshotOffer(
+        message=message.SerializeToString(), id=file.id, size=file.size, sha256=file.sha256
+    )
+    frames = AsyncMock(return_value=PeerFrame(offer=offer))
+    return Mock(peer_id=2, message=Message(), installing=True, next=frames)
+
+
+@pytest.mark.parametrize("failed", [False, True])
+def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
+    """Except by a node that has failed: it may not know which of the two states is active."""
+    files = SnapshotStore(tmp_path)
+    session = session_offering(snapshots.made(files, *snapshots.node()))
+    store, applier = snapshots.behind()
+    before = snapshots.state(store, applier)
+    node = Mock(has_work=False, failed=failed)
+    node.config.min_free_disk = node.raft.raft_log.committed = 0
+
+    async def receive():
+        threads = Threads()
+        await Receiver(node, Replica(store, applier), files, threads, Mock()).start(session)
+        await threads.close()
+
+    asyncio.run(receive())
+    assert session.send_result.call_args.args[1] == "it is not wanted any more"
+    left = list(store.kv.scan(ColumnFamily.STATE, *keys.epoch_range(1 - applier.epoch)))
+    assert bool(left) == failed
+    assert snapshots.state(store, applier) == before
