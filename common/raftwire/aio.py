@@ -24,7 +24,7 @@ from raftwire._transport._attempts import (
     timed_out,
 )
 from raftwire._transport._base import BaseClient
-from raftwire._transport._link import Link, settle, wait_on
+from raftwire._transport._link import AsyncConnection, settle, wait_on
 from raftwire._transport._route import Scope, scope_of
 from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait
@@ -81,7 +81,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     def _start(self) -> None:
         # By endpoint and number. 0: requests; positive: further locks; negative: shared watches.
-        self._links: dict[tuple[str, int], Link] = {}
+        self._links: dict[tuple[str, int], AsyncConnection] = {}
         self._own_links = 0
         self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
 
@@ -272,7 +272,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     # ---- connections -----------------------------------------------------------------------------
 
-    def _link_to(self, endpoint: str, now: float, number: int = 0) -> Link:
+    def _link_to(self, endpoint: str, now: float, number: int = 0) -> AsyncConnection:
         """Return the shared connection to an endpoint; it may not be connected yet."""
         link = self._links.get((endpoint, number))
         if link is not None:
@@ -282,16 +282,18 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         link = self._links[endpoint, number] = self._new_link(endpoint)
         return link
 
-    def _watch_link(self, endpoint: str) -> Link:
+    def _watch_link(self, endpoint: str) -> AsyncConnection:
         now = monotonic()
         links = (self._link_to(endpoint, now, number) for number in count(-1, -1))
         return next(link for link in links if link.users < _WATCHES_PER_LINK_MAX)
 
-    def _new_link(self, endpoint: str, *, exclusive: bool = False) -> Link:
+    def _new_link(self, endpoint: str, *, exclusive: bool = False) -> AsyncConnection:
         unproven = self._route.is_unproven(endpoint)
-        return Link(self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive)
+        return AsyncConnection(
+            self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive
+        )
 
-    def _avoid(self, link: Link) -> None:
+    def _avoid(self, link: AsyncConnection) -> None:
         """Prefer other endpoints, or a new connection if there is a load balancer."""
         if not link.retired:
             self._route.failed(link.channel.endpoint)
@@ -362,7 +364,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             await _sleep(delay, waits)
 
     async def _items_of(
-        self, link: Link, stream: Stream[T], reading: StreamAttempts, waits: Waits
+        self, link: AsyncConnection, stream: Stream[T], reading: StreamAttempts, waits: Waits
     ) -> AsyncGenerator[T]:
         """Yield the items that arrive over one connection."""
         call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
@@ -441,7 +443,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
 
 async def _receive(
-    link: Link,
+    link: AsyncConnection,
     call: Call[Any],
     request_id: int,
     deadline: float,
@@ -472,7 +474,7 @@ async def _receive(
     return _no_response(link, call, found)
 
 
-def _no_response(link: Link, call: Call[Any], found: object) -> Response | None:
+def _no_response(link: AsyncConnection, call: Call[Any], found: object) -> Response | None:
     """Raise the reason why a request has no response; return None if it has only timed out."""
     if isinstance(found, AdminError):
         raise abandoned(call, found)

@@ -17,11 +17,11 @@ from functools import partial
 from typing import Final
 
 from raftd.consensus.pending import CallbackClient
-from raftd.embed.access import Access
+from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.calling.retries import ATTEMPT_SECONDS, Unanswered
 from raftd.objects.format.batch import batch_command, results_in
-from raftd.objects.format.calls import Call
+from raftd.objects.format.calls import ObjectCall
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftwire.admin import new_key
@@ -47,7 +47,7 @@ Answer = asyncio.Future[bytes | Unanswered | None]
 @dataclass(slots=True)
 class _Batch:
     deadline: float  # By `time.monotonic`.
-    calls: list[Call] = field(default_factory=list)
+    calls: list[ObjectCall] = field(default_factory=list)
     answers: list[Answer] = field(default_factory=list)
     size: int = 0  # Bytes of the arguments.
     started: float = field(default_factory=time.monotonic)
@@ -79,7 +79,7 @@ class _Single:
     """One attempt of a call that has a log entry of its own."""
 
     deadline: float
-    calls: list[Call]
+    calls: list[ObjectCall]
     answer: asyncio.Future[bytes | None]
     command: bytes
     key: str
@@ -110,7 +110,9 @@ class Batcher:
         timeout: Seconds within which a batch ends, so no call in it may have a shorter timeout.
     """
 
-    def __init__(self, access: Access, machine: ObjectMachine, name: str, timeout: float) -> None:
+    def __init__(
+        self, access: MemberHandle, machine: ObjectMachine, name: str, timeout: float
+    ) -> None:
         self._access = access
         self._machine = machine
         self._name = name
@@ -120,7 +122,7 @@ class Batcher:
         self._retries: _Queue = deque()  # They have waited once, and so come first.
         self._in_flight = 0  # In slots.
 
-    def add(self, call: Call, loop: asyncio.AbstractEventLoop) -> Answer:
+    def add(self, call: ObjectCall, loop: asyncio.AbstractEventLoop) -> Answer:
         """Add a call to the next batch; return the future of its result."""
         batch, size = self._open, len(call.args) + len(call.kwargs)
         if batch is None or len(batch.calls) >= _CALLS_MAX or batch.size + size > _BYTES_MAX:
@@ -135,9 +137,9 @@ class Batcher:
         return answer
 
     def add_alone(
-        self, call: Call, command: bytes, key: str, deadline: float, *, is_retry: bool
+        self, call: ObjectCall, command: bytes, key: str, deadline: float, *, is_retry: bool
     ) -> asyncio.Future[bytes | None]:
-        """Make one attempt with an entry of its own; the future ends as `Access.propose` does."""
+        """Make one attempt with an entry of its own; it ends as `MemberHandle.propose` does."""
         loop = self._access.running().loop
         single = _Single(deadline, [call], loop.create_future(), command, key)
         self._enqueue(self._retries if is_retry else self._waiting, single, loop)
@@ -176,7 +178,7 @@ class Batcher:
             else:
                 self._in_flight += slots
 
-    def _fitting(self, calls: list[Call], free: int, closing: bool) -> tuple[int, int]:
+    def _fitting(self, calls: list[ObjectCall], free: int, closing: bool) -> tuple[int, int]:
         """Return how many of the first calls fill the free slots, and the slots that they take."""
         member = self._access.member
         if closing or member is None:

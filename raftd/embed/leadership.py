@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raft import Error
-from raftd.embed.access import Access
+from raftd.embed.member_handle import MemberHandle
 from raftd.embed.term import Term
 from raftd.member import Member
 from raftd.telemetry.logger import Log
@@ -21,7 +21,7 @@ leadership moving, and the cluster from serving."""
 class Leadership:
     """Notifies jobs when this node leads, and hands leadership over when one has failed."""
 
-    def __init__(self, access: Access, log: Log) -> None:
+    def __init__(self, access: MemberHandle, log: Log) -> None:
         self._access = access
         self._log = log
         self._terms: list[Term] = []  # Those that have not ended.

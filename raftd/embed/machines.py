@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from raftd.embed.access import Access
+from raftd.embed.member_handle import MemberHandle
 from raftd.embed.object_link import NodeLink
 from raftd.objects import Replicated
 from raftd.objects.apply.machine import machine_of
@@ -29,7 +29,11 @@ class Machines:
     """
 
     def __init__(
-        self, default: Machine | str, named: Mapping[str, Machine], access: Access, timeout: float
+        self,
+        default: Machine | str,
+        named: Mapping[str, Machine],
+        access: MemberHandle,
+        timeout: float,
     ) -> None:
         check_timeout(timeout)
         self._access, self._timeout = access, timeout

@@ -17,7 +17,7 @@ from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 T = TypeVar("T")
 
 
-class Access:
+class MemberHandle:
     """The member while it runs, and the reason if it does not.
 
     Attributes:

@@ -12,9 +12,9 @@ from raftd.bootstrap import open_member
 from raftd.config.reload import Reloader
 from raftd.consensus.pending import no_such_machine
 from raftd.embed import host
-from raftd.embed.access import Access
 from raftd.embed.leadership import Leadership
 from raftd.embed.machines import Machine, Machines
+from raftd.embed.member_handle import MemberHandle
 from raftd.embed.options import NodeOptions, config_of
 from raftd.embed.term import Term
 from raftd.member import Member
@@ -97,7 +97,7 @@ class Node:
         **options: Unpack[NodeOptions],
     ) -> None:
         self.id = id
-        self._access = Access(id)
+        self._access = MemberHandle(id)
         self._machines = Machines(state_machine, objects or {}, self._access, call_timeout)
         name = self._machines.default.name
         self._config = config_of(id, peers, data_dir, name, join, admin_socket, options)

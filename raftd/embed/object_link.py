@@ -5,8 +5,8 @@ import logging
 from contextlib import suppress
 from typing import Any
 
-from raftd.embed.access import Access
 from raftd.embed.batcher import Batcher
+from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.persist import initial_values
 from raftd.objects.calling.retries import (
@@ -17,8 +17,8 @@ from raftd.objects.calling.retries import (
     result_of,
 )
 from raftd.objects.format.batch import EMPTY_BATCH
-from raftd.objects.format.calls import Call, initialize_command
-from raftd.objects.state.link import Link, Pause
+from raftd.objects.format.calls import ObjectCall, initialize_command
+from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
@@ -26,7 +26,7 @@ from raftwire.errors import AdminError, Code, Outcome
 _log = logging.getLogger("raftd")
 
 
-class NodeLink(Link):
+class NodeLink(ObjectRoute):
     """The link of one object of a node.
 
     Args:
@@ -35,7 +35,13 @@ class NodeLink(Link):
     """
 
     def __init__(
-        self, access: Access, machine: ObjectMachine, name: str, timeout: float, *, batches: bool
+        self,
+        access: MemberHandle,
+        machine: ObjectMachine,
+        name: str,
+        timeout: float,
+        *,
+        batches: bool,
     ) -> None:
         self.access = access
         self.timeout = timeout
@@ -134,16 +140,16 @@ class NodeLink(Link):
 
     # --- calls and reads ----------------------------------------------------------------------
 
-    def invoke(self, call: Call) -> Any:
+    def invoke(self, call: ObjectCall) -> Any:
         return result_of(self.access.wait(self._propose(call)))
 
-    async def invoke_async(self, call: Call) -> Any:
+    async def invoke_async(self, call: ObjectCall) -> Any:
         work = self._propose(call)
         return result_of(
             await (work if self.access.in_own_thread else self.access.wait_async(work))
         )
 
-    async def _propose(self, call: Call) -> bytes | None:
+    async def _propose(self, call: ObjectCall) -> bytes | None:
         """Return the result of a call; None if it was too long to keep for a retry."""
         member = self.access.running()
         if (
@@ -163,7 +169,7 @@ class NodeLink(Link):
         """Propose the calls that wait, because the node is about to stop."""
         self._batcher.flush(closing=True)
 
-    async def _propose_alone(self, call: Call, batch: Unanswered | None) -> bytes | None:
+    async def _propose_alone(self, call: ObjectCall, batch: Unanswered | None) -> bytes | None:
         access, machine = self.access, self._machine
         retries = Retries(call, self.timeout, (machine.version, *machine.seen))
         if batch is not None:
@@ -203,21 +209,21 @@ class NodeLink(Link):
             await access.wait_for(lambda: not access.is_runnable, seconds)
             retries.after(access.not_running(), last=True)
 
-    def read(self, call: Call, fresh: bool) -> Any:
+    def read(self, call: ObjectCall, fresh: bool) -> Any:
         if fresh:
             self.access.wait(self._confirm(call))
         return self._read(call)
 
-    async def read_async(self, call: Call, fresh: bool) -> Any:
+    async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
         if fresh:
             await self.access.wait_async(self._confirm(call))
         return self._read(call)
 
-    def _read(self, call: Call) -> Any:
+    def _read(self, call: ObjectCall) -> Any:
         self.access.running()
         return run_read(self._state, call.name, *call.arguments())
 
-    async def _confirm(self, call: Call) -> None:
+    async def _confirm(self, call: ObjectCall) -> None:
         retries = Retries(call, self.timeout)
         while True:
             try:

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from google.protobuf.message import Message
 
 from raftd.etcd import cluster, keys, leases, locks, watches
-from raftd.etcd.call import Call
+from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 
@@ -33,8 +33,8 @@ class Method(NamedTuple):
     grpc_path: str
     json_paths: str
     request: type[Message]
-    serve: Callable[[Call, Any], None] | None = None
-    open: Callable[[Call], Receiver] | None = None
+    serve: Callable[[EtcdCall, Any], None] | None = None
+    open: Callable[[EtcdCall], Receiver] | None = None
     endless: bool = False
     blocks: bool = False
 

@@ -102,9 +102,9 @@ class Backend:
         self.service, self.member, self.machine = service, service.member, machine
         self.notifier = WatchNotifier(self.member)
         self.pages = SharedPages(self.member)
-        self.waiting: set[Call] = set()
+        self.waiting: set[EtcdCall] = set()
         """The calls that may wait indefinitely."""
-        self.long_reads: defaultdict[Account, deque[Call]] = defaultdict(deque)
+        self.long_reads: defaultdict[Account, deque[EtcdCall]] = defaultdict(deque)
         """The long reads of each client; the first `LONG_READS_MAX` run, the others wait."""
         self._view = self.member.consensus.cluster
         self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
@@ -132,7 +132,7 @@ class Backend:
             revision
         )
 
-    def supervise(self, call: "Call") -> None:
+    def supervise(self, call: "EtcdCall") -> None:
         """End a waiting call if its client is revoked, or this node is removed or has no leader."""
         self.waiting.add(call)
         if self._timer is None:
@@ -154,7 +154,7 @@ class Backend:
         self._timer = loop.call_at(now + _CHECK_SECONDS, self._check) if self.waiting else None
 
 
-class Call(Caller):
+class EtcdCall(Caller):
     """One call. It makes one request to the node at a time.
 
     Attributes:
@@ -422,11 +422,11 @@ class Call(Caller):
     # --- for tasks ----------------------------------------------------------------------------
 
     def invoke(
-        self, method: Callable[["Call", Any], None], request: Message
+        self, method: Callable[["EtcdCall", Any], None], request: Message
     ) -> "asyncio.Future[Any]":
         """Make another call for the same client; it continues even if this one ends."""
         responder = _FutureResponder(self.backend.member.loop.create_future())
-        call = Call(self.backend, self.user, self.account, responder)
+        call = EtcdCall(self.backend, self.user, self.account, responder)
         call.deadline_ms = self.deadline_ms
         call.later(method, call, request)
         return responder.future

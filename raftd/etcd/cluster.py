@@ -3,7 +3,7 @@
 from typing import Final
 
 from raft.eraftpb import member_ids
-from raftd.etcd.call import Backend, Call
+from raftd.etcd.call import Backend, EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 
@@ -13,13 +13,13 @@ ETCD_CLUSTER_VERSION: Final = "3.5.0"
 progress requests from 3.5.13 on."""
 
 
-def _authorize(call: Call, kind: str) -> None:
+def _authorize(call: EtcdCall, kind: str) -> None:
     request = call.request()
     getattr(request, kind).SetInParent()
     call.authorize(request)
 
 
-def members(call: Call, request: pb.Empty) -> None:
+def members(call: EtcdCall, request: pb.Empty) -> None:
     _authorize(call, "member_list")
     member, response = call.backend.member, pb.MemberListResponse()
     view, now = member.consensus.cluster, member.loop.time()
@@ -40,7 +40,7 @@ def members(call: Call, request: pb.Empty) -> None:
     call.answer(response)
 
 
-def status(call: Call, request: pb.Empty) -> None:
+def status(call: EtcdCall, request: pb.Empty) -> None:
     _authorize(call, "status")
     backend, member = call.backend, call.backend.member
     view, size = member.consensus.cluster, member.store.kv.disk_usage()
@@ -64,7 +64,7 @@ def status(call: Call, request: pb.Empty) -> None:
     call.answer(response)
 
 
-def alarms(call: Call, request: pb.AlarmRequest) -> None:
+def alarms(call: EtcdCall, request: pb.AlarmRequest) -> None:
     if request.action != pb.AlarmRequest.GET:
         raise EtcdError(
             Status.UNIMPLEMENTED,
@@ -89,18 +89,18 @@ def _alarms(backend: Backend) -> list[pb.AlarmMember]:
     ]
 
 
-def health(call: Call, request: pb.Empty) -> None:
+def health(call: EtcdCall, request: pb.Empty) -> None:
     _authorize(call, "health")
     reply = pb.HealthCheckResponse
     ready = call.backend.member.health().ready
     call.answer(reply(status=reply.SERVING if ready else reply.NOT_SERVING))
 
 
-def auth_status(call: Call, request: pb.Empty) -> None:
+def auth_status(call: EtcdCall, request: pb.Empty) -> None:
     response = pb.AuthStatusResponse(enabled=False)
     call.backend.stamp(response.header)
     call.answer(response)
 
 
-def authenticate(call: Call, request: pb.Empty) -> None:
+def authenticate(call: EtcdCall, request: pb.Empty) -> None:
     raise EtcdError(Status.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")

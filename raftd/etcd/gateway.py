@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from raftd.etcd import codec, errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, Call, Header, header_response
+from raftd.etcd.call import Backend, EtcdCall, Header, header_response
 from raftd.etcd.cluster import ETCD_CLUSTER_VERSION, ETCD_VERSION
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.service.access import User
@@ -114,7 +114,7 @@ class _Exchange(Pending):
         self.waits = method.endless or method.blocks
         self.reply = self._reply_soon
         self._body = bytearray()
-        self._call = call = Call(backend, user, account, self)
+        self._call = call = EtcdCall(backend, user, account, self)
         if "grpc-metadata-hasleader" in request.headers:
             call.requires_leader = request.headers["grpc-metadata-hasleader"] == "true"
         call.start(self._begin, request.body, costly=len(request.body) > _SHORT_BYTES)

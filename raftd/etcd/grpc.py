@@ -19,7 +19,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 
 from raftd.etcd import errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, Call, Header, header_response
+from raftd.etcd.call import Backend, EtcdCall, Header, header_response
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.http2 import STREAMS_MAX, WINDOW_BYTES, Http2Connection
 from raftd.service.access import User
@@ -327,7 +327,7 @@ class _Stream:
         self.answered = False
         self.queued = 0
         self._method: Method | None = None
-        self._call: Call | None = None
+        self._call: EtcdCall | None = None
         self._receiver: Receiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._received = bytearray()
@@ -353,7 +353,7 @@ class _Stream:
         elif method is None or headers.get(b":method") != b"POST":
             self.end(unimplemented(path.decode("latin-1")))
         else:
-            call = self._call = Call(owner.backend, owner.user, owner.account, self)
+            call = self._call = EtcdCall(owner.backend, owner.user, owner.account, self)
             call.requires_leader = headers.get(b"hasleader") == b"true"
             try:
                 if b"grpc-timeout" in headers:
@@ -369,7 +369,7 @@ class _Stream:
         self.answered = True
         self._owner.write_soon(self)
 
-    def _set_deadline(self, call: Call, timeout: bytes) -> None:
+    def _set_deadline(self, call: EtcdCall, timeout: bytes) -> None:
         if (parts := _TIMEOUT.fullmatch(timeout)) is None:
             raise invalid("grpc-timeout is malformed")
         seconds = int(parts[1]) * _UNIT_SECONDS[parts[2]]

@@ -11,7 +11,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raftd.etcd import commands, errors
-from raftd.etcd.call import Call, Steps
+from raftd.etcd.call import EtcdCall, Steps
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.state_machine.interface import CommandRefused
@@ -42,7 +42,7 @@ _STEP_COST: Final = 256 * KIB
 _READ_ATTEMPTS: Final = 3
 
 
-def range_(call: Call, request: pb.RangeRequest) -> None:
+def range_(call: EtcdCall, request: pb.RangeRequest) -> None:
     query = kv.KvQuery()
     wanted = query.range
     commands.range_(request, wanted)
@@ -53,7 +53,7 @@ def range_(call: Call, request: pb.RangeRequest) -> None:
     call.read(partial(answer, call, wanted), stale=request.serializable)
 
 
-def _answer_key(call: Call, wanted: kv.KvRange) -> None:
+def _answer_key(call: EtcdCall, wanted: kv.KvRange) -> None:
     response = pb.RangeResponse()
     stored, _ = span(wanted.key)
     if (record := call.backend.reader.get(stored)) is not None:
@@ -63,7 +63,7 @@ def _answer_key(call: Call, wanted: kv.KvRange) -> None:
     call.answer(response)
 
 
-def _answer_range(call: Call, wanted: kv.KvRange) -> None:
+def _answer_range(call: EtcdCall, wanted: kv.KvRange) -> None:
     def steps() -> Steps[Message]:
         response = pb.RangeResponse()
         yield from _Reader(call).range(wanted, response, may_cut=True)
@@ -72,7 +72,7 @@ def _answer_range(call: Call, wanted: kv.KvRange) -> None:
     call.answer_in_steps(steps())
 
 
-def put(call: Call, request: pb.PutRequest) -> None:
+def put(call: EtcdCall, request: pb.PutRequest) -> None:
     command = kv.KvCommand()
     commands.put(request, command.put)
     if not request.prev_kv:
@@ -89,7 +89,7 @@ def put(call: Call, request: pb.PutRequest) -> None:
     call.propose(command, applied)
 
 
-def delete_range(call: Call, request: pb.DeleteRangeRequest) -> None:
+def delete_range(call: EtcdCall, request: pb.DeleteRangeRequest) -> None:
     command = kv.KvCommand()
     commands.delete_range(request, command.delete_range)
 
@@ -101,7 +101,7 @@ def delete_range(call: Call, request: pb.DeleteRangeRequest) -> None:
     call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
 
 
-def txn(call: Call, request: pb.TxnRequest) -> None:
+def txn(call: EtcdCall, request: pb.TxnRequest) -> None:
     command = kv.KvCommand()
     commands.txn(request, command.txn)
     if all(each.HasField("range") for each in commands_in(command)):
@@ -119,7 +119,7 @@ def txn(call: Call, request: pb.TxnRequest) -> None:
     call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
 
 
-def _read_only_txn(call: Call, wanted: kv.KvTxn, *, stale: bool) -> None:
+def _read_only_txn(call: EtcdCall, wanted: kv.KvTxn, *, stale: bool) -> None:
     for keys in _keys_read(wanted):
         call.authorize_query(kv.KvQuery(range=kv.KvRange(key=keys.key, range_end=keys.range_end)))
 
@@ -146,7 +146,7 @@ def _keys_read(wanted: kv.KvTxn) -> Iterator[kv.KvCompare | kv.KvRange]:
         yield from _keys_read(step.txn) if step.HasField("txn") else (step.range,)
 
 
-def compact(call: Call, request: pb.CompactionRequest) -> None:
+def compact(call: EtcdCall, request: pb.CompactionRequest) -> None:
     command = kv.KvCommand(compact=kv.KvCompact(revision=max(request.revision, 1)))
     asked = call.request()
     asked.propose.data = command.SerializeToString()
@@ -178,7 +178,7 @@ class _StepCounter:
 class _Reader(_StepCounter):
     """Reads ranges for one answer, all at the revision at which it began."""
 
-    def __init__(self, call: Call, revision: int = 0) -> None:
+    def __init__(self, call: EtcdCall, revision: int = 0) -> None:
         super().__init__()
         self._call, self._backend = call, call.backend
         self.revision = revision or call.backend.machine.revision
@@ -262,7 +262,7 @@ class _ResultTranslator(_StepCounter):
         truncates: It may have been applied at cluster version 1, which truncates long ranges.
     """
 
-    def __init__(self, call: Call, result: kv.KvResult, truncates: bool = False) -> None:
+    def __init__(self, call: EtcdCall, result: kv.KvResult, truncates: bool = False) -> None:
         super().__init__()
         self._call, self._backend, self._truncates = call, call.backend, truncates
         self._revision = result.revision

@@ -7,7 +7,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from raftd.etcd import errors
-from raftd.etcd.call import Call, Steps
+from raftd.etcd.call import EtcdCall, Steps
 from raftd.etcd.commands import lease_id
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
@@ -25,7 +25,7 @@ RENEWALS_WAITING_MAX: Final = 100_000
 _STEP_ITEMS: Final = 1000
 
 
-def grant(call: Call, request: pb.LeaseGrantRequest) -> None:
+def grant(call: EtcdCall, request: pb.LeaseGrantRequest) -> None:
     response = pb.LeaseGrantResponse(
         ID=request.ID or int(new_key(), 16) % NUMBER_MAX + 1, TTL=max(1, request.TTL)
     )
@@ -38,7 +38,7 @@ def grant(call: Call, request: pb.LeaseGrantRequest) -> None:
     call.propose(kv.KvCommand(lease_grant=wanted), applied)
 
 
-def revoke(call: Call, request: pb.LeaseRevokeRequest) -> None:
+def revoke(call: EtcdCall, request: pb.LeaseRevokeRequest) -> None:
     command = kv.KvCommand(lease_revoke=kv.KvLeaseRevoke(id=lease_id(request.ID)))
 
     def applied(result: kv.KvResult) -> None:
@@ -50,14 +50,14 @@ def revoke(call: Call, request: pb.LeaseRevokeRequest) -> None:
     call.propose(command, applied)
 
 
-def _lease_request(call: Call, ids: list[int], *, renew: bool) -> Request:
+def _lease_request(call: EtcdCall, ids: list[int], *, renew: bool) -> Request:
     request = call.request()
     request.leases.ids.extend(map(lease_id, ids))
     request.leases.renew = renew
     return request
 
 
-def time_to_live(call: Call, request: pb.LeaseTimeToLiveRequest) -> None:
+def time_to_live(call: EtcdCall, request: pb.LeaseTimeToLiveRequest) -> None:
     backend, lease, scope = call.backend, lease_id(request.ID), call.user.prefix
 
     def steps(left_ms: int) -> Steps[Message]:
@@ -82,7 +82,7 @@ def time_to_live(call: Call, request: pb.LeaseTimeToLiveRequest) -> None:
     call.ask(_lease_request(call, [request.ID], renew=False), leader_answered)
 
 
-def leases(call: Call, request: pb.Empty) -> None:
+def leases(call: EtcdCall, request: pb.Empty) -> None:
     call.authorize_query(kv.KvQuery(leases=kv.KvLeases()))
 
     def steps() -> Steps[Message]:
@@ -100,7 +100,7 @@ def leases(call: Call, request: pb.Empty) -> None:
 class KeepAlive:
     """A stream of renewals, answered in order. Those that arrive together are one request."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: EtcdCall) -> None:
         self._call = call
         self._waiting: list[int] = []
         self._busy = self._requests_ended = False

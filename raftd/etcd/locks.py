@@ -9,7 +9,7 @@ import contextlib
 from typing import Final
 
 from raftd.etcd import commands, errors, keys, leases
-from raftd.etcd.call import Call
+from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.etcd.watches import ChangeReader, check_task_limit
@@ -24,7 +24,7 @@ DEFAULT_TTL: Final = 60
 _EXPIRED: Final = Status.UNKNOWN, "mutex: session is expired"
 
 
-def lock(call: Call, request: pb.LockRequest) -> None:
+def lock(call: EtcdCall, request: pb.LockRequest) -> None:
     async def run() -> None:
         claim = await _acquire(call, request.name, request.lease, b"")
         response = pb.LockResponse(key=claim.key)
@@ -34,13 +34,13 @@ def lock(call: Call, request: pb.LockRequest) -> None:
     call.spawn(run)
 
 
-def unlock(call: Call, request: pb.UnlockRequest) -> None:
+def unlock(call: EtcdCall, request: pb.UnlockRequest) -> None:
     command = kv.KvCommand()
     commands.delete_range(pb.DeleteRangeRequest(key=request.key), command.delete_range)
     call.propose(command, call.answer_header)
 
 
-def campaign(call: Call, request: pb.CampaignRequest) -> None:
+def campaign(call: EtcdCall, request: pb.CampaignRequest) -> None:
     async def run() -> None:
         claim = await _acquire(call, request.name, request.lease, request.value)
         response = pb.CampaignResponse(leader=claim)
@@ -50,7 +50,7 @@ def campaign(call: Call, request: pb.CampaignRequest) -> None:
     call.spawn(run)
 
 
-def proclaim(call: Call, request: pb.ProclaimRequest) -> None:
+def proclaim(call: EtcdCall, request: pb.ProclaimRequest) -> None:
     command, leader = _while_claimed(request), request.leader
     wanted = kv.KvPut(key=leader.key, value=request.value, ignore_lease=True)
     command.txn.success.add(put=wanted)
@@ -63,7 +63,7 @@ def proclaim(call: Call, request: pb.ProclaimRequest) -> None:
     call.propose(command, applied)
 
 
-def resign(call: Call, request: pb.ResignRequest) -> None:
+def resign(call: EtcdCall, request: pb.ResignRequest) -> None:
     command = _while_claimed(request)
     command.txn.success.add(delete_range=kv.KvDeleteRange(key=request.leader.key))
     call.propose(command, call.answer_header)
@@ -77,7 +77,7 @@ def _while_claimed(request: pb.ProclaimRequest | pb.ResignRequest) -> kv.KvComma
     return kv.KvCommand(txn=kv.KvTxn(compare=[kv.KvCompare(key=key, create_revision=created)]))
 
 
-def leader(call: Call, request: pb.LeaderRequest) -> None:
+def leader(call: EtcdCall, request: pb.LeaderRequest) -> None:
     _authorize_claims(call, request.name)
 
     def confirmed() -> None:
@@ -89,13 +89,13 @@ def leader(call: Call, request: pb.LeaderRequest) -> None:
     call.read(confirmed)
 
 
-def observe(call: Call, request: pb.LeaderRequest) -> None:
+def observe(call: EtcdCall, request: pb.LeaderRequest) -> None:
     _authorize_claims(call, request.name)
     check_task_limit(call)
     call.read(lambda: call.spawn(_observe, call, request.name))
 
 
-async def _observe(call: Call, name: bytes) -> None:
+async def _observe(call: EtcdCall, name: bytes) -> None:
     """Send each leader, and each value that it proclaims."""
     while True:
         await call.responder.drain()
@@ -112,7 +112,7 @@ async def _observe(call: Call, name: bytes) -> None:
             await _send_proclamations(call, reader)
 
 
-async def _send_proclamations(call: Call, reader: ChangeReader) -> None:
+async def _send_proclamations(call: EtcdCall, reader: ChangeReader) -> None:
     while True:
         for event in await _changed(reader):
             if event.type == kv.KvWatchEvent.DELETE:
@@ -124,11 +124,11 @@ async def _send_proclamations(call: Call, reader: ChangeReader) -> None:
         await call.responder.drain()
 
 
-def _authorize_claims(call: Call, name: bytes) -> None:
+def _authorize_claims(call: EtcdCall, name: bytes) -> None:
     call.authorize_query(kv.KvQuery(range=kv.KvRange(key=name + b"/", prefix=True)))
 
 
-def _first_claim(call: Call, name: bytes) -> pb.LeaderResponse | None:
+def _first_claim(call: EtcdCall, name: bytes) -> pb.LeaderResponse | None:
     backend = call.backend
     for key in backend.machine.claims.of(name, limit=1):
         response = pb.LeaderResponse()
@@ -145,7 +145,7 @@ async def _changed(reader: ChangeReader) -> list[kv.KvWatchEvent]:
     return list(events)
 
 
-async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.LeaderKey:
+async def _acquire(call: EtcdCall, name: bytes, lease: int, value: bytes) -> pb.LeaderKey:
     """Claim a lock and wait for it; withdraw the claim if the call ends first."""
     _authorize_claims(call, name)
     if not lease:
@@ -166,7 +166,7 @@ async def _acquire(call: Call, name: bytes, lease: int, value: bytes) -> pb.Lead
     return pb.LeaderKey(name=name, key=key, rev=created, lease=lease)
 
 
-async def _put_claim(call: Call, name: bytes, lease: int, value: bytes) -> pb.PutResponse:
+async def _put_claim(call: EtcdCall, name: bytes, lease: int, value: bytes) -> pb.PutResponse:
     """Put a claim; first delete its key if that exists without this lease.
 
     Such a key is no claim. With the lease it would be one, and its old create revision would put
@@ -201,7 +201,7 @@ async def _put_claim(call: Call, name: bytes, lease: int, value: bytes) -> pb.Pu
         await call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, success=[delete]))
 
 
-def _predecessor(call: Call, name: bytes, key: bytes, created: int) -> bytes | None:
+def _predecessor(call: EtcdCall, name: bytes, key: bytes, created: int) -> bytes | None:
     """Return the claim just before one, by this node's state; refuse if that one has ended."""
     backend = call.backend
     record, claims = backend.reader.get(KEY + key), backend.machine.claims
@@ -213,7 +213,7 @@ def _predecessor(call: Call, name: bytes, key: bytes, created: int) -> bytes | N
     return next(iter(latest[latest.index(key) + 1 :]), None)
 
 
-async def _wait_until_first(call: Call, name: bytes, key: bytes, created: int) -> bool:
+async def _wait_until_first(call: EtcdCall, name: bytes, key: bytes, created: int) -> bool:
     """Return once no claim is left before this one, and whether there was any."""
     waited = False
     while before := _predecessor(call, name, key, created):
@@ -242,7 +242,7 @@ def _deletion(key: bytes, put: pb.PutResponse) -> pb.TxnRequest:
     return pb.TxnRequest(compare=[unchanged], success=[delete])
 
 
-def _withdraw(call: Call, name: bytes, lease: int, put: pb.PutResponse) -> None:
+def _withdraw(call: EtcdCall, name: bytes, lease: int, put: pb.PutResponse) -> None:
     """Delete a claim, unless another call with the same lease holds it or has made it again."""
     key = claim_key(name, lease)
     call.deadline_ms = 0
@@ -252,7 +252,7 @@ def _withdraw(call: Call, name: bytes, lease: int, put: pb.PutResponse) -> None:
         call.invoke(keys.txn, _deletion(key, put))
 
 
-def _withdraw_shared(call: Call, name: bytes, key: bytes, put: pb.PutResponse) -> None:
+def _withdraw_shared(call: EtcdCall, name: bytes, key: bytes, put: pb.PutResponse) -> None:
     """Delete a claim that an earlier call has made, but only while it does not hold the lock.
 
     This node may lag, and that call may get the lock at any time. So the transaction itself checks

@@ -4,7 +4,7 @@ import asyncio
 from typing import Final
 
 from raftd.etcd import errors
-from raftd.etcd.call import Call
+from raftd.etcd.call import EtcdCall
 from raftd.etcd.commands import copy_pair
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
@@ -26,7 +26,7 @@ _PROGRESS_POLL_SECONDS: Final = 0.005
 class ChangeReader:
     """Reads the changes of some keys from a revision on; refuses keys that are not the client's."""
 
-    def __init__(self, call: Call, wanted: kv.KvWatch) -> None:
+    def __init__(self, call: EtcdCall, wanted: kv.KvWatch) -> None:
         keys = kv.KvWatch()
         keys.CopyFrom(wanted)
         keys.ClearField("start_revision")  # So that watches of the same keys share their pages.
@@ -81,7 +81,7 @@ class _Watch:
 class WatchStream:
     """The watches of one call."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: EtcdCall) -> None:
         self._call, self._backend = call, call.backend
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
@@ -228,7 +228,7 @@ class WatchStream:
         self._end_if_idle()
 
 
-def check_task_limit(call: Call, tasks_of_call: int = 0) -> None:
+def check_task_limit(call: EtcdCall, tasks_of_call: int = 0) -> None:
     """Refuse another waiting task if the call, or a read-only client, has too many."""
     account = call.account
     if tasks_of_call >= ADMIN_TASKS_MAX or (

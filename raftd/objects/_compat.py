@@ -12,7 +12,7 @@ from raftd.objects.apply.machine import machine_of
 from raftd.objects.calling import watch
 from raftd.objects.calling.local import LocalLink, place_of
 from raftd.objects.format import codec, failures
-from raftd.objects.format.calls import Call, outcome
+from raftd.objects.format.calls import ObjectCall, outcome
 from raftd.objects.format.signatures import signature_of
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.state import State
@@ -113,11 +113,11 @@ class _Attached(LocalLink):
         super().__init__(state)
         self._propose = propose
 
-    def invoke(self, call: Call) -> Any:
+    def invoke(self, call: ObjectCall) -> Any:
         answer = self._propose(call.command_v1(self._state.machine.seen))
         return outcome(answer) if isinstance(answer, bytes) else _await_outcome(answer)
 
-    async def invoke_async(self, call: Call) -> Any:
+    async def invoke_async(self, call: ObjectCall) -> Any:
         result = self.invoke(call)
         return await result if inspect.isawaitable(result) else result
 

@@ -11,10 +11,10 @@ from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
 from raftd.objects.calling.retries import Retries, batch_forgotten, ignoring_refusal, result_of
 from raftd.objects.format.batch import EMPTY_BATCH
-from raftd.objects.format.calls import Call, join, outcome
+from raftd.objects.format.calls import ObjectCall, join, outcome
 from raftd.objects.format.tables import DICT
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, layout
-from raftd.objects.state.link import CALL_TIMEOUT, Link, Pause
+from raftd.objects.state.link import CALL_TIMEOUT, ObjectRoute, Pause
 from raftd.objects.state.runner import ATTRIBUTE
 from raftd.objects.state.views import FrozenItems, FrozenList
 from raftwire import AsyncClient, Client, admin
@@ -127,7 +127,7 @@ class ObjectClient:
         return self._by_loop[loop]
 
 
-class _ClientLink(Link):
+class _ClientLink(ObjectRoute):
     remote = True
 
     def __init__(self, client: ObjectClient, name: str) -> None:
@@ -156,7 +156,7 @@ class _ClientLink(Link):
     def _empty_batch(self, retries: Retries) -> admin.Call[bytes]:
         return self._request(admin.propose(EMPTY_BATCH, retries.batch_key, timeout=retries.seconds))
 
-    def invoke(self, call: Call) -> Any:
+    def invoke(self, call: ObjectCall) -> Any:
         retries, send = Retries(call, self.timeout), self._client._blocking.call
         while True:
             try:
@@ -171,7 +171,7 @@ class _ClientLink(Link):
             else:
                 return result_of(result)
 
-    async def invoke_async(self, call: Call) -> Any:
+    async def invoke_async(self, call: ObjectCall) -> Any:
         retries = Retries(call, self.timeout)
         while True:
             try:
@@ -186,7 +186,7 @@ class _ClientLink(Link):
             else:
                 return result_of(result)
 
-    def read(self, call: Call, fresh: bool) -> Any:
+    def read(self, call: ObjectCall, fresh: bool) -> Any:
         retries, answer = Retries(call, self.timeout), _Answer(call)
         while answer.request:
             try:
@@ -195,7 +195,7 @@ class _ClientLink(Link):
                 time.sleep(retries.after(answer.restart(error)))
         return answer.value()
 
-    async def read_async(self, call: Call, fresh: bool) -> Any:
+    async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
         retries, answer = Retries(call, self.timeout), _Answer(call)
         while answer.request:
             try:
@@ -229,7 +229,7 @@ class _Answer:
         request: The next query; empty when the answer is complete.
     """
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: ObjectCall) -> None:
         self.request = self._first = READ + call.command()
         self._chunks: list[bytes] = []
 
@@ -268,7 +268,7 @@ def _make_remote_class(kind: type[Stateful]) -> type[Stateful]:
         is_state = name in layout(kind).item_tables or place.state.row(join(place.path, name))
         if hasattr(kind, name) and not is_state:
             return object.__getattribute__(instance, name)
-        marker, value = place.state.link.read(Call(ATTRIBUTE, place.path, (name,), {}), True)
+        marker, value = place.state.link.read(ObjectCall(ATTRIBUTE, place.path, (name,), {}), True)
         if marker:
             child: Stateful = object.__new__(_remote_class(BUILT_IN[marker.encode()]))
             vars(child)["_raftd"] = Place(place.state, join(place.path, name))

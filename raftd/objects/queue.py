@@ -22,7 +22,7 @@ from raftd.objects.calling.methods import (
     replicated,
     waiting,
 )
-from raftd.objects.format.calls import Call, join
+from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.tables import DICT, LIST
 from raftd.objects.object import Replicated
 from raftd.objects.state.base import ItemTable, Place, Scope, built_in
@@ -96,7 +96,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         return self.items.pop(0)
 
     @waiting(_get, returns="T")
-    def get(self, timeout: float | None = 0) -> Callable[[Call], Procedure[T]]:
+    def get(self, timeout: float | None = 0) -> Callable[[ObjectCall], Procedure[T]]:
         """Remove the oldest item, and return it. If the caller dies then, the item is lost.
 
         Args:
@@ -107,7 +107,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
             IndexError: There is none; after waiting, it is a `QueueEmpty`.
         """
 
-        def attempt(call: Call, overdue: list[Any]) -> Procedure[list[T]]:
+        def attempt(call: ObjectCall, overdue: list[Any]) -> Procedure[list[T]]:
             try:
                 return [(yield call)]
             except IndexError:
@@ -140,7 +140,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
     @waiting(None, returns="Delivery[T]")
     def take(
         self, timeout: float | None = None, *, ack_timeout: float = ACK_TIMEOUT
-    ) -> Callable[[Call], Procedure[Delivery[T]]]:
+    ) -> Callable[[ObjectCall], Procedure[Delivery[T]]]:
         """Wait for an item, which stays in the queue until `ack`. Overdue items come first.
 
         It accepts no idempotency key: an item whose delivery is lost is delivered again.
@@ -154,13 +154,15 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """
         check_timeout(ack_timeout)
 
-        def attempt(call: Call, overdue: list[Any]) -> Procedure[list[Delivery[T]]]:
+        def attempt(call: ObjectCall, overdue: list[Any]) -> Procedure[list[Delivery[T]]]:
             if call.idempotency_key:
                 raise ValueError("take() has no idempotency key: a lost delivery is repeated")
             spec = ReplicatedQueue._take._raftd_spec
             path = call.name.rpartition(".")[0]
             try:
-                fields = yield Call(spec, path, (ack_timeout, overdue), {}, timeout=call.timeout)
+                fields = yield ObjectCall(
+                    spec, path, (ack_timeout, overdue), {}, timeout=call.timeout
+                )
             except AdminError as error:
                 if error.outcome is not Outcome.UNKNOWN or call.timeout != math.inf:
                     raise
@@ -171,8 +173,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
 
     def _wait(
         self,
-        call: Call,
-        attempt: Callable[[Call, list[Any]], Procedure[list[Any]]],
+        call: ObjectCall,
+        attempt: Callable[[ObjectCall, list[Any]], Procedure[list[Any]]],
         timeout: float | None,
         *,
         redeliver: bool,
@@ -191,7 +193,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
             left = deadline - time.monotonic()
             # A loss of quorum ends the wait no earlier than an empty queue would.
             call.timeout = own_timeout or max(left, state.link.timeout)
-            poll = Call(ReplicatedQueue._look._raftd_spec, path, (), {}, timeout=call.timeout)
+            poll = ObjectCall(ReplicatedQueue._look._raftd_spec, path, (), {}, timeout=call.timeout)
             if fresh := left <= 0 or time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
             revision, waiting_items, overdue, due_in = yield Read(poll, fresh)

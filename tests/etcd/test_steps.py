@@ -5,7 +5,7 @@ import copy
 import json
 import sys
 
-from raftd.etcd.call import LONG_READS_MAX, Call
+from raftd.etcd.call import LONG_READS_MAX, EtcdCall
 from tests.etcd.in_process import node_in_this_loop
 from tests.etcd.servers import b64
 
@@ -17,7 +17,7 @@ ALL = {"key": b64("k/"), "range_end": b64("k0")}
 
 
 def test_no_request_keeps_the_event_loop_for_long(short_dir, monkeypatch):
-    calls, step = [], Call._step
+    calls, step = [], EtcdCall._step
 
     def counted(*arguments):
         def count(frame, event, argument):
@@ -34,7 +34,7 @@ def test_no_request_keeps_the_event_loop_for_long(short_dir, monkeypatch):
         async with node_in_this_loop(short_dir) as port:
             revision = await port.fill(KEYS)
             await port.post("kv/deleterange", {"key": b64("k/0"), "range_end": b64("k/1")})
-            monkeypatch.setattr(Call, "_step", counted)
+            monkeypatch.setattr(EtcdCall, "_step", counted)
             found = await port.post("kv/range", ALL | {"revision": revision})
             assert len(found["kvs"]) == KEYS
             order = {"revision": revision, "sort_target": "VALUE", "sort_order": "DESCEND"}

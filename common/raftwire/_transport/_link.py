@@ -66,7 +66,7 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
         waits.wakers.discard(wake)
 
 
-class Link(asyncio.Protocol):
+class AsyncConnection(asyncio.Protocol):
     """One connection: writes frames, and passes responses to the requests that wait for them."""
 
     def __init__(

@@ -31,7 +31,7 @@ from raftd.objects.format.calls import (
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call
 from raftd.objects.state.state import State
-from raftd.objects.state.transaction import Transaction
+from raftd.objects.state.transaction import ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.stack import deep_stack
 
@@ -154,7 +154,7 @@ class Executor:
 
         If the result has ``limit`` bytes or more, roll the call back and return None.
         """
-        transaction = Transaction(self._state, max(context.index, self._revision + 1))
+        transaction = ObjectTransaction(self._state, max(context.index, self._revision + 1))
         try:
             result, returned = _attempt(transaction, call)
         except RecursionError:
@@ -171,7 +171,7 @@ class Executor:
         return result
 
     def _initialize(self, context: ApplyContext, command: Command) -> None:
-        transaction = Transaction(self._state, context.index)
+        transaction = ObjectTransaction(self._state, context.index)
         try:
             initialize(transaction, command.args)
         except (ValueError, TypeError, AttributeError, LookupError):
@@ -194,7 +194,7 @@ class Executor:
         self.record, self._revision = None, context.index
 
 
-def _attempt(transaction: Transaction, call: Command) -> tuple[bytes, bool]:
+def _attempt(transaction: ObjectTransaction, call: Command) -> tuple[bytes, bool]:
     """Run a method; return its result, and whether it has returned rather than raised."""
     try:
         value = run_call(transaction, call)

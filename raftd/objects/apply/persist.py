@@ -15,7 +15,7 @@ from raftd.objects.format.codec import decode, encode
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, Draft, is_below
 from raftd.objects.state.base import BUILT_IN, VIEWS
 from raftd.objects.state.state import State
-from raftd.objects.state.transaction import Drafts, Transaction
+from raftd.objects.state.transaction import Drafts, ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, Reader
 
 ROWS_START: Final = b"t"
@@ -48,7 +48,7 @@ def store_header(context: ApplyContext, state: State, revision: int) -> None:
     context.put(_HEADER_KEY, _HEADER.pack(format_number, revision, state.string_keys))
 
 
-def store_added(context: ApplyContext, transaction: Transaction) -> None:
+def store_added(context: ApplyContext, transaction: ObjectTransaction) -> None:
     """Store the initial values of attributes that a later version of the class has added."""
     for name, row in transaction.draft("").writes.items():
         context.put(_ADDED_PREFIX + name.encode(), row or b"")
@@ -121,7 +121,7 @@ def initial_values(state: State) -> list[Any]:
     return found
 
 
-def initialize(transaction: Transaction, values: list[Any]) -> None:
+def initialize(transaction: ObjectTransaction, values: list[Any]) -> None:
     """Give attributes that are not stored yet the initial values of the member that sent them.
 
     So all members begin with the same state, even if their own ``__init__`` sets other values.

@@ -4,14 +4,14 @@ from copy import deepcopy
 from typing import Any, TypeVar
 
 from raftd.objects.calling.retries import key_reused
-from raftd.objects.format.calls import Call, failure, join, outcome, parse_command, success
+from raftd.objects.format.calls import ObjectCall, failure, join, outcome, parse_command, success
 from raftd.objects.format.tables import Table
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
-from raftd.objects.state.link import Link, Pause
+from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state.state import State
-from raftd.objects.state.transaction import Transaction
+from raftd.objects.state.transaction import ObjectTransaction
 
 R = TypeVar("R", bound=Stateful)
 
@@ -37,7 +37,7 @@ def capture(state: State) -> None:
     """
     with state.lock:
         if state.initial is None:
-            transaction = Transaction(state, 0)
+            transaction = ObjectTransaction(state, 0)
             transaction.absorb(state.objects[""], "")
             commit(transaction, transaction.changed_drafts(), announce=False)
 
@@ -60,7 +60,7 @@ def clone(instance: R) -> R:
     return copy
 
 
-class LocalLink(Link):
+class LocalLink(ObjectRoute):
     """Runs calls in the caller's thread. They are encoded and decoded as for a node."""
 
     local = True
@@ -69,14 +69,14 @@ class LocalLink(Link):
         self._state = state
         self._results: dict[str, tuple[bytes, bytes]] = {}  # Command and result, by key.
 
-    def invoke(self, call: Call) -> Any:
+    def invoke(self, call: ObjectCall) -> Any:
         state = self._state
         with state.lock:
             if call.idempotency_key:
                 return outcome(self._once(call))
             return self._run(call)
 
-    def _once(self, call: Call) -> bytes:
+    def _once(self, call: ObjectCall) -> bytes:
         """Return the result of the first call with an idempotency key."""
         command = call.command()
         if call.idempotency_key not in self._results:
@@ -92,7 +92,7 @@ class LocalLink(Link):
             raise key_reused()
         return result
 
-    def _run(self, call: Call) -> Any:
+    def _run(self, call: ObjectCall) -> Any:
         try:
             result = self._apply(call)
         except LOCAL_FAULTS:
@@ -105,27 +105,27 @@ class LocalLink(Link):
             raise
         return outcome(success(result))
 
-    def _apply(self, call: Call) -> bytes:
+    def _apply(self, call: ObjectCall) -> bytes:
         state = self._state
         if state.busy:
             raise RuntimeError("a replicated method must reach its object through self")
         state.busy = True
         try:
             capture(state)
-            transaction = Transaction(state, state.history.revision + 1)
+            transaction = ObjectTransaction(state, state.history.revision + 1)
             result = run_call(transaction, parse_command(call.command(version=call.spec.version)))
             commit(transaction, transaction.changed_drafts())
         finally:
             state.busy = False
         return result
 
-    async def invoke_async(self, call: Call) -> Any:
+    async def invoke_async(self, call: ObjectCall) -> Any:
         return self.invoke(call)
 
-    def read(self, call: Call, fresh: bool) -> Any:
+    def read(self, call: ObjectCall, fresh: bool) -> Any:
         return run_read(self._state, call.name, *call.arguments())
 
-    async def read_async(self, call: Call, fresh: bool) -> Any:
+    async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
         return self.read(call, fresh)
 
     def pause(self, step: Pause) -> None:

@@ -10,11 +10,11 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftd.objects.calling.local import place_of
-from raftd.objects.format.calls import Call, MethodSpec, join
+from raftd.objects.format.calls import MethodSpec, ObjectCall, join
 from raftd.objects.format.listing import Part
 from raftd.objects.format.signatures import mismatch, signature_text
 from raftd.objects.state.base import Scope, Stateful
-from raftd.objects.state.link import Link, Procedure, applying
+from raftd.objects.state.link import ObjectRoute, Procedure, applying
 from raftd.objects.state.runner import listing_at, read_here
 from raftd.objects.state.transaction import copy_containers
 from raftwire.limits import KEY_BYTES_MAX
@@ -223,7 +223,9 @@ class Method(Generic[P, R]):
         link, call = self._prepare(bound, args, kwargs)
         return link.invoke_async(call)
 
-    def _prepare(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> tuple[Link, Call]:
+    def _prepare(
+        self, bound: _Bound, args: _Args, kwargs: _Keywords
+    ) -> tuple[ObjectRoute, ObjectCall]:
         spec, (state, path) = self._raftd_spec, place_of(bound.__self__)
         name = self.function.__qualname__
         if problem := mismatch(spec.signature, len(args), tuple(kwargs)):
@@ -235,7 +237,9 @@ class Method(Generic[P, R]):
                 f"a replicated method cannot call {name}: it reaches only its own object, through"
                 " self; make the other object an attribute"
             )
-        return state.link, Call(spec, path, args, kwargs, bound._idempotency_key, bound._timeout)
+        return state.link, ObjectCall(
+            spec, path, args, kwargs, bound._idempotency_key, bound._timeout
+        )
 
 
 class ReadOnlyMethod(Method[P, R]):
@@ -288,9 +292,9 @@ class ReadOnlyMethod(Method[P, R]):
 class WaitingMethod(Method[P, R]):
     """A method that is a procedure of reads, calls and pauses.
 
-    The decorated function returns a factory, which creates the procedure from a `Call` with the
-    caller's options. In the log and inside replicated methods, the method's name means ``attempt``,
-    which does not wait.
+    The decorated function returns a factory. That creates the procedure from an `ObjectCall` with
+    the caller's options. In the log and inside replicated methods, the method's name means
+    ``attempt``, which does not wait.
     """
 
     def __init__(
@@ -303,7 +307,9 @@ class WaitingMethod(Method[P, R]):
     def _nested(self, instance: Stateful, args: _Args, kwargs: _Keywords) -> Any:
         return self._raftd_spec.function(instance, *args, **kwargs)
 
-    def _start(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> tuple[Link, Procedure[Any]]:
+    def _start(
+        self, bound: _Bound, args: _Args, kwargs: _Keywords
+    ) -> tuple[ObjectRoute, Procedure[Any]]:
         link, call = self._prepare(bound, (), {})
         procedure = self.function(bound.__self__, *args, **kwargs)
         return link, procedure(call)
@@ -373,7 +379,7 @@ def listing(part: Part) -> Callable[[Callable[Concatenate[S, P], R]], ReadOnlyMe
 
 def waiting(
     attempt: Method[..., Any] | None, returns: str
-) -> Callable[[Callable[Concatenate[S, P], Callable[[Call], Procedure[R]]]], Method[P, R]]:
+) -> Callable[[Callable[Concatenate[S, P], Callable[[ObjectCall], Procedure[R]]]], Method[P, R]]:
     """Make a `WaitingMethod`; ``returns`` is the type that ``help()`` shows."""
     return lambda function: WaitingMethod(function, attempt, returns)
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from raftd.objects.format.batch import results_in
-from raftd.objects.format.calls import Call, outcome
+from raftd.objects.format.calls import ObjectCall, outcome
 from raftd.state_machine.sessions import KEPT_MS
 from raftwire.admin import new_key
 from raftwire.errors import AdminError, Code, Outcome
@@ -65,7 +65,9 @@ class Retries:
         AdminError: The call's key is from the error of another call.
     """
 
-    def __init__(self, call: Call, default_timeout: float, caller: Sequence[int] = (1,)) -> None:
+    def __init__(
+        self, call: ObjectCall, default_timeout: float, caller: Sequence[int] = (1,)
+    ) -> None:
         self._call = call
         self.key, self.version, self._caller = call.idempotency_key, call.spec.version, caller
         self.batch_key, self._position = "", 0

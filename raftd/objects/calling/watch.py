@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final, Literal, NamedTuple, Self
 
 from raftd.objects.calling.local import place_of
-from raftd.objects.format.calls import Call
+from raftd.objects.format.calls import ObjectCall
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftd.objects.state.runner import CHANGES
@@ -78,7 +78,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         state, path = place_of(target)
         self._link = state.link
         if since is None and state.link.remote:
-            since, _ = state.link.read(Call(CHANGES, path, (None,), {}), fresh=True)
+            since, _ = state.link.read(ObjectCall(CHANGES, path, (None,), {}), fresh=True)
         self._read_up_to: int = state.history.revision if since is None else since
         self._delivered = self._read_up_to
 
@@ -119,7 +119,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             if fresh := time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
             try:
-                poll = Call(CHANGES, path, (since,), {}, timeout=_PAUSE_SECONDS)
+                poll = ObjectCall(CHANGES, path, (since,), {}, timeout=_PAUSE_SECONDS)
                 self._read_up_to, changes = yield Read(poll, fresh)
             except AdminError as error:
                 if link.closed:

@@ -15,7 +15,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.format.calls import NO_KEYWORDS, NO_RESULT, Call, Command
+from raftd.objects.format.calls import NO_KEYWORDS, NO_RESULT, Command, ObjectCall
 from raftd.objects.format.codec import encode, is_tagged
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
@@ -43,7 +43,7 @@ class Group(NamedTuple):
         return Command(self.name, args, self.kwargs, [], self.version, command.caller_version)
 
 
-def batch_command(calls: Sequence[Call], seen: Sequence[int], caller_version: int) -> bytes:
+def batch_command(calls: Sequence[ObjectCall], seen: Sequence[int], caller_version: int) -> bytes:
     """Return the command that runs these calls."""
     groups: list[bytes] = []
     for (name, version, kwargs), group in groupby(calls, _group_key):

@@ -53,7 +53,7 @@ class Command(NamedTuple):
     extended: bool = False  # It has details, which cluster version 1 does not know.
 
 
-class Call:
+class ObjectCall:
     """A call that has not been sent yet.
 
     Attributes:

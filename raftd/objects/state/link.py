@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator
 from typing import Any, Final, NamedTuple, TypeVar
 
-from raftd.objects.format.calls import Call
+from raftd.objects.format.calls import ObjectCall
 
 T = TypeVar("T")
 
@@ -23,7 +23,7 @@ IDLE_SECONDS: Final = 5.0
 class Read(NamedTuple):
     """A step that calls a read-only method; linearizably if ``fresh``."""
 
-    call: Call
+    call: ObjectCall
     fresh: bool = False
 
 
@@ -34,7 +34,7 @@ class Pause(NamedTuple):
     seconds: float
 
 
-Procedure = Generator[Call | Read | Pause, Any, T]
+Procedure = Generator[ObjectCall | Read | Pause, Any, T]
 """Yields steps, and receives the result or the exception of each."""
 
 
@@ -46,7 +46,7 @@ class _Applying(threading.local):
 applying: Final = _Applying()
 
 
-class Link(ABC):
+class ObjectRoute(ABC):
     """Carries out calls. A method whose name ends in ``_async`` is the awaitable form."""
 
     awaited = False
@@ -70,18 +70,18 @@ class Link(ABC):
         return RuntimeError("the object's node does not run")
 
     @abstractmethod
-    def invoke(self, call: Call) -> Any:
+    def invoke(self, call: ObjectCall) -> Any:
         """Run a replicated method, and return its result."""
 
     @abstractmethod
-    async def invoke_async(self, call: Call) -> Any: ...
+    async def invoke_async(self, call: ObjectCall) -> Any: ...
 
     @abstractmethod
-    def read(self, call: Call, fresh: bool) -> Any:
+    def read(self, call: ObjectCall, fresh: bool) -> Any:
         """Run a read-only method; if ``fresh``, linearizably."""
 
     @abstractmethod
-    async def read_async(self, call: Call, fresh: bool) -> Any: ...
+    async def read_async(self, call: ObjectCall, fresh: bool) -> Any: ...
 
     @abstractmethod
     def pause(self, step: Pause) -> None:

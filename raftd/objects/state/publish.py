@@ -21,17 +21,17 @@ from raftd.objects.state.base import (
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.state import State
 from raftd.objects.state.timers import Timers
-from raftd.objects.state.transaction import Drafts, Transaction
+from raftd.objects.state.transaction import Drafts, ObjectTransaction
 
 _Step = tuple[Any, ...]
 """A built-in function and its arguments."""
 
 
-def commit(transaction: Transaction, drafts: Drafts, *, announce: bool = True) -> None:
+def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = True) -> None:
     """Publish the changes of a transaction atomically.
 
     Args:
-        drafts: Its `Transaction.changed_drafts`.
+        drafts: Its `ObjectTransaction.changed_drafts`.
         announce: Record the changes for watchers, under the transaction's revision.
     """
     state = transaction.state
@@ -54,7 +54,7 @@ def commit(transaction: Transaction, drafts: Drafts, *, announce: bool = True) -
     state.wake()
 
 
-def _update_objects(transaction: Transaction, cleared: list[str]) -> None:
+def _update_objects(transaction: ObjectTransaction, cleared: list[str]) -> None:
     """Assign the attributes that a committed transaction has written to the program's objects."""
     state = transaction.state
     steps: list[_Step] = []
@@ -154,7 +154,7 @@ def _run_atomically(steps: list[_Step]) -> None:
     deque(starmap(operator.call, steps), maxlen=0)
 
 
-def _changes(transaction: Transaction, drafts: Drafts) -> list[RowChange]:
+def _changes(transaction: ObjectTransaction, drafts: Drafts) -> list[RowChange]:
     changes: list[RowChange] = []
     for path, draft in drafts:
         marker = transaction.row(path) if path else OBJECT

@@ -12,7 +12,7 @@ from raftd.objects.format.tables import OBJECT, is_below
 from raftd.objects.state.base import BUILT_IN, VIEWS, Place, Stateful, layout
 from raftd.objects.state.link import applying
 from raftd.objects.state.state import State
-from raftd.objects.state.transaction import Transaction
+from raftd.objects.state.transaction import ObjectTransaction
 from raftd.objects.state.views import RowView
 from raftd.state_machine.interface import CannotApply
 
@@ -75,7 +75,7 @@ def _was_replaced(state: State, path: str, method: str) -> bool:
     return built_in and path not in state.prototypes
 
 
-def run_call(transaction: Transaction, command: Command) -> bytes:
+def run_call(transaction: ObjectTransaction, command: Command) -> bytes:
     """Run a call; return its encoded result. If it raises, the transaction must be dropped."""
     path, method = find_method(transaction.state, command)
     instance = transaction.working_copy(path)

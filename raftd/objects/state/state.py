@@ -10,7 +10,7 @@ from weakref import WeakSet
 
 from raftd.objects.format.tables import Table
 from raftd.objects.state.history import History
-from raftd.objects.state.link import Link, Pause
+from raftd.objects.state.link import ObjectRoute, Pause
 
 _STATES: Final[WeakSet["State"]] = WeakSet()
 
@@ -21,7 +21,7 @@ class State:
     Only the thread that applies calls changes it, while it holds `lock`.
     """
 
-    link: Link
+    link: ObjectRoute
 
     def __init__(self, root: Any) -> None:
         self.tables: dict[str, Table] = {}

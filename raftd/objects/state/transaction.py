@@ -33,7 +33,7 @@ class _Attribute(NamedTuple):
     items: Any = None  # The new contents of a collection.
 
 
-class Transaction:
+class ObjectTransaction:
     """Drafts of the tables that a call has used.
 
     Args:
