@@ -2,7 +2,7 @@
 
 Only the leader does this, in memory, by its monotonic clock. A lease that is renewed in time costs
 no entry. For one that is not, the leader records a deadline in the log, so that its successor does
-not give it its full time again. Why no lease ends early is in raftd/DESIGN.md.
+not give it its full time again. state_machine/DESIGN.md says why no lease ends early.
 """
 
 import heapq
