@@ -517,12 +517,15 @@ class Applier:
         if not set(eraftpb.member_ids(self._log_store.conf_state)) <= set(wanted.members):
             return ApplyOutcome.REFUSED, b"a member was added meanwhile"
         self._finish()
-        if not (self.clock.advanced_at or len(self.sessions) or any(context.scan(limit=1))):
+        leaves_version_1 = self.settings.cluster_version == 1
+        if leaves_version_1 and not (
+            self.clock.advanced_at or len(self.sessions) or any(context.scan(limit=1))
+        ):
             # Programs of the first release expect Unix time. The clock may jump to it only while no
             # earlier reading can have been stored.
             self.clock.start(context.index, wanted.unix_ms)
         self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
-        if context.index > POSITIONS_SKIPPED and self.default.name != "kv":
+        if leaves_version_1 and context.index > POSITIONS_SKIPPED and self.default.name != "kv":
             # This data was restored. The history that it replaced may have used ``kv`` already.
             self._enter("kv").run_hook("restored")
         self._run_hooks("advance")

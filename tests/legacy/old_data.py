@@ -193,7 +193,7 @@ def later_format(data_dir):
     data_dir.mkdir(mode=0o750)
     values = json.loads(Identity(bytes(16), 1, "kv").encode())
     del values["crc32"]
-    (data_dir / "identity.json").write_bytes(encode_json(values | {"format": 3, "new": "field"}))
+    (data_dir / "identity.json").write_bytes(encode_json(values | {"format": 99, "new": "field"}))
     (data_dir / "db").mkdir()
     (data_dir / "db" / "CURRENT").write_bytes(b"of another engine")
     return files(data_dir)

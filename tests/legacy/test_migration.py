@@ -198,7 +198,7 @@ def test_a_later_format_is_refused_untouched():
         before = later_format(node.data_dir)
         node.start()
         assert node.wait() != 0
-        assert "says format 3" in node.last_lines(3)
+        assert "says format 99" in node.last_lines(3)
         assert "damaged" not in node.last_lines()
         embedded = raftd.Node(1, {1: node.address}, data_dir=node.data_dir, state_machine="kv")
         with pytest.raises(LaterFormat):
@@ -259,7 +259,7 @@ def test_members_at_different_positions_form_one_cluster(old_source, rng):
         for node in cluster.running():
             assert "data differs" not in node.log_path.read_text()
             assert (node.status().first_index == 2) == (node.id in (2, 5))
-            assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 2
+            assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 3
 
 
 @pytest.mark.long

@@ -58,7 +58,7 @@ def assert_goes_on(cluster, old):
         again = client.kv.cas("seat", "ann", expect_absent=True, idempotency_key="once")
         assert (again.succeeded, kv.current(again).value) == (True, b"ann")
         assert client.kv.put("new", "value").revision > old["revision"] + 10**9
-    assert json.loads((cluster[1].data_dir / "identity.json").read_bytes())["format"] == 2
+    assert json.loads((cluster[1].data_dir / "identity.json").read_bytes())["format"] == 3
 
 
 def test_looking_changes_nothing(cluster, written):
@@ -153,7 +153,7 @@ def test_an_interrupted_switch_is_completed(cluster):
 def test_a_later_format_is_refused_untouched(tmp_path, verb):
     before = later_format(tmp_path / "1")
     error = raftctl(*verb, "--data-dir", tmp_path / "1", expect=4)
-    assert "says format 3" in error["message"]
+    assert "says format 99" in error["message"]
     assert files(tmp_path / "1") == before
 
 

@@ -29,9 +29,9 @@ def test_a_new_cluster_raises_its_version_before_the_first_proposal():
         with cluster.client(timeout=DEADLINE) as client:
             assert client.propose(b"first").index == 4
             assert [entry.description for entry in client.log_read(types=["control"])] == [
-                "set_version 2"
+                "set_version 3"
             ]
-        assert data_format(cluster[1]) == 2
+        assert data_format(cluster[1]) == 3
 
 
 def test_one_member_holds_the_version_back_also_while_it_is_down():
@@ -52,7 +52,7 @@ def test_one_member_holds_the_version_back_also_while_it_is_down():
             cluster.start(3)
             assert client.kv.put("a", "1").revision == 2
         cluster.catch_up()
-        assert [data_format(node) for node in cluster.nodes.values()] == [2, 2, 2]
+        assert [data_format(node) for node in cluster.nodes.values()] == [3, 3, 3]
         agree(cluster)
 
 
@@ -90,7 +90,7 @@ def test_log_and_kv_share_a_cluster_through_a_crash_and_a_snapshot():
             assert client.kv.get("k").value == b"v"
             assert client.kv.put("k", "v", idempotency_key="once").revision == 2
             assert [entry.data for entry in client.log_read(types=["normal"])] == [b"for the log"]
-        assert data_format(newcomer) == 2
+        assert data_format(newcomer) == 3
         agree(cluster)
 
 

@@ -54,7 +54,7 @@ def test_a_rolling_upgrade_with_one_node_back_and_forward_again():
             for node_id in (1, 2, 3):
                 assert version_line(cluster[1]).startswith("cluster version 1")
                 restart(node_id, TODAY)
-            assert version_line(cluster[1]) == "cluster version 2"
+            assert version_line(cluster[1]) == "cluster version 3"
 
             cluster[3].restart_as(SECOND)
             assert cluster[3].wait() != 0
@@ -118,5 +118,5 @@ def test_the_first_release_is_upgraded_with_a_stop_of_all_nodes(how):
                 found = contents(client, "kv", ["key-0", "key-199"], 1, 202)
             assert found == json.loads(written.stdout)
         check_verify(cluster)
-        wait_for("version 2", lambda: version_line(cluster[1]) == "cluster version 2")
+        wait_for("version 3", lambda: version_line(cluster[1]) == "cluster version 3")
         check_membership_commands(cluster)

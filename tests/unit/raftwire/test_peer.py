@@ -45,7 +45,7 @@ def test_members_of_one_cluster_agree() -> None:
     sent = parse_hello(make_hello(TWO, 1, Hello.RAFT).SerializeToString())
     reply = parse_hello_reply(check_hello(sent, ONE).SerializeToString())
     assert reply.ok
-    assert (reply.protocol, reply.node_id, reply.incarnation) == (2, 1, 11)
+    assert (reply.protocol, reply.node_id, reply.incarnation) == (3, 1, 11)
     assert not reply.addrs
     check_hello_reply(reply, TWO, 1)
 
@@ -62,7 +62,7 @@ def test_a_joining_node_learns_cluster_and_addresses() -> None:
 @pytest.mark.parametrize(
     ("changes", "code"),
     [
-        ({"protocol_min": 3, "protocol_max": 4}, Code.UNSUPPORTED_VERSION),
+        ({"protocol_min": 8, "protocol_max": 9}, Code.UNSUPPORTED_VERSION),
         ({"protocol_min": 0, "protocol_max": 0}, Code.UNSUPPORTED_VERSION),
         ({"cluster_id": b"d" * 16}, Code.CLUSTER_MISMATCH),
         ({"cluster_id": b""}, Code.INVALID_REQUEST),

@@ -125,7 +125,7 @@ def test_the_clock_starts_at_unix_time_only_before_anything_is_stored(used):
     [
         (plain(b"newer"), "needs notes 2.0"),
         (named("bank", b"x"), "state machine 'bank'"),
-        (raise_to(3), "cluster version 3"),
+        (raise_to(99), "cluster version 99"),
     ],
 )
 def test_an_entry_that_this_code_cannot_apply_has_no_result(entry, words):
@@ -159,3 +159,11 @@ def test_kv_does_not_repeat_revisions_after_the_restore_of_an_older_backup():
     node.applier.skip_positions(2 * 10**15)
     result = node.apply(raise_to(), named("kv", kv.put(b"a", b"1"))).result
     assert kv.read_result(result).revision > 2 * 10**15
+
+
+def test_a_later_raise_does_not_move_the_revision():
+    node = Node(create("log"))
+    node.applier.skip_positions(2 * 10**15)
+    first = node.apply(raise_to(2), named("kv", kv.put(b"a", b"1"))).result
+    second = node.apply(raise_to(3), named("kv", kv.put(b"a", b"2"))).result
+    assert kv.read_result(second).revision == kv.read_result(first).revision + 1
