@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib import import_module
 
 import pytest
 
@@ -53,3 +54,32 @@ def test_the_example_of_the_manual_passes_with_the_fixture(tmp_path):
     env = {**environment(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, check=False)
     assert b"3 passed" in done.stdout, done.stdout.decode()
+
+
+LOADERS = """
+import sys
+import raftd.embed
+
+def test_loaders():
+    for name in ("raft", "raftwire.client", "raftd.embed", "raftd.member"):
+        assert type(sys.modules[name].__loader__).__name__ == "SourceFileLoader", name
+    assert "@pytest_ar" in globals(), "the project's own tests are still rewritten"
+"""
+
+
+def test_pytest_does_not_rewrite_the_modules_of_raftd(tmp_path):
+    # pytest goes by the list of files, which an installed wheel has and an editable install lacks.
+    info = tmp_path / "site/raftd-0.dist-info"
+    info.mkdir(parents=True)
+    for name in ("raft", "raftd", "raftwire"):
+        (info.parent / name).symlink_to(import_module(name).__path__[0])
+    (info / "RECORD").write_text("raft/__init__.py\nraftd/__init__.py\nraftwire/__init__.py\n")
+    (info / "METADATA").write_text("Name: raftd\nVersion: 0\n")
+    (info / "entry_points.txt").write_text("[pytest11]\nraftd = raftd.testing.plugin\n")
+    (tmp_path / "conftest.py").write_text("import raftd.member")
+    (tmp_path / "test_loaders.py").write_text(LOADERS)
+    env = environment()
+    env["PYTHONPATH"] += f":{info.parent}"
+    command = [sys.executable, "-m", "pytest", "-q", "test_loaders.py"]
+    done = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, check=False)
+    assert b"1 passed" in done.stdout, done.stdout.decode()
