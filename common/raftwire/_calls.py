@@ -122,9 +122,10 @@ class Poll(NamedTuple):
     left: Callable[[], float]
 
 
-Steps = Generator[Call[Any] | Aggregate[Any] | Pause | Poll, Any, T]
+Step = Call[Any] | Aggregate[Any] | Pause | Poll
+
+Steps = Generator[Step, Any, T]
 """An operation of several requests, as a generator.
 
-The client runs each step that is yielded, and sends its result into the generator or throws its
-AdminError.
+The client runs each step that is yielded; see ``raftwire.steps``.
 """

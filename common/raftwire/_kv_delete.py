@@ -97,7 +97,7 @@ def _batches(
         )
         until = counted.next + b"\0" if counted.more else stop
         try:
-            batch = yield from _batch(kv.delete(start, until), fence, timeout)
+            batch = yield write(kv.delete(start, until), admin.new_key(), timeout, fence=fence)
         except AdminError as error:
             if _is_too_large(error):
                 continue  # Many keys were put there since they were counted.
@@ -110,13 +110,6 @@ def _batches(
         if not counted.more:
             return
         start = until
-
-
-def _batch(command: bytes, fence: Fence | None, timeout: float | None) -> Steps[KvResult]:
-    # Not the fence of `write`: a client throws only AdminError into the steps, not LockLost.
-    command = kv.fenced(command, fence) if fence else command
-    result: KvResult = yield write(command, admin.new_key(), timeout)
-    return kv.unfenced(result, fence) if fence else result
 
 
 def _span(key: bytes | str, end: bytes | str, *, prefix: bool) -> tuple[bytes, bytes]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
-from contextlib import aclosing, closing
+from contextlib import aclosing
 from functools import cached_property, partial
 from itertools import count, islice
 from os import getpid
@@ -13,6 +13,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from raftwire import admin
+from raftwire._calls import Step
 from raftwire._old_names import module_getattr
 from raftwire._transport._attempts import (
     GRACE_S,
@@ -31,6 +32,7 @@ from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Response, Ste
 from raftwire.errors import AdminError, Code, LocalError, Outcome
 from raftwire.limits import ADMIN_TASKS_MAX
 from raftwire.methods import AdminMethods, AsyncCaller
+from raftwire.steps import run_steps_async
 from raftwire.streams import Answers, AsyncItems
 
 if TYPE_CHECKING:
@@ -160,7 +162,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             return self._call(work, waits, timeout)
         if isinstance(work, Aggregate):
             return self._aggregate(work, waits)
-        return self._run(work, waits, timeout)
+        return run_steps_async(work, partial(self._step, waits, timeout))
 
     async def _aggregate(self, aggregate: Aggregate[T], waits: Waits) -> T:
         async with aclosing(self._items(aggregate, waits)) as items:
@@ -168,27 +170,12 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                 pass
         return aggregate.result()
 
-    async def _run(self, steps: Steps[T], waits: Waits, timeout: float | None) -> T:
-        self._bind_to_loop()
-        result: Any = None
-        failure: AdminError | None = None
-        with closing(steps):
-            while True:
-                try:
-                    step = steps.send(result) if failure is None else steps.throw(failure)
-                except StopIteration as end:
-                    value: T = end.value
-                    return value
-                result = failure = None
-                try:
-                    if isinstance(step, Pause):
-                        await _sleep(step.seconds, waits)
-                    elif isinstance(step, Poll):
-                        result = await self._poll(step, waits)
-                    else:
-                        result = await self._perform(step, waits, timeout)
-                except AdminError as error:
-                    failure = error
+    def _step(self, waits: Waits, timeout: float | None, step: Step) -> Coroutine[Any, Any, Any]:
+        if isinstance(step, Pause):
+            return _sleep(step.seconds, waits)
+        if isinstance(step, Poll):
+            return self._poll(step, waits)
+        return self._perform(step, waits, timeout)
 
     async def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:

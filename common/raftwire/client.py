@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, suppress
-from functools import cached_property
+from contextlib import suppress
+from functools import cached_property, partial
 from os import getpid
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from raftwire._calls import Step
 from raftwire._old_names import module_getattr
 from raftwire._transport._attempts import GRACE_S, POLL_STEP_S, Attempts, StreamAttempts, timed_out
 from raftwire._transport._base import BaseClient
@@ -18,6 +19,7 @@ from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait
 from raftwire.errors import AdminError, Outcome
 from raftwire.methods import AdminMethods, BlockingCaller
+from raftwire.steps import run_steps
 from raftwire.streams import Answers, Items
 
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     Example::
 
         with Client("/run/raftd/1.sock", "/run/raftd/2.sock") as client:
-            reply = client.propose(b"hello", key="order-17")
+            reply = client.propose(b"hello", idempotency_key="order-17")
             client.kv.put("colour", "green")
 
     Every method takes ``timeout``, in seconds, for all attempts together. A failed request raises
@@ -137,29 +139,15 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                 pass
             result = work.result()
         else:
-            with closing(work):
-                result = self._run(work, waits, timeout)
+            result = run_steps(work, partial(self._step, waits, timeout))
         return result
 
-    def _run(self, steps: Steps[T], waits: Waits, timeout: float | None) -> T:
-        result: Any = None
-        failure: AdminError | None = None
-        while True:
-            try:
-                step = steps.send(result) if failure is None else steps.throw(failure)
-            except StopIteration as end:
-                value: T = end.value
-                return value
-            result = failure = None
-            try:
-                if isinstance(step, Pause):
-                    waits.sleep(step.seconds)
-                elif isinstance(step, Poll):
-                    result = self._poll(step, waits)
-                else:
-                    result = self._perform(step, waits, timeout)
-            except AdminError as error:
-                failure = error
+    def _step(self, waits: Waits, timeout: float | None, step: Step) -> Any:
+        if isinstance(step, Pause):
+            return waits.sleep(step.seconds)
+        if isinstance(step, Poll):
+            return self._poll(step, waits)
+        return self._perform(step, waits, timeout)
 
     def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
