@@ -6,7 +6,7 @@ a running ``raftd``:
 
     >>> import raftwire
     >>> with raftwire.Client("/run/raftd/1.sock") as client:          # doctest: +SKIP
-    ...     client.propose(b"hello", key="order-17").index
+    ...     client.propose(b"hello", idempotency_key="order-17").index
     1042
 
 Importing the package is cheap, because each name is loaded on first use.

@@ -38,7 +38,7 @@ from raftwire._calls import (
     Stream as Stream,
 )
 from raftwire._old_names import module_getattr
-from raftwire.envelope import check_key
+from raftwire.envelope import check_key, one_key
 from raftwire.errors import AdminError, LocalError
 from raftwire.limits import NUMBER_MAX
 from raftwire.proto import admin_pb2 as pb
@@ -147,14 +147,16 @@ def propose(
     *,
     noop: bool = False,
     state_machine: str = "",
+    idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[pb.ProposeReply]:
     """Propose a command; return its index and term and the state machine's result.
 
     Args:
         data: The command, in the state machine's encoding.
-        key: An idempotency key. With one, the proposal is retried, through any endpoint, until it
-            is answered or the timeout passes, and is still applied only once.
+        idempotency_key: With one, the proposal is retried, through any endpoint, until it is
+            answered or the timeout passes, and is still applied only once.
+        key: Another name of ``idempotency_key``.
         wait: Return when it is "applied" or "committed"; with "none", when a node has accepted it.
         expect_index: Refuse unless the entry would get this index; 0: no check.
         noop: Replicate the data without applying it, for measurements.
@@ -164,6 +166,8 @@ def propose(
         AdminError: The proposal failed. ``outcome`` says whether it may have been applied.
         LocalError: The idempotency key is too long or not valid text.
     """
+    if idempotency_key is not None:
+        key = one_key(key, idempotency_key)
     request = propose_request(data, key, state_machine)
     if expect_index or noop or wait != "applied":
         body: Any = request.propose

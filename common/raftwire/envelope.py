@@ -28,7 +28,6 @@ CONTROL: Final = 0x02
 NAMED: Final = 0x03
 
 ORIGIN_BYTES: Final = 25
-MACHINE_NAME_BYTES_MAX: Final = 255
 
 _ORIGIN: Final = Struct(">BQQQ")
 _pack = _ORIGIN.pack
@@ -70,6 +69,13 @@ def split_named(context: bytes) -> tuple[bytes, bytes]:
     if not ORIGIN_BYTES + 1 < end <= len(context):
         raise MessageError("the name of the state machine is cut short")
     return context[ORIGIN_BYTES + 1 : end], context[end:]
+
+
+def one_key(key: str | None, idempotency_key: str | None) -> str:
+    """Return the idempotency key of ``propose``, which takes it under two names; "": none."""
+    if key and idempotency_key:
+        raise TypeError("key is another name of idempotency_key: give only one of them")
+    return key or idempotency_key or ""
 
 
 def check_key(key: str) -> bytes:

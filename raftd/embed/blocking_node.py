@@ -16,6 +16,7 @@ from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftwire import Client
+from raftwire.envelope import one_key
 
 T = TypeVar("T")
 
@@ -145,9 +146,16 @@ class BlockingNode(ClientMethods):
         self._wait(self._node.resign())
 
     def propose(
-        self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
+        self,
+        command: bytes,
+        *,
+        idempotency_key: str | None = None,
+        key: str = "",
+        timeout: float = TIMEOUT,
+        state_machine: str = "",
     ) -> bytes:
         """Apply ``command`` on every member; see `Node.propose`."""
+        key = one_key(key, idempotency_key)
         return self._wait(
             self._node.propose(command, key=key, timeout=timeout, state_machine=state_machine)
         )

@@ -32,6 +32,7 @@ from raftd.telemetry.logger import new_log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftwire import AsyncClient, AsyncKv, AsyncLock, InProcess
+from raftwire.envelope import one_key
 from raftwire.errors import AdminError, Code
 
 T = TypeVar("T")
@@ -312,7 +313,13 @@ class Node:
     # --- commands and queries -----------------------------------------------------------------
 
     async def propose(
-        self, command: bytes, *, key: str = "", timeout: float = TIMEOUT, state_machine: str = ""
+        self,
+        command: bytes,
+        *,
+        idempotency_key: str | None = None,
+        key: str = "",
+        timeout: float = TIMEOUT,
+        state_machine: str = "",
     ) -> bytes:
         """Apply ``command`` on every member; return the result of ``apply`` on this one.
 
@@ -320,17 +327,19 @@ class Node:
 
         Args:
             command: Passed to ``StateMachine.apply``.
-            key: A command that is proposed again with the same key is applied only once. It gets
-                the first result, or ``b""`` if that was longer than 64 KiB.
+            idempotency_key: A command that is proposed again with the same key is applied only
+                once. It gets the first result, or ``b""`` if that was longer than 64 KiB.
+            key: Another name of ``idempotency_key``.
             timeout: Seconds to wait; an hour at most.
             state_machine: The name of the state machine; by default the node's ``state_machine``.
 
         Raises:
             raftd.AdminError: It was refused, or its outcome is not known in time. ``outcome`` says
-                which: repeat it without a ``key`` only if that is ``not_applied``.
+                which: repeat it without a key only if that is ``not_applied``.
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
+        key = one_key(key, idempotency_key)
         return await self._access.propose(command, key, timeout, state_machine) or b""
 
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:

@@ -74,6 +74,8 @@ class SharedNode(ClientMethods):
                 " a shorter admin_socket"
             )
         objects = objects or {}
+        join = join if isinstance(join, str) else list(join)
+        self._joins = bool(join)
         self._node = BlockingNode(
             id,
             peers,
@@ -125,7 +127,7 @@ class SharedNode(ClientMethods):
             if self._standby is not None:
                 return
             self._stopping = stopping = threading.Event()
-            if not self._node._node._config.join:  # A node that joins may wait for long.
+            if not self._joins:  # A node that joins may wait for long.
                 self._try_to_host()
             self._standby = threading.Thread(
                 target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
