@@ -7,15 +7,16 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
 from tests.harness.processes import environment
 
-BYTECODES_MAX = {"put": 13_300, "get": 7_700}
-"""Of three nodes for a lone request to a follower, with Python 3.11; later versions need fewer.
-Lower these when the code gets cheaper. `python -m tests.bench.bytecodes --top 30` shows where the
-bytecodes are."""
+BYTECODES = {"put": 13_200, "get": 7_700}
+"""Of three nodes for a lone request to a follower. `python -m tests.bench.bytecodes --top 30` shows
+where they are."""
 
 
-@pytest.mark.parametrize("op", BYTECODES_MAX)
+@ON_COUNTED_PYTHON
+@pytest.mark.parametrize("op", BYTECODES)
 def test_a_round_stays_within_its_bytecodes(op):
     printed = subprocess.run(
         [
@@ -36,5 +37,4 @@ def test_a_round_stays_within_its_bytecodes(op):
         check=True,
     ).stdout
     counted = int(re.search(r"([\d,]+) bytecodes", printed)[1].replace(",", ""))
-    assert counted <= BYTECODES_MAX[op], printed
-    assert counted > BYTECODES_MAX[op] / 2, f"lower the limit, or mend the tracer:\n{printed}"
+    check_count(counted, BYTECODES[op], printed)

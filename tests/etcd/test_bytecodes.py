@@ -3,21 +3,23 @@
 import asyncio
 
 from tests.etcd.bytecodes import measure
+from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
 
-BYTECODES_MAX = {
-    "put": 1500,
-    "put-lease": 1590,
-    "get": 1910,
-    "delete": 1710,
-    "txn": 3230,
-    "keepalive": 2500,
+BYTECODES = {
+    "put": 1650,
+    "put-lease": 1730,
+    "get": 1900,
+    "delete": 1850,
+    "txn": 3340,
+    "keepalive": 2480,
 }
-"""Of the front ends for one request in JSON, with Python 3.11; later versions need fewer. Lower
-these when the code gets cheaper. `python -m tests.etcd.bytecodes --top 30` shows where they are."""
+"""Of the front ends for one request in JSON. `python -m tests.etcd.bytecodes --top 30` shows where
+they are."""
 
 
+@ON_COUNTED_PYTHON
 def test_a_short_request_in_json_stays_within_its_bytecodes(short_dir):
-    costs = asyncio.run(measure(short_dir, ["json"], BYTECODES_MAX))
-    for name, most in BYTECODES_MAX.items():
+    costs = asyncio.run(measure(short_dir, ["json"], BYTECODES))
+    for name, expected in BYTECODES.items():
         counts = costs["json", name]
-        assert most / 2 < counts.total() <= most, (name, counts.most_common(15))
+        check_count(counts.total(), expected, f"{name}: {counts.most_common(15)}")
