@@ -7,7 +7,7 @@ between its steps. Only calls that wait for other clients, such as watches and l
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
@@ -17,7 +17,7 @@ from raftd.consensus.context import Timer
 from raftd.etcd import errors
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.service.access import User, logged_keys
+from raftd.service.access import User
 from raftd.service.answers import refused_by_machine
 from raftd.service.budget import Account
 from raftd.service.handler import Caller, seconds_within
@@ -27,7 +27,7 @@ from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, Reader
 from raftd.state_machine.kv import KvMachine
 from raftwire.admin import Request, Response, error_from_message, parse_response
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError
 from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
 
 T = TypeVar("T")
@@ -147,7 +147,7 @@ class Backend:
         leaderless = now - self._leader_seen > LEADERLESS_ELECTIONS * consensus.election_timeout
         removed = removed_error(self.member)
         for call in list(self.waiting):
-            if (refused := removed or self.service.access.revoked(call.user)) is not None:
+            if (refused := removed or self.service.gate.revoked(call.user)) is not None:
                 call.fail(refused)
             elif leaderless and call.requires_leader:
                 call.fail(EtcdError(*errors.NO_LEADER))
@@ -166,7 +166,7 @@ class EtcdCall(Caller):
     deadline_ms = 0
     requires_leader = False
     _then: Callable[..., object] | None = None  # Continues the call with the node's answer.
-    _proposed: KvCommand | None = None
+    _authorized = False  # It has passed the gate, so it may be answered.
     _long_read: Steps[Message] | None = None
     _own_tasks: "set[asyncio.Task[None]] | None" = None
 
@@ -208,9 +208,7 @@ class EtcdCall(Caller):
 
     def admit(self) -> None:
         """Refuse the call if its client is revoked, or it requires a leader and there is none."""
-        if (refused := self._service.access.revoked(self.user)) is not None:
-            self._service.record.refused(self.user, "connect")
-            raise refused
+        self._service.gate.admit(self.user)
         if self.requires_leader and not self.backend.has_leader:
             raise EtcdError(*errors.NO_LEADER)
 
@@ -248,25 +246,34 @@ class EtcdCall(Caller):
             request.deadline_ms = self.deadline_ms
         return request
 
-    def authorize(self, request: Request) -> None:
-        """Refuse a request that the client may not make."""
-        if (refused := self._service.access.check(self.user, request)) is not None:
-            self._service.record.refused(self.user, request.WhichOneof("body") or "")
-            raise refused
-
-    def authorize_query(self, query: KvQuery) -> None:
-        """Refuse a query that the client may not make."""
+    def query(self, query: KvQuery) -> Request:
+        """Return the request that asks ``kv`` a query."""
         request = self.request()
         request.query.data = query.SerializeToString()
-        self.authorize(request)
+        return request
+
+    def authorize(self, request: Request) -> None:
+        """Refuse the call unless the client may make this request of the admin protocol."""
+        if (refused := self._service.gate.check(self.user, request)) is not None:
+            raise refused
+        self._authorized = True
 
     def propose(self, command: KvCommand, then: Callable[[KvResult], object]) -> None:
         """Have the cluster apply a command, and continue with its result."""
-        self._then, self._proposed = then, command
-        self._service.propose_command(self, command, self.deadline_ms)
+        request = self.request()
+        request.propose.data = command.SerializeToString()
+        self._serve(request, then)
 
-    def read(self, then: Callable[[], object], *, stale: bool = False) -> None:
-        """Continue once the state has every acknowledged write; authorize the reads first."""
+    def read(
+        self, requests: Sequence[Request], then: Callable[[], object], *, stale: bool = False
+    ) -> None:
+        """Continue once the state has every acknowledged write.
+
+        Args:
+            requests: Those that would show what ``then`` reads; the client must be allowed them.
+        """
+        for request in requests or [Request(read_index={})]:
+            self.authorize(request)
         consensus = self.backend.member.consensus
         if stale:
             if (removed := removed_error(self.backend.member)) is not None:
@@ -281,7 +288,11 @@ class EtcdCall(Caller):
     def ask(self, request: Request, then: Callable[[Response], object]) -> None:
         """Have the node serve any other request, and continue with its answer."""
         request.id = max(self.tasks, default=0) + 1
-        self._then = then
+        self._serve(request, then)
+
+    def _serve(self, request: Request, then: Callable[[Any], object]) -> None:
+        # The service checks the request, and a refusal ends the call.
+        self._then, self._authorized = then, True
         self._service.serve(self, request)
 
     def _continue(self, *arguments: object) -> None:
@@ -293,9 +304,7 @@ class EtcdCall(Caller):
         if applied.outcome != _APPLIED:
             self.request_failed(request_id, refused_by_machine(applied))
             return
-        result = _parse_result(applied.result or b"")
-        self._audit_proposal("ok", result.revision)
-        self._continue(result)
+        self._continue(_parse_result(applied.result or b""))
 
     def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
         self._continue()
@@ -310,35 +319,23 @@ class EtcdCall(Caller):
         self.send(parse_response(encoded))
 
     def request_failed(self, request_id: int, error: AdminError) -> None:
-        if error.code == Code.PERMISSION:
-            self._proposed = None  # The service has logged the refusal.
-        self._audit_proposal(str(error.code), 0)
         self._then = None
         self.later(self.fail, error)
 
-    def _audit_proposal(self, result: str, revision: int) -> None:
-        command, self._proposed = self._proposed, None
-        if command is not None and (log := self._service.record.sampled(self.user)):
-            verb = command.WhichOneof("command") or ""
-            self._audit(log, verb, getattr(command, verb), result, revision)
-
     def audit_range(self, wanted: Message, revision: int) -> None:
         """Log a bulk read."""
-        if log := self._service.record.sampled(self.user):
-            self._audit(log, "range", wanted, "ok", revision)
-
-    def _audit(
-        self, log: Callable[..., None], verb: str, wanted: Message, result: str, revision: int
-    ) -> None:
-        """Log a request with its keys, but never its values."""
-        facts = {"verb": verb, "result": result, "revision": revision}
-        log(role=self.user.role, serial=self.user.serial, **facts, **logged_keys(wanted))
+        self._service.audit.bulk_range(self.user, wanted, revision=revision)
 
     # --- answering ----------------------------------------------------------------------------
 
+    def _respond(self, response: Message) -> Iterator[None] | None:
+        if not self._authorized:
+            raise RuntimeError("a method has answered without asking the gate")
+        return self.responder.send(response)
+
     def answer(self, response: Message) -> None:
         """Send the only response, and end the call."""
-        rest = self.responder.send(response)
+        rest = self._respond(response)
         if rest is None:
             self.end()
         else:
@@ -371,7 +368,7 @@ class EtcdCall(Caller):
 
     async def emit(self, response: Message) -> None:
         """Send one response of a stream, from a task."""
-        for _ in self.responder.send(response) or ():
+        for _ in self._respond(response) or ():
             await asyncio.sleep(0)
 
     def fail(self, error: Exception) -> None:

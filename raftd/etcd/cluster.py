@@ -97,6 +97,7 @@ def health(call: EtcdCall, request: pb.Empty) -> None:
 
 
 def auth_status(call: EtcdCall, request: pb.Empty) -> None:
+    _authorize(call, "hello")
     response = pb.AuthStatusResponse(enabled=False)
     call.backend.stamp(response.header)
     call.answer(response)

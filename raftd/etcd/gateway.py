@@ -78,9 +78,9 @@ class Gateway:
 
     def _identify(self, request: Request) -> tuple[User, Account]:
         """Return the user of a connection and its budget, and keep both for later requests."""
-        access = self._backend.service.access
-        user = access.client(request.certificate)
-        client = request.session["client"] = user, access.account(user)
+        gate = self._backend.service.gate
+        user = gate.client(request.certificate)
+        client = request.session["client"] = user, gate.account(user)
         return client
 
     def _check_size(self, size: int) -> None:
@@ -89,7 +89,7 @@ class Gateway:
             raise EtcdError(*errors.TOO_LARGE, f"the limit is {most} bytes: --max-entry-bytes")
 
     def _page(self, request: Request, user: User, method: Method | None) -> Answer:
-        if (refused := self._backend.service.access.revoked(user)) is not None:
+        if (refused := self._backend.service.gate.revoked(user)) is not None:
             raise refused
         if method is not None:
             raise EtcdError(Status.UNIMPLEMENTED, f"{request.method} is not supported: use POST")

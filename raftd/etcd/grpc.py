@@ -66,8 +66,8 @@ class GrpcConnection(asyncio.Protocol):
         self._refusal: EtcdError | None = None
         self.account = Account(limited=True)
         try:
-            self.user = backend.service.access.client(connection.certificate)
-            self.account = backend.service.access.account(self.user)
+            self.user = backend.service.gate.client(connection.certificate)
+            self.account = backend.service.gate.account(self.user)
         except AdminError as error:
             self._refusal = errors.from_admin(error)
         self._transport, self._rounds = connection.transport, backend.service.rounds

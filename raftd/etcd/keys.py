@@ -46,11 +46,10 @@ def range_(call: EtcdCall, request: pb.RangeRequest) -> None:
     query = kv.KvQuery()
     wanted = query.range
     commands.range_(request, wanted)
-    call.authorize_query(query)
 
     # Most reads name nothing but a key.
     answer = _answer_key if len(wanted.ListFields()) == 1 else _answer_range
-    call.read(partial(answer, call, wanted), stale=request.serializable)
+    call.read([call.query(query)], partial(answer, call, wanted), stale=request.serializable)
 
 
 def _answer_key(call: EtcdCall, wanted: kv.KvRange) -> None:
@@ -120,8 +119,8 @@ def txn(call: EtcdCall, request: pb.TxnRequest) -> None:
 
 
 def _read_only_txn(call: EtcdCall, wanted: kv.KvTxn, *, stale: bool) -> None:
-    for keys in _keys_read(wanted):
-        call.authorize_query(kv.KvQuery(range=kv.KvRange(key=keys.key, range_end=keys.range_end)))
+    ranges = (kv.KvRange(key=keys.key, range_end=keys.range_end) for keys in _keys_read(wanted))
+    queries = [call.query(kv.KvQuery(range=keys)) for keys in ranges]
 
     def steps() -> Steps[Message]:
         attempts = _READ_ATTEMPTS
@@ -137,7 +136,7 @@ def _read_only_txn(call: EtcdCall, wanted: kv.KvTxn, *, stale: bool) -> None:
                 if not (error.reason == Reason.COMPACTED and moved and attempts):
                     raise
 
-    call.read(partial(call.answer_in_steps, steps()), stale=stale)
+    call.read(queries, partial(call.answer_in_steps, steps()), stale=stale)
 
 
 def _keys_read(wanted: kv.KvTxn) -> Iterator[kv.KvCompare | kv.KvRange]:
@@ -150,7 +149,6 @@ def compact(call: EtcdCall, request: pb.CompactionRequest) -> None:
     command = kv.KvCommand(compact=kv.KvCompact(revision=max(request.revision, 1)))
     asked = call.request()
     asked.propose.data = command.SerializeToString()
-    call.authorize(asked)
 
     def confirmed() -> None:
         # `kv` lets its own clients repeat a compaction; etcd does not.
@@ -158,7 +156,7 @@ def compact(call: EtcdCall, request: pb.CompactionRequest) -> None:
             raise EtcdError(*errors.COMPACTED)
         call.propose(command, call.answer_header)
 
-    call.read(confirmed)
+    call.read([asked], confirmed)
 
 
 class _StepCounter:

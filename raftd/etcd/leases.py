@@ -59,6 +59,7 @@ def _lease_request(call: EtcdCall, ids: list[int], *, renew: bool) -> Request:
 
 def time_to_live(call: EtcdCall, request: pb.LeaseTimeToLiveRequest) -> None:
     backend, lease, scope = call.backend, lease_id(request.ID), call.user.prefix
+    asked = _lease_request(call, [request.ID], renew=False)
 
     def steps(left_ms: int) -> Steps[Message]:
         response = pb.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
@@ -77,14 +78,12 @@ def time_to_live(call: EtcdCall, request: pb.LeaseTimeToLiveRequest) -> None:
 
     def leader_answered(times: Response) -> None:
         # The leader has reported the time, but this node may not have applied the lease yet.
-        call.read(lambda: call.answer_in_steps(steps(times.leases.leases[0].left_ms)))
+        call.read([asked], lambda: call.answer_in_steps(steps(times.leases.leases[0].left_ms)))
 
-    call.ask(_lease_request(call, [request.ID], renew=False), leader_answered)
+    call.ask(asked, leader_answered)
 
 
 def leases(call: EtcdCall, request: pb.Empty) -> None:
-    call.authorize_query(kv.KvQuery(leases=kv.KvLeases()))
-
     def steps() -> Steps[Message]:
         response = pb.LeaseLeasesResponse()
         call.backend.stamp(response.header)
@@ -94,7 +93,7 @@ def leases(call: EtcdCall, request: pb.Empty) -> None:
                 yield
         return response
 
-    call.read(lambda: call.answer_in_steps(steps()))
+    call.read([call.query(kv.KvQuery(leases=kv.KvLeases()))], lambda: call.answer_in_steps(steps()))
 
 
 class KeepAlive:

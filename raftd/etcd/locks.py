@@ -16,6 +16,7 @@ from raftd.etcd.watches import ChangeReader, check_task_limit
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
 from raftd.state_machine.kv.records import KEY, unpack_meta
+from raftwire.admin import Request
 from raftwire.proto import kv_pb2 as kv
 
 DEFAULT_TTL: Final = 60
@@ -78,7 +79,6 @@ def _while_claimed(request: pb.ProclaimRequest | pb.ResignRequest) -> kv.KvComma
 
 
 def leader(call: EtcdCall, request: pb.LeaderRequest) -> None:
-    _authorize_claims(call, request.name)
 
     def confirmed() -> None:
         response = _first_claim(call, request.name)
@@ -86,13 +86,12 @@ def leader(call: EtcdCall, request: pb.LeaderRequest) -> None:
             raise EtcdError(Status.UNKNOWN, "election: no leader")
         call.answer(response)
 
-    call.read(confirmed)
+    call.read([_claims(call, request.name)], confirmed)
 
 
 def observe(call: EtcdCall, request: pb.LeaderRequest) -> None:
-    _authorize_claims(call, request.name)
     check_task_limit(call)
-    call.read(lambda: call.spawn(_observe, call, request.name))
+    call.read([_claims(call, request.name)], lambda: call.spawn(_observe, call, request.name))
 
 
 async def _observe(call: EtcdCall, name: bytes) -> None:
@@ -124,8 +123,9 @@ async def _send_proclamations(call: EtcdCall, reader: ChangeReader) -> None:
         await call.responder.drain()
 
 
-def _authorize_claims(call: EtcdCall, name: bytes) -> None:
-    call.authorize_query(kv.KvQuery(range=kv.KvRange(key=name + b"/", prefix=True)))
+def _claims(call: EtcdCall, name: bytes) -> Request:
+    """Return the request that reads the claims of a lock."""
+    return call.query(kv.KvQuery(range=kv.KvRange(key=name + b"/", prefix=True)))
 
 
 def _first_claim(call: EtcdCall, name: bytes) -> pb.LeaderResponse | None:
@@ -147,7 +147,7 @@ async def _changed(reader: ChangeReader) -> list[kv.KvWatchEvent]:
 
 async def _acquire(call: EtcdCall, name: bytes, lease: int, value: bytes) -> pb.LeaderKey:
     """Claim a lock and wait for it; withdraw the claim if the call ends first."""
-    _authorize_claims(call, name)
+    call.authorize(_claims(call, name))
     if not lease:
         lease = (await call.invoke(leases.grant, pb.LeaseGrantRequest(TTL=DEFAULT_TTL))).ID
     if lease < 0:

@@ -10,10 +10,11 @@ from typing import Final, cast
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.pending import over_limit
-from raftd.service.access import User, always_allowed, is_owner, role_of
+from raftd.service.access import Role, User, is_owner, role_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
-from raftd.service.service import MemberRequests, Service
+from raftd.service.member_requests import MemberRequests
+from raftd.service.service import Service
 from raftwire import limits
 from raftwire.admin import error_response, parse_request, read_id
 from raftwire.credentials import Credentials, credentials_of
@@ -24,7 +25,7 @@ _BUFFER_BYTES_MAX: Final = limits.ADMIN_QUEUED_BYTES_MAX // 2
 """Answers in a connection's own buffer, and in that of its transport."""
 
 _PIPELINE_MAX: Final = limits.ADMIN_PIPELINE_MAX
-_OWNER: Final = User(0, 0, "rw")
+_OWNER: Final = User(0, 0, Role.ADMINISTRATOR)
 
 
 class AdminConnection(Caller, asyncio.Protocol):
@@ -34,7 +35,6 @@ class AdminConnection(Caller, asyncio.Protocol):
 
     def __init__(self, server: "Connections") -> None:
         super().__init__(server.service.answers, _OWNER, Account(limited=False))
-        self.allowed = always_allowed(_OWNER)
         self._server = server
         self._service = server.service
         self._rounds = server.service.rounds
@@ -52,7 +52,7 @@ class AdminConnection(Caller, asyncio.Protocol):
 
     def admitted(self, user: User, account: Account) -> None:
         """Set the user at the other end."""
-        self.user, self.account, self.allowed = user, account, always_allowed(user)
+        self.user, self.account = user, account
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Admit the client, or send it the refusal and close."""
@@ -269,7 +269,7 @@ class Connections:
     def refusals(self) -> dict[str, int]:
         """Return how many clients and frames were refused, by name."""
         return {
-            "refused_clients": self.service.record.refusals,
+            "refused_clients": self.service.audit.refusals,
             "refused_client_connections": self.service.member.security.refused_clients,
             "slow_requests": self.service.rounds.slow_steps,
             "refused_requests": self.refused_frames,
@@ -284,14 +284,16 @@ class Connections:
         role = role_of(credentials, self._config)
         user = User(credentials.uid, credentials.pid, role)
         if not role:
-            self.service.record.refused(user, "connect")
+            self.service.audit.refused(user, "connect")
             raise AdminError(
                 Code.PERMISSION,
                 f"user {user.uid} may not speak to this raftd",
                 hint="ask as its own user or as root; --admin-group and --admin-readonly-group "
                 "let others in",
             )
-        return user, self._accounts.setdefault((user.uid, role), Account(limited=role == "ro"))
+        return user, self._accounts.setdefault(
+            (user.uid, role), Account(limited=role == Role.READER)
+        )
 
     def admit(self, connection: AdminConnection, user: User, account: Account) -> None:
         """Add a client; AdminError if there are too many."""

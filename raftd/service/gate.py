@@ -1,4 +1,4 @@
-"""Authorizes every request of every front end, and denies by default: `Access.check`.
+"""Authorizes every request of every front end, and denies by default: `Gate.check`.
 
 Local users are authorized by their role alone. For clients of the client port the certificate
 counts too: whether it is still accepted, and whether it limits them to a prefix.
@@ -15,12 +15,13 @@ from raftd.service.access import (
     ALLOWED,
     ROLES,
     USERS_MAX,
-    AccessLog,
     Right,
+    Role,
     User,
     refusal,
     rule_of,
 )
+from raftd.service.audit import AuditLog
 from raftd.service.budget import Account
 from raftd.service.prefix import WITHOUT_DATA, confine
 from raftd.state_machine.kv.machine import KvMachine
@@ -29,7 +30,7 @@ from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV1
 
-_ROLES: Final = {"ro": "ro", "rw": "write", "admin": "rw"}
+_ROLES: Final = {"ro": Role.READER, "rw": Role.WRITER, "admin": Role.ADMINISTRATOR}
 """The role of a user, by the role in its certificate."""
 
 _ADMINISTRATIVE: Final = frozenset(
@@ -39,7 +40,6 @@ _ADMINISTRATIVE: Final = frozenset(
 audit log, or make the node dial an address, so a client needs the right to administer."""
 
 _ADMINISTRATORS: Final = frozenset(role for role in ROLES if Right.ADMINISTER in ROLES[role])
-_WRITERS: Final = frozenset(role for role in ROLES if Right.WRITE in ROLES[role])
 
 _DECODERS: Final = (KvCommand.FromString,)
 _DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
@@ -47,34 +47,40 @@ _DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
 _OPTION_FOR: Final = {Right.WRITE: "--read-write", Right.ADMINISTER: "--admin"}
 
 
-class Access:
-    """The rights of the users of one node."""
+class Gate:
+    """Checks the rights of the users of one node, and logs each refusal."""
 
-    def __init__(self, member: Member, record: AccessLog) -> None:
+    def __init__(self, member: Member, audit: AuditLog) -> None:
         self._member = member
-        self._record = record
-        self._accounts = lru_cache(USERS_MAX)(lambda name, role: Account(limited=role == "ro"))
+        self._audit = audit
+        self._accounts = lru_cache(USERS_MAX)(
+            lambda name, role: Account(limited=role == Role.READER)
+        )
         member.security.is_denied = lambda client: self._is_denied(client.name, client.serial)
 
     def client(self, certificate: Certificate | None) -> User:
         """Return the user of a connection to the client port; AdminError if it is not accepted."""
         material = self._member.security.material
         if self._member.config.insecure_clients:
-            return User(0, 0, "write", "insecure")
+            return User(0, 0, Role.WRITER, "insecure")
         if not certificate or material is None:
             raise _unauthenticated("a certificate is needed")
         try:
             named = client_in(certificate, material.name.cluster)
         except SecurityError as error:
-            self._record.refused(User(0, 0, "", "(no client name)"), "connect")
+            self._audit.refused(User(0, 0, Role.NONE, "(no client name)"), "connect")
             raise _unauthenticated(str(error)) from None
         user = User(
             0, 0, _ROLES[named.role], named.name, named.prefix, named.serial, named.not_after_ms
         )
-        if (refused := self.revoked(user)) is not None:
-            self._record.refused(user, "connect")
-            raise refused
+        self.admit(user)
         return user
+
+    def admit(self, user: User) -> None:
+        """Raise AdminError if a client is no longer accepted."""
+        if (refused := self.revoked(user)) is not None:
+            self._audit.refused(user, "connect")
+            raise refused
 
     def account(self, user: User) -> Account:
         """Return the budget of a client, which all its connections and protocols share."""
@@ -88,16 +94,26 @@ class Access:
             return _unauthenticated("this client was denied (raftctl tls deny)")
         return None
 
-    def check(self, user: User, request: Request, *, relayed: bool = False) -> AdminError | None:
+    def check(self, user: User, request: Request, via: int = 0) -> AdminError | None:
         """Return why a request is refused; None: it may be served.
 
         The request of a client with a prefix is changed in place; see `confine`.
+
+        Args:
+            via: The member that has relayed the request; 0: none.
         """
+        body = request.WhichOneof("body") or ""
+        refused = self._refusal(user, request, body, via != 0)
+        if refused is not None:
+            self._audit.refused(user, body, via)
+        return refused
+
+    def _refusal(self, user: User, request: Request, body: str, relayed: bool) -> AdminError | None:
+        always = body in ALLOWED.get((user.role, relayed), ())
         if not user.name:
-            return refusal(request, user.role, relayed=relayed)
+            return None if always else refusal(request, user.role, relayed=relayed)
         if (refused := self.revoked(user)) is not None:
             return refused
-        body = request.WhichOneof("body") or ""
         machine = request.state_machine or self._member.identity.state_machine
         if user.role not in _ADMINISTRATORS:
             if body in _ADMINISTRATIVE:
@@ -105,7 +121,7 @@ class Access:
             to_kv = body == "propose" and machine == "kv"
             if to_kv and _denies_clients(request.propose.data, self._member.versions.current):
                 return _lacks(user, "tls deny", Right.ADMINISTER)
-        if body not in ALLOWED.get((user.role, relayed), ()):
+        if not always:
             rule = rule_of(request)
             if rule is not None and rule.right not in ROLES.get(user.role, ()):
                 return _lacks(user, body, rule.right)
@@ -120,14 +136,6 @@ class Access:
                 # Members of release 0.1 would apply a command without its scope.
                 return self._member.versions.refusal(2, "a certificate with a prefix")
         return None
-
-    def allows_unchanged(self, user: User, command: KvCommand) -> bool:
-        """Return whether a user may propose a command as it is; if not, `check` says what to do."""
-        return (
-            user.role in _WRITERS
-            and not (user.prefix or command.HasField("deny"))
-            and self.revoked(user) is None
-        )
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
         """Return the leases among ``ids`` that a user may see and renew."""

@@ -26,9 +26,6 @@ class Caller(ABC):
         tasks: Its requests that can be cancelled, by their ids: all but proposals and queries.
     """
 
-    allowed: frozenset[str] = frozenset()
-    """Kinds of request that it may make whatever they contain, so that they need no check."""
-
     def __init__(self, answers: Answers, user: User, account: Account, via: int = 0) -> None:
         self.answers = answers
         self.user = user

@@ -7,8 +7,8 @@ from typing import Protocol
 
 from raftd.consensus.pending import CallbackClient
 from raftd.member import Member
-from raftd.service.authorize import Access
 from raftd.service.budget import Rounds
+from raftd.service.gate import Gate
 from raftd.service.handler import Caller, seconds_of
 from raftwire.admin import Request, Response
 from raftwire.errors import AdminError
@@ -18,7 +18,7 @@ class LeaseService(Protocol):
     """The part of `raftd.service.service.Service` that a `LeaseRequest` uses."""
 
     member: Member
-    access: Access
+    gate: Gate
     rounds: Rounds
 
     def not_leader(self) -> AdminError:
@@ -95,7 +95,7 @@ class LeaseRequest:
             return
         if member.consensus.leading_term != term:
             raise self._service.not_leader()
-        own = self._service.access.own_leases(self._caller.user, wanted.ids[:])
+        own = self._service.gate.own_leases(self._caller.user, wanted.ids[:])
         if wanted.renew:
             member.leases.renew(own, seconds_of(self._request), self._report)
         else:

@@ -52,7 +52,7 @@ def confine(request: Request, prefix: bytes, machine: str) -> None:
     if body == "outcome":
         request.outcome.key = _own_key(request.outcome.key, prefix)
     elif body == "leases":
-        return  # The leader leaves out those of others; see `Access.own_leases`.
+        return  # The leader leaves out those of others; see `Gate.own_leases`.
     elif body not in ("propose", "query", "watch"):
         raise _refusal(prefix, f"may not use {body}")
     elif machine != "kv":

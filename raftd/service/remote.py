@@ -1,26 +1,20 @@
 """The admin protocol on the client port: connections from other hosts.
 
 Unlike a local one, such a connection gets its user from a certificate, which can expire or be
-denied while it is open. It has timeouts, and its writes and bulk reads go to the audit log.
+denied while it is open. It has timeouts, and its bulk reads go to the audit log.
 """
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
-from typing import Final, Protocol, TypeVar
-
-from google.protobuf.message import DecodeError, Message
+from typing import Final, Protocol
 
 from raftd.config.certificates import Certificate
-from raftd.service.access import User, logged_keys
+from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
 from raftwire import limits
-from raftwire.admin import Request, Response, parse_request
+from raftwire.admin import Request, parse_request
 from raftwire.errors import AdminError, Code, Outcome
-from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
-
-M = TypeVar("M", bound=Message)
 
 IDLE_SECONDS: Final = 300.0
 """A connection on which no request has run for so long is closed."""
@@ -61,13 +55,12 @@ class RemoteConnection(AdminConnection):
         self._served_before = 0
         self._busy_at = self._frame_began_at = self._loop.time()
         self._queries: dict[int, Request] = {}
-        self._audited: dict[int, Callable[[Response], None]] = {}
 
     def _identify(self, transport: asyncio.Transport) -> tuple[User, Account]:
-        access = self._service.access
-        user = access.client(self._port.certificate)
+        gate = self._service.gate
+        user = gate.client(self._port.certificate)
         self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)
-        return user, access.account(user)
+        return user, gate.account(user)
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
@@ -78,9 +71,6 @@ class RemoteConnection(AdminConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        audited, self._audited = self._audited, {}
-        for write in audited.values():
-            write(Response(error={"code": Code.CONNECTION_LOST_UNKNOWN}))
         super().connection_lost(exc)
 
     def _check(self) -> None:
@@ -95,9 +85,9 @@ class RemoteConnection(AdminConnection):
         if progressed or self._paused or not pending:
             self._frame_began_at = now
         patience = limits.FRAME_TIMEOUT_MS / 1000 + pending / _FRAME_BYTES_PER_SECOND
-        error = self._service.access.revoked(self.user)
+        error = self._service.gate.revoked(self.user)
         if error is not None:
-            self._service.record.refused(self.user, "connect")
+            self._service.audit.refused(self.user, "connect")
         elif now - self._frame_began_at > patience:
             error = AdminError(Code.CONNECT, "the rest of a request did not arrive", hint="")
         elif now - self._busy_at > IDLE_SECONDS:
@@ -109,66 +99,18 @@ class RemoteConnection(AdminConnection):
         error.outcome = Outcome.UNKNOWN if self._unanswered else Outcome.NOT_APPLIED
         self._refuse(error)
 
-    # --- the audit log ------------------------------------------------------------------------
+    # --- bulk reads ---------------------------------------------------------------------------
 
     def _parse(self, frame: bytes) -> Request:
         """Parse a request, and remember it if its answer may have to be logged."""
         request = parse_request(frame)
         self._served += 1
-        body = request.WhichOneof("body")
-        if body == "query":
+        if request.HasField("query"):
             self._queries[request.id] = request
-        elif body in ("propose", "log_read") and (write := self._service.record.sampled(self.user)):
-            self._audited[request.id] = partial(self._audit, write, request)
         return request
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        if (query := self._queries.pop(request_id, None)) is not None:
-            if len(encoded) > BULK_BYTES:
-                self._audit_read(query)
-        elif request_id in self._audited:
-            self._audited.pop(request_id)(Response.FromString(encoded))
+        query = self._queries.pop(request_id, None)
+        if query is not None and len(encoded) > BULK_BYTES:
+            self._service.audit.bulk_query(self.user, query)
         super().send_encoded(request_id, encoded, more=more)
-
-    def _machine_of(self, request: Request) -> str:
-        return request.state_machine or self._service.member.identity.state_machine
-
-    def _audit_read(self, request: Request) -> None:
-        facts: dict[str, object] = {"verb": "query", "state_machine": self._machine_of(request)}
-        if facts["state_machine"] == "kv":
-            query = _parsed(KvQuery(), request.query.data)
-            if not query.HasField("range"):
-                return
-            facts = {"verb": "range", **logged_keys(query.range)}
-        user = self.user
-        self._service.record.client_wrote(
-            user, role=user.role, serial=user.serial, result="ok", **facts
-        )
-
-    def _audit(self, write: Callable[..., None], request: Request, response: Response) -> None:
-        """Log who did what to which keys, and the result; never values."""
-        if response.error.code == Code.PERMISSION:
-            return  # Logged as a refusal.
-        facts: dict[str, object] = {"verb": request.WhichOneof("body")}
-        machine = self._machine_of(request)
-        if request.HasField("propose") and machine == "kv" and not request.propose.noop:
-            command = _parsed(KvCommand(), request.propose.data)
-            if kind := command.WhichOneof("command"):
-                revision = _parsed(KvResult(), response.propose.result).revision
-                facts = {"verb": kind, "revision": revision, **logged_keys(getattr(command, kind))}
-        elif request.HasField("propose"):
-            facts |= {"state_machine": machine, "entry": response.propose.index}
-        write(
-            role=self.user.role,
-            serial=self.user.serial,
-            result=response.error.code or "ok",
-            **facts,
-        )
-
-
-def _parsed(message: M, data: bytes) -> M:
-    try:
-        message.ParseFromString(data)
-    except DecodeError:
-        message.Clear()
-    return message

@@ -11,11 +11,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeGuard
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from raft import Error, InvariantViolation
 from raftd.consensus.pending import (
-    HOLD_ELECTIONS,
     CallbackClient,
     Client,
     FutureClient,
@@ -24,23 +23,23 @@ from raftd.consensus.pending import (
 )
 from raftd.member import Member
 from raftd.membership.change import error_of
-from raftd.service.access import AccessLog, Right, User, relay_of, rule_of, user_of
+from raftd.service.access import rule_of
 from raftd.service.answers import Answers, NamedQuery
-from raftd.service.authorize import Access
-from raftd.service.budget import Account, Rounds
+from raftd.service.audit import FOLLOWED, AuditLog
+from raftd.service.budget import Rounds
+from raftd.service.gate import Gate
 from raftd.service.handler import Caller, Handler, seconds_of, seconds_within
 from raftd.service.leases import LeaseRequest
+from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
 from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
-from raftwire.admin import Request, Response, error_from_message, parse_response
+from raftwire.admin import Request, Response
 from raftwire.errors import AdminError, Code, Outcome
-from raftwire.peer import ControlCommand, PeerFrame, Relay
+from raftwire.peer import ControlCommand
 from raftwire.proto import admin_pb2 as pb
-from raftwire.proto.kv_pb2 import KvCommand
-from raftwire.proto.peer_pb2 import RelayReply
 
 _FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
 _SUBMITTED: Final = Outcome.SUBMITTED.number
@@ -53,14 +52,13 @@ def is_fatal(error: object) -> TypeGuard[Exception]:
     return isinstance(error, _FATAL) and not isinstance(error, StoreClosed)
 
 
-class Service:
+class Service(Relaying):
     """Serves requests; `handlers` has the handlers of those that run as tasks, by their kind."""
 
     def __init__(self, member: Member, log: Log) -> None:
-        self.member = member
-        self.record = AccessLog(log, member.loop.time)
-        self.access = Access(member, self.record)
-        self.answers = Answers(member, log)
+        super().__init__(member, Answers(member, log))
+        self.audit = AuditLog(log, member.loop.time, member.identity.state_machine)
+        self.gate = Gate(member, self.audit)
         self.rounds = Rounds(member.loop)
         self.handlers: dict[str, Handler] = {
             "read_index": self._read_index,
@@ -68,7 +66,6 @@ class Service:
             "propose": self.relay,
             "leases": self.relay,
         }
-        self._node, self._view = member.consensus, member.consensus.cluster
         self._tasks: set[asyncio.Future[None]] = set()
         self._machines = ("", member.identity.state_machine)
 
@@ -81,12 +78,16 @@ class Service:
 
     def serve(self, caller: Caller, request: Request) -> None:
         """Take a request; ``caller`` is answered, now or later."""
-        body = request.WhichOneof("body") or ""
-        if body not in caller.allowed and (
-            refused := self.access.check(caller.user, request, relayed=caller.via != 0)
-        ):
-            self.record.refused(caller.user, body, caller.via)
-        elif (name := request.state_machine) not in self._machines and not self._hosts(name):
+        if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
+            caller.request_failed(request.id, refused)
+        elif caller.user.name and not caller.via and request.WhichOneof("body") in FOLLOWED:
+            self._take(self.audit.follow(caller, request), request)
+        else:
+            self._take(caller, request)
+
+    def _take(self, caller: Caller, request: Request) -> None:
+        body = request.WhichOneof("body")
+        if (name := request.state_machine) not in self._machines and not self._hosts(name):
             refused = self._serve_at_version_2(caller, request, name)
         elif body == "propose":
             refused = self._propose(caller, request)
@@ -101,24 +102,6 @@ class Service:
             refused = self._start(caller, request, self._run)
         if refused is not None:
             caller.request_failed(request.id, refused)
-
-    def propose_command(self, caller: Caller, command: KvCommand, deadline_ms: int) -> None:
-        """Take a command for ``kv`` that a front end has built; as `serve` for its request.
-
-        Wrapping it in a request, only to check and unwrap that again, is usually not needed.
-        """
-        data, user = command.SerializeToString(), caller.user
-        if not (
-            user.name
-            and self.access.allows_unchanged(user, command)
-            and ("kv" in self._machines or self._hosts("kv"))
-        ):
-            request = Request(state_machine="kv", deadline_ms=deadline_ms)
-            request.propose.data = data
-            self.serve(caller, request)
-        elif refused := self._node.propose(caller, 0, data, "", seconds_within(deadline_ms), "kv"):
-            self._node.counters.proposals_refused += 1
-            caller.request_failed(0, refused)
 
     def _hosts(self, name: str) -> bool:
         """Return whether a named state machine can be used now."""
@@ -136,7 +119,11 @@ class Service:
                 caller.request_failed(request.id, error)
                 return
             del caller.tasks[request.id]
-            self.serve(caller, request)
+            # The client may have been denied while it waited.
+            if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
+                caller.request_failed(request.id, refused)
+            else:
+                self._take(caller, request)
 
         return self._start(caller, request, serve_later)
 
@@ -191,7 +178,7 @@ class Service:
             caller.request_failed(request.id, self.internal_error(error))
         rule = rule_of(request)
         if rule is not None and rule.recorded:
-            self.record.done(caller.user, body, code, caller.via)
+            self.audit.done(caller.user, body, code, caller.via)
 
     def internal_error(self, error: Exception) -> AdminError:
         """`contain` an unexpected error, and return the error for the client."""
@@ -243,11 +230,11 @@ class Service:
         else:
             name, seconds = request.state_machine, seconds_within(request.deadline_ms)
             refused = self._node.propose(client, request.id, data, key, seconds, name, expect_index)
-            # The client port logs the writes of its named clients itself.
+            # The writes of a remote client are logged with their result; see `serve`.
             if not (refused or caller.user.name):
                 machine = self.member.applier.named(name).machine
                 if verb := machine.recorded(data):
-                    self.record.done(caller.user, verb, "proposed", caller.via)
+                    self.audit.done(caller.user, verb, "proposed", caller.via)
         if refused is not None:
             self._node.counters.proposals_refused += 1
         elif client is not caller:
@@ -267,7 +254,16 @@ class Service:
             return None
         outcome = ApplyOutcome(first.outcome)
         return Applied(
-            first.index, first.term, EntryKind.PROPOSAL, 0, 0, 0, outcome, first.result, True, 0
+            index=first.index,
+            term=first.term,
+            kind=EntryKind.PROPOSAL,
+            node=0,
+            incarnation=0,
+            sequence=0,
+            outcome=outcome,
+            result=first.result,
+            deduplicated=True,
+            entry_index=0,
         )
 
     def _propose_noop(self, client: Client, request: Request) -> AdminError | None:
@@ -341,55 +337,6 @@ class Service:
             leases.start(leader_id)
         return refused
 
-    # --- asking other members -------------------------------------------------------------------
-
-    def not_leader(self) -> AdminError:
-        """Return the refusal of a request that only the leader serves."""
-        leader_id = self._view.last_leader
-        return AdminError(
-            Code.NOT_LEADER,
-            f"node {self._view.id} does not lead; the leader is "
-            f"{f'node {leader_id}' if leader_id else 'not known'}",
-            details={"leader": leader_id},
-        )
-
-    async def relay(self, caller: Caller, request: Request, leader_id: int = 0) -> Response:
-        """Have the leader serve ``request``, unless it has been relayed already."""
-        if request.no_forward:
-            raise self.not_leader()
-        node, seconds = self._node, seconds_of(request)
-        started = node.loop.time()
-        if not leader_id:
-            patience = min(seconds, HOLD_ELECTIONS * node.election_timeout)
-            leader_id = await node.until(lambda: node.cluster.leader, started + patience)
-        if not leader_id:
-            raise node.cluster.no_leader_error()
-        left = max(0.05, seconds - (node.loop.time() - started))
-        if leader_id != node.id:
-            return await self.forward(caller, leader_id, request, left)
-        # This node has become the leader meanwhile.
-        local = InProcessCaller(self.answers, caller.user, Account(limited=False))
-        self.serve(local, _for_leader(request, left))
-        return await local.answer()
-
-    def forward(
-        self, caller: Caller, leader_id: int, request: Request, seconds: float
-    ) -> "asyncio.Future[Response]":
-        """Have the leader serve a request itself; AdminError if it cannot be sent."""
-        return self._send(caller, leader_id, _for_leader(request, seconds), seconds)
-
-    async def ask(self, caller: Caller, peer_id: int, request: Request, seconds: float) -> Response:
-        """Have another member serve ``request`` with the rights of this node's client."""
-        return await self._send(caller, peer_id, request, seconds)
-
-    def _send(
-        self, caller: Caller, peer_id: int, request: Request, seconds: float
-    ) -> "asyncio.Future[Response]":
-        rule = rule_of(request)
-        reads = rule is not None and rule.right is Right.READ
-        relay = relay_of(caller.user, request)
-        return self.member.relays.send(peer_id, relay, seconds, reads=reads)
-
 
 def _over_limits(caller: Caller, request: Request) -> AdminError | None:
     """Return the refusal of one more request that can be cancelled; None: it may start."""
@@ -405,14 +352,6 @@ def _over_limits(caller: Caller, request: Request) -> AdminError | None:
         return None
     text = f"{running} of your requests and streams run"
     return over_limit("requests at once", running, most, text)
-
-
-def _for_leader(request: Request, seconds: float) -> Request:
-    """Return a copy of a request that is not relayed again, and is answered within ``seconds``."""
-    copy = Request()
-    copy.CopyFrom(request)
-    copy.id, copy.no_forward, copy.deadline_ms = 1, True, int(seconds * 900)
-    return copy
 
 
 async def _send_endlessly(
@@ -462,79 +401,3 @@ class HandlerGroup(ABC):
     @abstractmethod
     def handlers(self) -> dict[str, Handler]:
         """Return the handlers, each by the name of its request in the admin protocol."""
-
-
-class InProcessCaller(Caller):
-    """Asks this node on behalf of a user, and awaits the answers."""
-
-    def __init__(self, answers: Answers, user: User, account: Account) -> None:
-        super().__init__(answers, user, account)
-        self._answers: asyncio.Queue[bytes] = asyncio.Queue()
-
-    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        """Keep an answer until it is awaited."""
-        self._answers.put_nowait(encoded)
-
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
-        """Let the request read the state itself, in its turn."""
-        self._answers.put_nowait(b"")
-
-    async def drain(self) -> None:
-        """Return when the client has taken all answers."""
-        await self._answers.join()
-
-    async def answer(self) -> Response:
-        response = parse_response(await self._answers.get())
-        self._answers.task_done()
-        if response.HasField("error"):
-            raise error_from_message(response.error)
-        return response
-
-
-class RelayedCaller(Caller):
-    """A client of another member, which has relayed its request and gets the answer."""
-
-    def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
-        super().__init__(service.answers, user, account, via)
-        self._outbound = service.member.outbound
-
-    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        reply = RelayReply(id=request_id, response=encoded)
-        self._outbound.send_frame(self.via, PeerFrame(relay_reply=reply))
-
-
-class MemberRequests:
-    """The requests that one member relays over one connection; they end with it."""
-
-    def __init__(self, service: Service, peer_id: int) -> None:
-        self._service = service
-        self._peer_id = peer_id
-        self._account = Account(limited=True)
-        self._tasks: dict[int, asyncio.Future[None]] = {}
-
-    def serve(self, relay: Relay) -> bool:
-        """Serve a request; False if it is malformed, or of a node that is not a member."""
-        try:
-            request = Request.FromString(relay.request)
-        except DecodeError:
-            return False
-        # Never relayed again: two nodes could each take the other for the leader.
-        request.no_forward = True
-        request.id = relay.id
-        service, peer_id = self._service, self._peer_id
-        user = user_of(relay)
-        client = RelayedCaller(service, user, self._account, peer_id)
-        client.tasks = self._tasks
-        if peer_id in service.member.consensus.cluster.members.ids():
-            service.serve(client, request)
-            return True
-        service.record.refused(user, request.WhichOneof("body") or "", peer_id)
-        refused = f"node {peer_id} is no member, as far as this node knows; members alone pass on"
-        client.request_failed(relay.id, AdminError(Code.NOT_MEMBER, f"{refused} requests"))
-        # Counted as malformed: a node that continues is disconnected.
-        return False
-
-    def lost(self) -> None:
-        """Cancel the requests: the connection is gone."""
-        for task in list(self._tasks.values()):
-            task.cancel()

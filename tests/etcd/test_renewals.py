@@ -7,7 +7,8 @@ import pytest
 
 from raftd.service.access import User
 from raftd.service.budget import Account
-from raftd.service.service import InProcessCaller, MemberRequests
+from raftd.service.member_requests import MemberRequests
+from raftd.service.relay import InProcessCaller
 from raftwire import AdminError, Code
 from raftwire.admin import Request
 from raftwire.limits import ADMIN_TASKS_READER_MAX

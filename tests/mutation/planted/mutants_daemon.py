@@ -165,10 +165,16 @@ plant(
     "a transaction with an unknown outcome is repeated, and then finds its own changes",
     "I5 I12",
     (
+        "raftd.etcd.call:EtcdCall.propose",
+        "request = self.request()",
+        "request, self._proposed = self.request(), command",
+    ),
+    (
         "raftd.etcd.call:EtcdCall.request_failed",
-        "self._audit_proposal(str(error.code), 0)",
-        "if self._proposed is not None and error.outcome.name == 'UNKNOWN':\n"
-        "        return self.later(self.propose, self._proposed, self._then)",
+        "self._then = None",
+        "if hasattr(self, '_proposed') and error.outcome.name == 'UNKNOWN':\n"
+        "        return self.later(self.propose, self._proposed, self._then)\n"
+        "    self._then = None",
     ),
     needs=_PORT,
 )

@@ -26,7 +26,8 @@ from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
 from raftd.service.budget import Rounds
 from raftd.service.handlers.log import LogService
-from raftd.service.service import MemberRequests, Service
+from raftd.service.member_requests import MemberRequests
+from raftd.service.service import Service
 from raftd.state_machine.applier import Applied
 from raftd.transport.tls import PLAINTEXT
 from raftd.wiring import Environment, Wiring

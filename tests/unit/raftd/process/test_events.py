@@ -12,9 +12,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from raftd.service.access import USERS_MAX, AccessLog, User
+from raftd.service.access import USERS_MAX, User
+from raftd.service.audit import AuditLog
 from raftd.telemetry.events import NAMES, EventLog
 from raftd.telemetry.logger import _LineFormatter, _Values
+from raftwire.proto.kv_pb2 import KvRange
 from tests.repo.tree import Module, modules, within
 
 SAYING = ("info", "warning", "error", "critical")
@@ -110,12 +112,12 @@ def test_a_new_event_wakes_followers() -> None:
 
 def test_requests_are_logged_at_a_limited_rate_for_each_user() -> None:
     output, now = MagicMock(), [0.0]
-    record = AccessLog(output, lambda: now[0])
+    record = AuditLog(output, lambda: now[0], "kv")
 
     def logged(name: str, times: int = 1) -> list[int]:
         output.reset_mock()
         for _ in range(times):
-            record.client_wrote(User(0, 0, "write", name))
+            record.bulk_range(User(0, 0, "write", name), KvRange())
             record.refused(User(0, 0, "write", name), "compact")
         writes = [call.kwargs.get("left_out", 0) for call in output.info.call_args_list]
         return writes + [call.kwargs["times"] for call in output.warning.call_args_list]

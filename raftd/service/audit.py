@@ -1,0 +1,200 @@
+"""The audit log: who changed something, read much, or was refused. It never has values.
+
+`Service.serve` has it follow the requests of the client port's clients, so no front end logs a
+write. A front end reports only a bulk read, because only it sees how large an answer has become.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from raftd.service.access import USERS_MAX, User
+from raftd.service.handler import Caller
+from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftd.telemetry.logger import Log
+from raftwire.admin import Request, Response
+from raftwire.errors import AdminError, Code
+from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
+
+M = TypeVar("M", bound=Message)
+
+_REFUSALS_SECONDS: Final = 60.0
+_WRITES_PER_SECOND: Final = 10
+"""Writes of a remote client that are logged individually; further ones are only counted."""
+
+FOLLOWED: Final = frozenset({"propose", "log_read"})
+"""The kinds of request that are logged with their result if a remote client makes them."""
+
+
+@dataclass(slots=True)
+class _Period:
+    """When a user's current period ends, and the number of its events so far."""
+
+    ends: float
+    events: int = 1
+
+
+class _Sampler:
+    """Lets ``most`` events of each user into the log in a period, and counts the others."""
+
+    def __init__(self, most: int, seconds: float) -> None:
+        self._most, self._seconds = most, seconds
+        self._periods: dict[tuple[int, str], _Period] = {}  # By user; the oldest is the first.
+
+    def left_out(self, user: User, now: float) -> int | None:
+        """Count an event; return how many before it were not logged, or None to skip this one."""
+        key = user.uid, user.name
+        period = self._periods.get(key)
+        if period is not None and now < period.ends:
+            period.events += 1
+            return None if period.events > self._most else 0
+        self._periods.pop(key, None)
+        self._periods[key] = _Period(now + self._seconds)
+        if len(self._periods) > USERS_MAX:
+            del self._periods[next(iter(self._periods))]
+        return 0 if period is None else max(0, period.events - self._most)
+
+
+class AuditLog:
+    """Writes the audit log of one node.
+
+    Refusals of one user are logged once a minute, with their number, so that a user without rights
+    cannot fill the log.
+
+    Args:
+        default_machine: The state machine of requests that name none.
+    """
+
+    def __init__(self, log: Log, now: Callable[[], float], default_machine: str) -> None:
+        self._log = log
+        self._now = now
+        self._default_machine = default_machine
+        self._refused = _Sampler(1, _REFUSALS_SECONDS)
+        self._written = _Sampler(_WRITES_PER_SECOND, 1.0)
+        self.refusals = 0
+
+    def done(self, user: User, verb: str, result: str, via: int = 0) -> None:
+        """Log an administrative request that was carried out, or failed with this code."""
+        self._log.info("admin request", verb=verb, result=result, **_identity_of(user, via))
+
+    def refused(self, user: User, verb: str, via: int = 0) -> None:
+        """Log that a user lacks the right for a request."""
+        self.refusals += 1
+        left_out = self._refused.left_out(user, self._now())
+        if left_out is not None:
+            identity = _identity_of(user, via)
+            self._log.warning("admin client refused", verb=verb, times=left_out + 1, **identity)
+
+    def follow(self, caller: Caller, request: Request) -> Caller:
+        """Return the caller through which to answer a request, so that its result is logged."""
+        left_out = self._written.left_out(caller.user, self._now())
+        if left_out is None:
+            return caller
+        return _FollowedCaller(caller, partial(self._answered, caller.user, left_out, request))
+
+    def bulk_range(self, user: User, wanted: Message, **facts: object) -> None:
+        """Log a read of many keys."""
+        self._bulk_read(user, verb="range", **facts, **_logged_keys(wanted))
+
+    def bulk_query(self, user: User, request: Request) -> None:
+        """Log a query with a large answer, unless it has asked ``kv`` for one key."""
+        machine = request.state_machine or self._default_machine
+        if machine != "kv":
+            self._bulk_read(user, verb="query", state_machine=machine)
+        elif (query := _parsed(KvQuery(), request.query.data)).HasField("range"):
+            self.bulk_range(user, query.range)
+
+    def _bulk_read(self, user: User, **facts: object) -> None:
+        if (left_out := self._written.left_out(user, self._now())) is not None:
+            self._write(user, left_out, {"result": "ok", **facts})
+
+    def _answered(
+        self, user: User, left_out: int, request: Request, code: str, index: int, result: bytes
+    ) -> None:
+        facts: dict[str, object] = {"verb": request.WhichOneof("body")}
+        machine = request.state_machine or self._default_machine
+        if request.HasField("propose") and machine == "kv" and not request.propose.noop:
+            command = _parsed(KvCommand(), request.propose.data)
+            if kind := command.WhichOneof("command"):
+                revision = _parsed(KvResult(), result).revision
+                facts = {"verb": kind, "revision": revision, **_logged_keys(getattr(command, kind))}
+        elif request.HasField("propose"):
+            facts |= {"state_machine": machine, "entry": index}
+        self._write(user, left_out, {"result": code or "ok", **facts})
+
+    def _write(self, user: User, left_out: int, facts: dict[str, object]) -> None:
+        more = {"left_out": left_out} if left_out else {}
+        self._log.info("client request", **_identity_of(user, 0), **more, **facts)
+
+
+class _FollowedCaller(Caller):
+    """Stands for a caller during one request, and reports the first answer.
+
+    Args:
+        report: Called with the error's code, or with the index and the result of a proposal.
+    """
+
+    def __init__(self, caller: Caller, report: Callable[[str, int, bytes], None]) -> None:
+        super().__init__(caller.answers, caller.user, caller.account)
+        self.tasks = caller.tasks
+        self._caller = caller
+        self._report: Callable[[str, int, bytes], None] | None = report
+
+    def _answered(self, code: str, index: int = 0, result: bytes = b"") -> None:
+        report, self._report = self._report, None
+        if report is not None:
+            report(code, index, result)
+
+    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
+        if self._report is not None:
+            response = Response.FromString(encoded)
+            self._answered(response.error.code, response.propose.index, response.propose.result)
+        self._caller.send_encoded(request_id, encoded, more=more)
+
+    def proposal_applied(self, request_id: int, applied: Applied) -> None:
+        if applied.outcome == ApplyOutcome.APPLIED:
+            self._answered("", applied.index, applied.result or b"")
+        else:
+            self._answered(str(Code.REFUSED))
+        self._caller.proposal_applied(request_id, applied)
+
+    def request_failed(self, request_id: int, error: AdminError) -> None:
+        self._answered(str(error.code))
+        self._caller.request_failed(request_id, error)
+
+    def request_cancelled(self) -> None:
+        self._answered(str(Code.CONNECTION_LOST_UNKNOWN))
+        self._caller.request_cancelled()
+
+    async def drain(self) -> None:
+        await self._caller.drain()
+
+
+def _logged_keys(operation: Message) -> dict[str, object]:
+    """Return the keys of an operation of ``kv`` as the log shows them."""
+    if compare := getattr(operation, "compare", ()):
+        operation = compare[0]  # A lock or a compare-and-swap is about this key.
+    found: dict[str, object] = {
+        name: key[:800].decode("utf-8", "backslashreplace")[:200]
+        for name in ("key", "range_end")
+        if (key := getattr(operation, name, b""))
+    }
+    return found | ({"prefix": True} if getattr(operation, "prefix", False) else {})
+
+
+def _identity_of(user: User, via: int) -> dict[str, object]:
+    identity: dict[str, object] = {"uid": user.uid, "pid": user.pid}
+    if user.name:
+        identity = {"client": user.name, "role": str(user.role), "serial": user.serial}
+    return {**identity, **({"via": via} if via else {})}
+
+
+def _parsed(message: M, data: bytes) -> M:
+    try:
+        message.ParseFromString(data)
+    except DecodeError:
+        message.Clear()
+    return message

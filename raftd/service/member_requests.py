@@ -1,0 +1,63 @@
+"""Serves the requests that other members relay for their clients."""
+
+import asyncio
+
+from google.protobuf.message import DecodeError
+
+from raftd.service.access import User, user_of
+from raftd.service.budget import Account
+from raftd.service.handler import Caller
+from raftd.service.service import Service
+from raftwire.admin import Request
+from raftwire.errors import AdminError, Code
+from raftwire.peer import PeerFrame, Relay
+from raftwire.proto.peer_pb2 import RelayReply
+
+
+class RelayedCaller(Caller):
+    """A client of another member, which has relayed its request and gets the answer."""
+
+    def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
+        super().__init__(service.answers, user, account, via)
+        self._outbound = service.member.outbound
+
+    def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
+        reply = RelayReply(id=request_id, response=encoded)
+        self._outbound.send_frame(self.via, PeerFrame(relay_reply=reply))
+
+
+class MemberRequests:
+    """The requests that one member relays over one connection; they end with it."""
+
+    def __init__(self, service: Service, peer_id: int) -> None:
+        self._service = service
+        self._peer_id = peer_id
+        self._account = Account(limited=True)
+        self._tasks: dict[int, asyncio.Future[None]] = {}
+
+    def serve(self, relay: Relay) -> bool:
+        """Serve a request; False if it is malformed, or of a node that is not a member."""
+        try:
+            request = Request.FromString(relay.request)
+        except DecodeError:
+            return False
+        # Never relayed again: two nodes could each take the other for the leader.
+        request.no_forward = True
+        request.id = relay.id
+        service, peer_id = self._service, self._peer_id
+        user = user_of(relay)
+        client = RelayedCaller(service, user, self._account, peer_id)
+        client.tasks = self._tasks
+        if peer_id in service.member.consensus.cluster.members.ids():
+            service.serve(client, request)
+            return True
+        service.audit.refused(user, request.WhichOneof("body") or "", peer_id)
+        refused = f"node {peer_id} is no member, as far as this node knows; members alone pass on"
+        client.request_failed(relay.id, AdminError(Code.NOT_MEMBER, f"{refused} requests"))
+        # Counted as malformed: a node that continues is disconnected.
+        return False
+
+    def lost(self) -> None:
+        """Cancel the requests: the connection is gone."""
+        for task in list(self._tasks.values()):
+            task.cancel()
