@@ -289,10 +289,13 @@ class Cluster:
         """Start a new node that announces itself to ``contacts`` and waits to be added."""
         node = self._new(node_id)
         addresses = ",".join(self.nodes[contact].address for contact in contacts)
-        node.arguments = ["--join", addresses, "--listen", node.address, *self.options]
+        node.arguments = ["--join", addresses, *self._listening(node), *self.options]
         node.start()
         wait_for(f"node {node_id} to answer", lambda: node.status() is not None)
         return node
+
+    def _listening(self, node: Node) -> list[str]:
+        return ["--listen", node.address]
 
     def running(self) -> list[Node]:
         """Return the nodes whose process runs."""

@@ -29,6 +29,11 @@ SLOW: Final = "slow"
 """Everything arrives, later."""
 DRIP: Final = "drip"
 """Everything arrives, a few bytes at a time."""
+THIN: Final = "thin"
+"""Everything arrives at a fixed rate, which the connections of a link share."""
+
+CLIENT: Final = 0
+"""Stands for the dialing node in the link of a client port."""
 
 _PIECE: Final = 65_536
 _QUEUE: Final = 64
@@ -54,12 +59,24 @@ class _Link:
     mode: str = ""
     delay: float = 0.0
     connections: set[_Connection] = field(default_factory=set)
+    rate: float = 0.0
+    """Bytes per second in each direction, while it is thin."""
+    free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])
+    carried: int = 0
+    """Bytes delivered, in both directions."""
     flowing: asyncio.Event = field(default_factory=asyncio.Event)
     touched: int = 0
     """What the present rule did to: connections closed or refused, pieces thrown away or held."""
 
     def __post_init__(self) -> None:
         self.flowing.set()
+
+    async def transmit(self, direction: int, size: int) -> None:
+        """Wait as long as ``size`` bytes take, after those that other connections have queued."""
+        now = asyncio.get_running_loop().time()
+        # A late wake-up is made up for, so that the rate also holds on a busy machine.
+        self.free_at[direction] = max(self.free_at[direction], now - 0.1) + size / self.rate
+        await asyncio.sleep(self.free_at[direction] - now)
 
 
 class Proxies:
@@ -73,8 +90,11 @@ class Proxies:
         self._thread = threading.Thread(target=self._loop.run_forever, name="proxies", daemon=True)
         self._thread.start()
 
-    def listen(self, node_id: int, port: int, target: int) -> None:
-        """Pass what comes to ``port`` on to ``target``, where node ``node_id`` listens."""
+    def listen(self, node_id: int, port: int, target: int, *, clients: bool = False) -> None:
+        """Pass what comes to ``port`` on to ``target``, where node ``node_id`` listens.
+
+        With ``clients`` it is a client port, whose link is ``(CLIENT, node_id)``.
+        """
 
         async def start() -> None:
             async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -82,7 +102,7 @@ class Proxies:
                 assert task is not None
                 self._tasks.add(task)
                 try:
-                    await self._serve(node_id, target, reader, writer)
+                    await self._serve(node_id, target, reader, writer, clients)
                 except asyncio.CancelledError:
                     writer.transport.abort()  # By `close`; asyncio would print it as a failure.
                 finally:
@@ -108,6 +128,17 @@ class Proxies:
                     link.flowing.clear()
 
         self._call(act)
+
+    def thin(self, links: Iterable[tuple[int, int]], kbit: float) -> None:
+        """Limit links to ``kbit`` kbit/s until they are healed."""
+        chosen = list(links)
+        for pair in chosen:
+            self._link(*pair).rate = kbit * 125
+        self.rule(chosen, THIN)
+
+    def carried(self, links: Iterable[tuple[int, int]]) -> int:
+        """Return the bytes that these links have delivered so far."""
+        return self._call(lambda: sum(self._link(*pair).carried for pair in links))
 
     def heal(self) -> None:
         """Lift all rules."""
@@ -161,14 +192,20 @@ class Proxies:
                 connection.abort()
 
     async def _serve(
-        self, node_id: int, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        node_id: int,
+        target: int,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        clients: bool,
     ) -> None:
+        head = first = b""
         try:
             async with asyncio.timeout(10.0):
-                head = await reader.readexactly(4)
-                first = await reader.readexactly(min(int.from_bytes(head, "big"), 1024))
-                hello = parse_hello(first)
-                link = self._link(hello.node_id, node_id)
+                if not clients:
+                    head = await reader.readexactly(4)
+                    first = await reader.readexactly(min(int.from_bytes(head, "big"), 1024))
+                link = self._link(CLIENT if clients else parse_hello(first).node_id, node_id)
                 if link.mode == CUT:
                     link.touched += 1
                     raise ConnectionAbortedError
@@ -206,12 +243,18 @@ class Proxies:
                     return
                 if (wait := due - loop.time()) > 0:
                     await asyncio.sleep(wait)
-                step = len(data)
-                if link.mode == DRIP:
-                    link.touched += 1
-                    step = _DRIP_BYTES
-                for at in range(0, len(data), step):
-                    writer.write(data[at : at + step])
+                while data:
+                    step = len(data)
+                    if link.mode == DRIP:
+                        link.touched += 1
+                        step = _DRIP_BYTES
+                    elif link.mode == THIN:
+                        step = min(step, max(1, int(link.rate * _DRIP_SECONDS)))
+                        link.touched += step < len(data)
+                        await link.transmit(connection.writers.index(writer), step)
+                    chunk, data = data[:step], data[step:]
+                    writer.write(chunk)
+                    link.carried += len(chunk)
                     await writer.drain()
                     if link.mode == DRIP:
                         await asyncio.sleep(_DRIP_SECONDS)
