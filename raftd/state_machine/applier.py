@@ -1,9 +1,5 @@
 """Applies committed entries to the state machines: strictly in order, each exactly once.
 
-All changes are saved in one batch: the machines' records, the table of idempotency keys, the
-configuration, addresses, settings and the applied position. A crash therefore keeps all of them or
-none, and entries that are applied again after a restart see the state from before them.
-
 The entries are in the log already, so their changes stay in memory, where reads find them, until a
 few hundred entries can share one write.
 
@@ -15,49 +11,33 @@ answers differently on one member.
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from hashlib import blake2b
 from struct import Struct
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
-from raft import CodecError, eraftpb, parse_conf_change
+from raft import eraftpb
 from raft.errors import InvariantViolation
-from raftd.failpoints import hit
-from raftd.state_machine.catalog import Catalog
-from raftd.state_machine.clock import ClusterClock
+from raftd.state_machine.control import apply_conf, apply_control, unknown_entry
 from raftd.state_machine.hosted import (
     ApplyError as ApplyError,
     ApplyOutcome as ApplyOutcome,
     HostedMachine,
 )
 from raftd.state_machine.interface import (
-    POSITIONS_SKIPPED,
-    CommandRefused,
-    LeaseHolder,
-    Reader,
     StateMachine,
 )
-from raftd.state_machine.kv import KvMachine
-from raftd.state_machine.lease_deadlines import LeaseDeadlines
-from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 from raftd.state_machine.sessions import (
-    KEPT_MS,
     UNKNOWN_COMMAND,
     SessionRecord,
-    Sessions,
     command_hash,
 )
-from raftd.state_machine.write_buffer import Records, TrustedWriteBuffer, WriteBuffer
+from raftd.state_machine.state import ReplicatedState
 from raftd.storage import keys
-from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, ClusterSettings
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
-from raftd.storage.records import AppliedState
 from raftwire.envelope import CONTROL, NAMED, ORIGIN_BYTES, PROPOSAL, split_named
 from raftwire.errors import MessageError
-from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo, SetVersion
 
 SAVE_ENTRIES: Final = 512
 SAVE_BYTES: Final = 512 * 1024
@@ -87,9 +67,11 @@ class EntryKind(enum.IntEnum):
 _NOOP, _PROPOSAL, _CONTROL, _CONF = EntryKind
 _APPLIED: Final = ApplyOutcome.APPLIED
 
-_Effect = tuple[EntryKind, bytes, ApplyOutcome, bytes, SessionRecord | None]
-"""An entry's kind, origin, outcome and result as they go into the digest; and, for a repeated
-proposal, the record of the first one with its idempotency key."""
+_COMMANDS: Final = (PROPOSAL, NAMED)
+
+_Result = tuple[ApplyOutcome, bytes, SessionRecord | None]
+"""A command's outcome and result as they go into the digest; and, for a repeated one, the record of
+the first one with its idempotency key."""
 
 
 @dataclass(slots=True)
@@ -112,7 +94,7 @@ class Applied:
     entry_index: int  # Of this entry, also when ``index`` names an earlier one.
 
 
-class Applier:
+class Applier(ReplicatedState):
     """Applies committed entries to one node's state.
 
     The caller writes the batch of each ``apply`` or ``save`` before the next ``stage``.
@@ -129,8 +111,6 @@ class Applier:
             exception; the command is refused.
 
     Attributes:
-        due: Whether `save` must be called for the batch that was staged last: members, addresses
-            or settings have changed, or the unsaved changes have reached a limit.
         save_entries: The limit on applied entries that are not saved.
     """
 
@@ -143,74 +123,15 @@ class Applier:
         on_machine_failure: Callable[[int, Exception], None] = lambda index, error: None,
         machines: Mapping[str, StateMachine] | None = None,
     ) -> None:
-        self._log_store = log_store
+        super().__init__(log_store, machine, machines or {}, on_machine_failure)
         self._on_conf_entry = on_conf_entry
-        self.machine = machine
         self._own = None if own_incarnation is None else keys.pack_u64(own_incarnation)
         self.save_entries = SAVE_ENTRIES
-        self._on_machine_failure = on_machine_failure
-        self.hosted: dict[str, HostedMachine] = {}
-        self.default = self._host(log_store.identity.state_machine, machine)
-        for name, named in {**(machines or {}), **{k: create(k) for k in sorted(BUILT_IN)}}.items():
-            if name not in self.hosted:
-                self._host(name, named)
-        holder = self.hosted["kv"].machine
-        # An embedding program may have named its own machine "kv"; its cluster has no leases.
-        self.lease_holder = holder if isinstance(holder, LeaseHolder) else KvMachine()
-        self._changed_leases = self.lease_holder.changed_leases
-        self.clock = ClusterClock(log_store.kv)
-        # Nonce, index and digest of the last VerifyAt entry; None before the first.
-        self.verified: tuple[bytes, int, bytes] | None = None
-        self.reload()
-
-    def _host(self, name: str, machine: StateMachine) -> HostedMachine:
-        hosted = self.hosted[name] = HostedMachine(name, machine, self._on_machine_failure)
-        return hosted
-
-    def _open(self, hosted: HostedMachine) -> None:
-        buffer = TrustedWriteBuffer if hosted.buffered else WriteBuffer
-        name = "" if hosted is self.default else hosted.name
-        hosted.open(buffer(self._log_store.kv, self.epoch, self.settings, self.clock, name))
 
     def reload(self) -> None:
-        """Load everything from the store: at start, and after a snapshot was installed."""
-        store = self._log_store
-        applied = store.applied
-        self.epoch = epoch = store.load_epoch()
-        # The last applied entry, and the rolling digest up to it.
-        self.index, self.term, self.digest = applied.index, applied.term, applied.digest
-        # The replicated addresses of the members; replaced, never changed in place.
-        self.addresses: Mapping[int, str] = store.load_addresses()
-        self.clock.open(epoch)
-        self.settings = store.load_settings()
-        self._saved_in: Batch | None = None
-        self.unsaved_bytes = 0  # The size of the commands applied since the last save.
-        self._saved_index = self.index
-        self.due = False
-        counters = applied.sessions_next, applied.sessions_oldest, applied.sessions_floor
-        self.sessions = Sessions(store.kv, epoch, counters)
-        self.sessions.settled = self.clock.index_older_than(KEPT_MS)
-        # The state comes from the first release, whose entries `raftd.legacy` applies.
-        self.inherited = self.sessions.get(keys.INHERITED) is not None
-        self.catalog = Catalog(store.kv, epoch)
-        self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)
-        for hosted in self.hosted.values():
-            self._open(hosted)
-        self._context = self.default.context
-        self.reader: Reader = self._context  # The machine's records as of ``index``, saved or not.
-
-    def named(self, name: str) -> HostedMachine:
-        """Return the state machine of this name; the default one for the empty name."""
-        return self.hosted[name] if name else self.default
-
-    def query(self, request: bytes) -> bytes:
-        """Answer a read from the state as of ``index``; CommandRefused if it is not understood."""
-        return self.machine.query(self._context, request)
-
-    @property
-    def unsaved(self) -> bool:
-        """Whether entries were applied since the last save."""
-        return self.index != self._log_store.applied.index
+        super().reload()
+        # The machines that commands have named so far, by the bytes that name them.
+        self._named: dict[bytes, HostedMachine] = {}
 
     def apply(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
         """Apply ``entries`` and put their changes into ``batch``: ``stage`` and ``save``."""
@@ -234,7 +155,7 @@ class Applier:
         """
         if self._saved_in is not None and self._saved_in is not batch:
             self._settle()
-        context = self._context
+        context = self.position
         results: list[Applied] = []
         for entry in entries:
             index = entry.index
@@ -248,12 +169,13 @@ class Applier:
             context.term = term = entry.term
             data = entry.data
             origin = entry.context
-            if len(origin) == ORIGIN_BYTES and origin[0] == PROPOSAL and not entry.entry_type:
-                kind, first = _PROPOSAL, None
-                outcome, result = self.default.run(self.default.apply, data)
+            if len(origin) >= ORIGIN_BYTES and origin[0] in _COMMANDS and not entry.entry_type:
+                kind = _PROPOSAL
+                outcome, result, first = self._apply_command(origin, data)
             else:
-                kind, origin, outcome, result, first = self._apply_other(batch, entry, origin, data)
-            if self._changed_leases:
+                first = None
+                kind, origin, outcome, result = self._apply_other(batch, entry, origin, data)
+            if self.lease_holder.changed_leases:
                 self.lease_deadlines.note_changes(index, self.settings.cluster_version)
             size = len(data)
             self.unsaved_bytes += size
@@ -273,118 +195,48 @@ class Applier:
             self.due = True
         return results
 
-    def _apply_other(
-        self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes
-    ) -> _Effect:
-        """Apply any entry but a command for the default machine without an idempotency key."""
-        if entry.entry_type:
-            outcome, result, origin = self._apply_conf(batch, entry)
-            return _CONF, origin, outcome, result, None
-        if not origin:
-            return _NOOP, origin, _APPLIED, b"", None
-        if len(origin) < ORIGIN_BYTES:
-            raise _unknown_entry(entry.index, f"its context has {len(origin)} bytes")
-        tag = origin[0]
-        if tag == PROPOSAL:
-            return self._apply_keyed(self.default, origin, origin[ORIGIN_BYTES:], data)
-        if tag == NAMED:
-            return self._apply_named(origin, data)
-        if tag != CONTROL:
-            raise _unknown_entry(entry.index, f"its kind is {tag}")
-        outcome, result = self._apply_control(batch, entry.index, data)
-        return _CONTROL, origin, outcome, result, None
-
-    def skip_positions(self, index: int) -> None:
-        """Jump to ``index`` after a restore or a recovery. The caller must then save.
-
-        Clients may remember indexes and revisions of lost changes, so those are never reused.
-        """
-        for hosted in self.hosted.values():
-            hosted.context.restored_index = self.index
-        self.index = self._context.index = index
-        self._run_hooks("restored")
-        self.lease_deadlines.clear()
-
-    def _finish(self) -> None:
-        """Have the built-in state machines write what they have buffered."""
-        for hosted in self.hosted.values():
-            hosted.finish()
-
-    def _settle(self) -> None:
-        """Empty the write buffers: the batch of the last `save` has been written."""
-        for records in self._records():
-            records.settle()
-        self._saved_in = None
-
-    def _records(self) -> list[Records]:
-        contexts = [hosted.context for hosted in self.hosted.values()]
-        return [*contexts, self.sessions, self.catalog, self.lease_deadlines]
-
-    def save(self, batch: Batch) -> None:
-        """Put all unsaved changes, and the applied position, into ``batch``.
-
-        The caller writes the batch before it stages more.
-
-        Raises:
-            InvariantViolation: The last `stage` failed, and may have applied part of an entry.
-        """
-        if self._context.index > self.index:
-            raise InvariantViolation(
-                "the state cannot be saved after an entry failed", {"index": self._context.index}
-            )
-        self._finish()
-        for records in self._records():
-            records.flush(batch)
-        self.clock.flush(batch)
-        applied = AppliedState(self.index, self.term, self.digest, *self.sessions.counters)
-        self._log_store.set_applied(batch, applied)
-        self._saved_in, self._saved_index = batch, self.index
-        self.unsaved_bytes = 0
-        self.due = False
-
-    def _run_hooks(self, hook: str) -> None:
-        """Call a hook of every state machine that may have state, in a fixed order."""
-        position = self._context
-        names = {self.default.name}
-        names.update(name for name, has_hooks in self.catalog.machines.items() if has_hooks)
-        if position.settings.cluster_version >= 2:
-            names |= BUILT_IN
-        for name in sorted(names):
-            hosted = self._enter(name)
-            hosted.run_hook(hook)
-
-    def _enter(self, name: str) -> HostedMachine:
-        """Return a state machine, at the position of the entry that is being applied."""
-        position = self._context
-        hosted = self.hosted.get(name)
-        if hosted is None:
-            try:
-                hosted = self._host(name, create(name))  # An installed plug-in.
-            except UnknownStateMachine:
-                raise ApplyError(
-                    f"committed entry {position.index} needs the state machine {name!r}, which this"
-                    " node lacks; nothing is lost: start the node with code that has it"
-                ) from None
-            self._open(hosted)
-        context = hosted.context
-        context.index, context.term = position.index, position.term
-        return hosted
-
-    def _apply_named(self, origin: bytes, command: bytes) -> _Effect:
-        try:
-            name, key = split_named(origin)
-            hosted = self._enter(name.decode())
-        except (MessageError, UnicodeDecodeError) as error:
-            raise _unknown_entry(self._context.index, str(error)) from None
-        self.catalog.use(hosted.name, hosted.has_hooks)
+    def _apply_command(self, origin: bytes, command: bytes) -> _Result:
+        """Apply a client's command to the state machine that its origin names."""
+        if origin[0] == PROPOSAL:
+            hosted, key = self.default, origin[ORIGIN_BYTES:]
+        else:
+            hosted, key = self._machine_named_in(origin)
+        first = None
         if key:
-            effect = self._apply_keyed(hosted, origin, key, command)
+            outcome, result, first = self._apply_keyed(hosted, key, command)
         else:
             outcome, result = hosted.run(hosted.apply, command)
-            effect = _PROPOSAL, origin, outcome, result, None
         if hosted.context.deletes > SAVE_DELETES:
             self.due = True
-        return effect
+        return outcome, result, first
+
+    def _machine_named_in(self, origin: bytes) -> tuple[HostedMachine, bytes]:
+        """Return the state machine of a named command, at its position, and the idempotency key."""
+        position = self.position
+        try:
+            name, key = split_named(origin)
+            if (hosted := self._named.get(name)) is None:
+                hosted = self._named[name] = self.enter(name.decode())
+                self.catalog.use(hosted.name, hosted.has_hooks)
+        except (MessageError, UnicodeDecodeError) as error:
+            raise unknown_entry(position.index, str(error)) from None
+        hosted.context.index, hosted.context.term = position.index, position.term
+        return hosted, key
+
+    def _apply_other(
+        self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes
+    ) -> tuple[EntryKind, bytes, ApplyOutcome, bytes]:
+        """Apply an entry that is no command; return its kind, origin, outcome and result."""
+        if entry.entry_type:
+            outcome, result, origin = apply_conf(self, batch, entry, self._on_conf_entry)
+            return _CONF, origin, outcome, result
+        if not origin:
+            return _NOOP, origin, _APPLIED, b""
+        if len(origin) < ORIGIN_BYTES:
+            raise unknown_entry(entry.index, f"its context has {len(origin)} bytes")
+        if origin[0] != CONTROL:
+            raise unknown_entry(entry.index, f"its kind is {origin[0]}")
+        return _CONTROL, origin, *apply_control(self, batch, entry.index, data)
 
     def repeated(self, name: str, key: bytes, command: bytes) -> SessionRecord | None:
         """Return the result of this command if it was applied with this idempotency key."""
@@ -394,147 +246,22 @@ class Applier:
     def _hash(self, hosted: HostedMachine, command: bytes) -> bytes:
         return command_hash(command, "" if hosted is self.default else hosted.name)
 
-    def _apply_keyed(
-        self, hosted: HostedMachine, origin: bytes, key: bytes, command: bytes
-    ) -> _Effect:
-        context, sessions = self._context, self.sessions
+    def _apply_keyed(self, hosted: HostedMachine, key: bytes, command: bytes) -> _Result:
+        context, sessions = self.position, self.sessions
         known = sessions.lookup(key)
         hashed = self._hash(hosted, command)
         if known is None:
             outcome, result = hosted.run(hosted.apply, command)
             record = SessionRecord(context.index, context.term, outcome, hashed, result)
             sessions.record(key, record, context.settings.sessions_max)
-            return _PROPOSAL, origin, outcome, result, None
+            return outcome, result, None
         if known.command in (hashed, UNKNOWN_COMMAND):
-            return _PROPOSAL, origin, ApplyOutcome(known.outcome), known.result or b"", known
+            return ApplyOutcome(known.outcome), known.result or b"", known
         text = (
             f"the idempotency key was used for another command, at index {known.index}; nothing was"
             " changed; use a new key for each command"
         )
-        return _PROPOSAL, origin, ApplyOutcome.REFUSED, text.encode(), None
-
-    def _apply_conf(self, batch: Batch, entry: eraftpb.Entry) -> tuple[ApplyOutcome, bytes, bytes]:
-        context = _conf_context(entry)
-        self.due = True
-        try:
-            conf_state = self._on_conf_entry(entry)
-        except CommandRefused as refusal:
-            return ApplyOutcome.REFUSED, str(refusal).encode(), context
-        addresses = dict(self.addresses)
-        if len(context) > ORIGIN_BYTES:
-            try:
-                info = MemberInfo.FromString(context[ORIGIN_BYTES:])
-            except DecodeError:
-                raise _unknown_entry(entry.index, "its addresses cannot be read") from None
-            addresses.update(info.addrs)
-            if info.ends_plan and conf_state.config_index == entry.index:
-                self._plan_change(batch, "")
-        members = eraftpb.member_ids(conf_state)
-        self._set_addresses(
-            batch, {node: address for node, address in addresses.items() if node in members}
-        )
-        self._log_store.set_conf_state(batch, conf_state)
-        self.catalog.keep_only(members)
-        return ApplyOutcome.APPLIED, b"", context
-
-    def _set_addresses(self, batch: Batch, addresses: dict[int, str]) -> None:
-        if addresses != self.addresses:
-            self.addresses = addresses
-            self._log_store.set_addresses(batch, addresses)
-
-    def _apply_control(self, batch: Batch, index: int, data: bytes) -> tuple[ApplyOutcome, bytes]:
-        context = self._context
-        try:
-            command = ControlCommand.FromString(data)
-        except DecodeError:
-            raise _unknown_entry(index, "its control command cannot be read") from None
-        self.due = True
-        which = command.WhichOneof("command")
-        if which == "set_addr":
-            node = command.set_addr.id
-            if node not in self.addresses and not self._is_member(node):
-                return ApplyOutcome.REFUSED, f"node {node} is not a member of the cluster".encode()
-            self._set_addresses(batch, {**self.addresses, node: command.set_addr.addr})
-            hit("address.applied")
-        elif which == "advance_clock":
-            step = command.advance_clock
-            if not self.clock.advance(index, step.since_index, step.elapsed_ms):
-                return ApplyOutcome.REFUSED, b"the clock was advanced meanwhile"
-            self._run_hooks("advance")
-        elif which == "expire_sessions":
-            self.sessions.expire_up_to(command.expire_sessions.up_to_index)
-        elif which == "set_settings":
-            wanted = command.set_settings
-            changes = {name.name: value for name, value in wanted.ListFields()}
-            try:
-                settings = replace(context.settings, **changes)
-            except ValueError as error:
-                return ApplyOutcome.REFUSED, str(error).encode()
-            self._set_settings(batch, settings)
-            self._run_hooks("advance")
-        elif which == "set_version":
-            return self._set_version(batch, command.set_version)
-        elif which == "set_support":
-            for member in command.set_support.members:
-                if self._is_member(member.id):
-                    self.catalog.record(member)
-        elif which == "lease_deadlines":
-            if command.lease_deadlines.term != context.term:
-                return ApplyOutcome.REFUSED, b"the deadlines are those of an earlier leader"
-            self.lease_deadlines.apply(command.lease_deadlines)
-        elif which == "plan_change":
-            self._plan_change(batch, command.plan_change.SerializeToString().hex())
-        elif which == "make_room":
-            self._run_hooks("make_room")
-        elif which == "verify_at":
-            self.verified = (command.verify_at.nonce, index, self.digest)
-        elif which == "noop":
-            return ApplyOutcome.APPLIED, b""
-        else:
-            raise _unknown_entry(index, "its control command is not known here")
-        settings = context.settings
-        if settings.session_ttl_ms:
-            self.sessions.expire_up_to(self.clock.index_older_than(settings.session_ttl_ms))
-        self.sessions.settled = self.clock.index_older_than(KEPT_MS)
-        self.sessions.sweep(settings.sessions_max)
-        return ApplyOutcome.APPLIED, b""
-
-    def _plan_change(self, batch: Batch, plan: str) -> None:
-        self._set_settings(batch, replace(self.settings, planned_change=plan))
-
-    def _set_settings(self, batch: Batch, settings: ClusterSettings) -> None:
-        self.settings = settings
-        for hosted in self.hosted.values():
-            hosted.context.settings = settings
-        self._log_store.set_settings(batch, settings)
-
-    def _set_version(self, batch: Batch, wanted: SetVersion) -> tuple[ApplyOutcome, bytes]:
-        context = self._context
-        if wanted.version > CLUSTER_VERSION_MAX:
-            raise _unknown_entry(context.index, f"it sets cluster version {wanted.version}")
-        if wanted.version <= self.settings.cluster_version:
-            return ApplyOutcome.REFUSED, b"the cluster has this version already"
-        if not set(eraftpb.member_ids(self._log_store.conf_state)) <= set(wanted.members):
-            return ApplyOutcome.REFUSED, b"a member was added meanwhile"
-        self._finish()
-        leaves_version_1 = self.settings.cluster_version == 1
-        if leaves_version_1 and not (
-            self.clock.advanced_at or len(self.sessions) or any(context.scan(limit=1))
-        ):
-            # Programs of the first release expect Unix time. The clock may jump to it only while no
-            # earlier reading can have been stored.
-            self.clock.start(context.index, wanted.unix_ms)
-        self._set_settings(batch, replace(self.settings, cluster_version=wanted.version))
-        if leaves_version_1 and context.index > POSITIONS_SKIPPED and self.default.name != "kv":
-            # This data was restored. The history that it replaced may have used ``kv`` already.
-            self._enter("kv").run_hook("restored")
-        self._run_hooks("advance")
-        return ApplyOutcome.APPLIED, b""
-
-    def _is_member(self, node: int) -> bool:
-        conf_state = self._log_store.conf_state
-        groups = conf_state.voters, conf_state.learners, conf_state.voters_outgoing
-        return any(node in members for members in groups)
+        return ApplyOutcome.REFUSED, text.encode(), None
 
 
 def _applied(
@@ -546,7 +273,7 @@ def _applied(
     result: bytes,
     first: SessionRecord | None,
 ) -> Applied:
-    """Describe an applied entry to its proposer; see `_Effect`."""
+    """Describe an applied entry to its proposer."""
     node, incarnation, sequence = (
         _unpack_proposer(origin) if len(origin) >= ORIGIN_BYTES else (0, 0, 0)
     )
@@ -555,19 +282,3 @@ def _applied(
         applied.index, applied.term, applied.result = first.index, first.term, first.result
         applied.deduplicated = True
     return applied
-
-
-def _conf_context(entry: eraftpb.Entry) -> bytes:
-    """Return the context inside a conf change: origin and addresses of its proposer."""
-    try:
-        return parse_conf_change(entry).context
-    except CodecError as error:
-        raise _unknown_entry(entry.index, str(error)) from None
-
-
-def _unknown_entry(index: int, reason: str) -> ApplyError:
-    return ApplyError(
-        f"committed entry {index} cannot be applied: {reason}; a newer raftd may have proposed it,"
-        " and passing over it would make this node differ from the others; run the version that"
-        " the other members run"
-    )
