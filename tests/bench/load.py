@@ -26,7 +26,7 @@ def cached(name: str, source: Path, build: Callable[[Path], list[str]]) -> Path:
     """Return a program made from `source`, by the command `build(path)` unless it exists."""
     digest = hashlib.sha256(source.read_bytes()).hexdigest()[:16]
     base = os.environ.get("XDG_CACHE_HOME") or tempfile.gettempdir()
-    folder = Path(base) / "raft-bench-bin"
+    folder = Path(base) / f"raft-bench-bin-{os.getuid()}"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if folder.stat().st_uid != os.getuid():
         raise BenchError(f"{folder} belongs to another user: set XDG_CACHE_HOME")

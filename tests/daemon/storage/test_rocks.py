@@ -390,6 +390,7 @@ def test_a_shared_directory_is_refused_and_not_changed(data_dir: Path) -> None:
     assert stat.S_IMODE(data_dir.stat().st_mode) == 0o1777
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may give files away")
 def test_a_directory_of_another_user_is_refused(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

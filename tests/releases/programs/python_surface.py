@@ -43,14 +43,19 @@ def is_ours(kind):
     return kind.__module__.partition(".")[0] in OURS and not hasattr(kind, "DESCRIPTOR")
 
 
+def loads_self(step):
+    # From Python 3.13 on, one instruction can load two variables.
+    return (step.argval[-1] if "_LOAD_FAST" in step.opname else step.argval) == "self"
+
+
 def attributes(kind):
     """Return the public attributes of a class and of its instances."""
     names = set(kind.__members__) if issubclass(kind, enum.Enum) else set()
     for base in filter(is_ours, kind.__mro__):
-        names |= {*vars(base), *vars(base).get("__annotations__", ())}
+        names |= {*vars(base), *inspect.get_annotations(base)}
         for method in filter(inspect.isfunction, vars(base).values()):
             steps = itertools.pairwise(dis.get_instructions(method))
-            names |= {b.argval for a, b in steps if b.opname == "STORE_ATTR" and a.argval == "self"}
+            names |= {b.argval for a, b in steps if b.opname == "STORE_ATTR" and loads_self(a)}
     return {name for name in names if not name.startswith("_")}
 
 
