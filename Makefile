@@ -30,7 +30,7 @@ make manual    regenerate the manual pages, completions and schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
 make html      write the manual as web pages: dist/html/index.html
 make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
-make release   build the distributions, install them in clean environments, run the demo there
+make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14
 make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
