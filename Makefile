@@ -21,7 +21,8 @@ UV := $(or $(wildcard $(BIN)/uv),uv)
 define HELP
 make setup     create .venv from requirements.lock, with this project in it
 make demo      set up, then run three nodes and show a membership change on them
-make test      all checks that a change must pass: format, lint, types, tests
+make quick     format, lint, types, the unit tests and one walk through a real cluster (2 min)
+make test      all checks that a change must pass (12 min)
 make coverage  run the library's tests with coverage; less than 95 % fails
 make lint      format, lint and types only
 make format    format the code
@@ -70,15 +71,14 @@ demo: setup
 
 # ---- checks --------------------------------------------------------------------------------------
 
-# All checks run even when one fails, and the last line printed is pytest's. ARGS goes to pytest.
-# One file stays on one worker, so its fixtures are made once. Tests with real nodes mostly wait, so
-# there are more workers than processors; tests/conftest.py puts them first. The tests are compiled
-# once, while mypy runs on another processor, and not by every worker.
-.PHONY: test
-test: setup
+# $(call checks,TESTS): all checks run even when one fails, and the last line printed is
+# pytest's. ARGS goes to pytest. One file stays on one worker, so its fixtures are made once. Tests
+# with real nodes mostly wait, so there are more workers than processors; tests/conftest.py puts them
+# first. The tests are compiled once, while mypy runs on another processor, and not by every worker.
+define checks
 	@failed=0; \
 	unset PYTHONDONTWRITEBYTECODE; export PYTHONPYCACHEPREFIX="$(abspath $(VENV))/pycache"; \
-	$(BIN)/python -m tests.harness.needs & \
+	$(BIN)/python -m tests.harness.needs $(1) & \
 	for check in "ruff format --check --quiet ." "ruff check --quiet ." "mypy --no-error-summary"; do \
 	  echo "== $$check"; \
 	  $(BIN)/$$check || failed=1; \
@@ -86,8 +86,18 @@ test: setup
 	wait $$! || failed=1; \
 	if ((failed)); then echo "== one of the checks above failed; the tests follow"; fi; \
 	echo "== pytest"; \
-	$(BIN)/pytest -q -n "$$(($$(nproc) * 2))" --dist loadfile --no-loadscope-reorder $(ARGS) || failed=1; \
+	$(BIN)/pytest -q -n "$$(($$(nproc) * 2))" --dist loadfile --no-loadscope-reorder $(1) $(ARGS) || failed=1; \
 	exit "$$failed"
+endef
+
+.PHONY: test
+test: setup
+	$(call checks,)
+
+# The README's commands are the walk: propose, member begin, member finalize and status.
+.PHONY: quick
+quick: setup
+	$(call checks,tests/cli/test_readme.py::test_the_cluster_and_its_clients tests/unit tests/core)
 
 CORE_TESTS := tests/unit/raft tests/core/conformance tests/core/paper tests/core/datadriven
 

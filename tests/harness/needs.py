@@ -1,6 +1,6 @@
 """Optional programs that some tests use; the tests are skipped if they are not installed.
 
-``python -m tests.harness.needs`` prints the missing programs and the number of skipped tests.
+``python -m tests.harness.needs [TESTS]`` prints the missing programs and how many tests they skip.
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ def main() -> None:
     """Collect the tests, which also compiles them; print which programs are missing, if any."""
     counts = _Counts()
     with contextlib.redirect_stdout(io.StringIO()):
-        pytest.main(["--collect-only", "-qq", str(Path(__file__).parents[1])], [counts])
+        tests = sys.argv[1:] or [str(Path(__file__).parents[1])]
+        pytest.main(["--collect-only", "-qq", *tests], [counts])
     if counts.tests:
         programs = ", ".join(f"{name} ({n})" for name, n in sorted(counts.programs.items()))
         packages = " ".join(sorted({PACKAGES[name] for name in counts.programs}))
