@@ -1,4 +1,4 @@
-"""Three raftd on this machine, with the kv state machine and fsync as installed."""
+"""Three raftd on this machine, with the default settings."""
 
 from __future__ import annotations
 
@@ -51,8 +51,7 @@ class Cluster:
         self._addresses = {id_: f"127.0.0.1:{free_port()}" for id_ in self.ids}
         self.client_ports = {id_: free_port() for id_ in self.ids}
         self._peers = ",".join(f"{id_}={address}" for id_, address in self._addresses.items())
-        self._command = [sys.executable, "-m", "raftd", "--state-machine", "kv"]
-        self._command += ["--log-level", "warning", *options]
+        self._command = [sys.executable, "-m", "raftd", *options]
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:

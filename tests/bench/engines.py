@@ -143,7 +143,6 @@ class Bench:
             "peers": "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3",
             "data_dir": str(self._folder / str(node_id)),
             "admin_socket": str(self._folder / f"{node_id}.sock"),
-            "state_machine": "kv",
             "bootstrap": "new",
             "fsync": "unsafe-never",
             "insecure_peers": True,

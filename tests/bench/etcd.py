@@ -88,7 +88,6 @@ class Etcd:
             "initial-advertise-peer-urls": peers[at],
             "initial-cluster": ",".join(f"n{number}={peer}" for number, peer in enumerate(peers)),
             "initial-cluster-state": "new",
-            "log-level": "error",
             "quota-backend-bytes": 8_000_000_000,
         }
         if folder is not None:

@@ -136,6 +136,7 @@ static uint8_t *put_request(uint8_t *p, uint64_t id, long number) {
   size_t body = 1 + varint_size(command) + command; /* ProposeRequest.data, QueryRequest.data */
   uint64_t deadline = 10000;
   size_t request = 1 + varint_size(id) + 1 + varint_size(deadline) + 1 + varint_size(body) + body;
+  request += 4; /* Request.state_machine, which is "kv" */
   *p++ = (uint8_t)(request >> 24);
   *p++ = (uint8_t)(request >> 16);
   *p++ = (uint8_t)(request >> 8);
@@ -144,6 +145,9 @@ static uint8_t *put_request(uint8_t *p, uint64_t id, long number) {
   p = put_varint(p, id);
   *p++ = 2 << 3;
   p = put_varint(p, deadline);
+  p = put_head(p, 5, 2);
+  memcpy(p, "kv", 2);
+  p += 2;
   p = put_head(p, put ? 12 : 13, body);
   p = put_head(p, 1, command);
   p = put_head(p, 1, pair);

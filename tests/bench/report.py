@@ -1,4 +1,4 @@
-"""The results as a table, with what is aimed at, and beside those of an earlier run."""
+"""The results as a table, and beside those of an earlier run."""
 
 from __future__ import annotations
 
@@ -6,14 +6,12 @@ import datetime
 import math
 import os
 import platform
+import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from tests.bench.rows import LARGE, ROWS, Row
-
-MEMORY_AIM: Final = 0.5
-"""Of etcd's memory."""
 
 _NOISE_MOST: Final = 0.5
 """Widest confidence interval, as a part of its ratio, with which two runs can be said to agree."""
@@ -25,13 +23,12 @@ _COLUMNS: Final = {
     "etcd/s": 7,
     "p50, p99 ms ": 11,
     "of etcd's rate": 17,
-    "aim": 14,
     "of etcd's p99": 15,
 }
 
 LEGEND: Final = """\
 Medians of all rounds; raftd's rate and p99 divided by etcd's, the rate with the 95 % confidence
-interval of its median. p99 should be below etcd's."""
+interval of its median."""
 
 
 _MEMORY_TITLES: Final = {
@@ -57,8 +54,17 @@ def machine() -> dict[str, Any]:
         "cores": len(os.sched_getaffinity(0)),
         "load_average": round(os.getloadavg()[0], 2),
         "kernel": platform.release().partition("-")[0],
-        "python": platform.python_version(),
+        "python": f"{platform.python_version()} ({_build()})",
     }
+
+
+def _build() -> str:
+    """Say how the interpreter was built, which moves its CPU time by up to a quarter."""
+    flags = " ".join(
+        str(sysconfig.get_config_var(name)) for name in ("CONFIG_ARGS", "PY_CORE_CFLAGS")
+    )
+    is_guided = "--enable-optimizations" in flags or "-fprofile-use" in flags
+    return f"{'with' if is_guided else 'without'} profile-guided optimization"
 
 
 def line(cells: Sequence[str], markdown: bool) -> str:
@@ -86,16 +92,15 @@ def cells(row: Row, found: dict[str, Any]) -> list[str]:
         else:
             out += ["", ""]
     if "rate_ratio" not in found:
-        return [*out, "", "", ""]
+        return [*out, "", ""]
     rate, tail = found["rate_ratio"], found["p99_ms_ratio"]
-    judged = f"{row.aim:g} x: {_met(rate[1] >= row.aim)}"
-    return [*out, _ratio(rate), judged, f"{tail[1]:.2f} x: {_met(tail[1] < 1)}"]
+    return [*out, _ratio(rate), f"{tail[1]:.2f} x"]
 
 
 def memory(rows: dict[str, Any], cluster: str = "plain", *, anonymous: bool = False) -> list[str]:
     """Return the cells for the most memory that a node had after rows with small values.
 
-    The aim is about the resident size. That includes the pages of etcd's database file, which are
+    The resident size includes the pages of etcd's database file, which are
     mapped, but not those of raftd's, which are read. So the anonymous part is shown too.
     """
     key = "anonymous_mb" if anonymous else "memory_mb"
@@ -108,9 +113,8 @@ def memory(rows: dict[str, Any], cluster: str = "plain", *, anonymous: bool = Fa
     )
     out = [title, f"{ours:.0f}", "", f"{theirs:.0f}" if theirs else "", ""]
     if not (ours and theirs):
-        return [*out, "", "", ""]
-    aim = f"{MEMORY_AIM:g} x: {_met(ours / theirs <= MEMORY_AIM)}"
-    return [*out, f"{ours / theirs:.2f} x", "" if anonymous else aim, ""]
+        return [*out, "", ""]
+    return [*out, f"{ours / theirs:.2f} x", ""]
 
 
 def summary(rows: dict[str, Any]) -> str:
@@ -132,12 +136,8 @@ def _rounded(value: float, digits: int) -> float:
     return float(f"{value:.{digits}g}")
 
 
-def _met(is_met: bool) -> str:
-    return "met" if is_met else "not met"
-
-
 def _ratio(three: Sequence[float]) -> str:
-    """Round the median down, so that one just below an aim does not seem to reach it."""
+    """Round the median down, so that one just below 1 does not seem to reach it."""
     low, middle, high = three
     return f"{math.floor(round(middle * 100, 6)) / 100:.2f} x ({low:.1f}-{high:.1f})"
 

@@ -1,4 +1,4 @@
-"""The rows of the table: what is measured on raftd and on etcd in turn, and what is aimed at."""
+"""The rows of the table: what is measured on raftd and on etcd in turn."""
 
 from __future__ import annotations
 
@@ -42,7 +42,6 @@ class Row:
         name: On the command line.
         title: In the table.
         op, at_once, size: The workload, its clients, and the bytes of a value.
-        aim: How many times etcd's rate raftd should reach.
         client: ``c``, ``c-tcp``: the load generator in C on the admin socket or the client port,
             and the one in Go on etcd. ``socket``, ``tcp``: raftwire on the admin socket or the
             client port, and aetcd on etcd. ``aetcd``, ``http``, ``etcd3gw``: that driver on both.
@@ -58,7 +57,6 @@ class Row:
     title: str
     op: str
     at_once: int
-    aim: float = 1
     client: str = "c"
     node: str = "all"
     size: int = 256
@@ -76,44 +74,35 @@ class Row:
 _LARGE: Final = {"keys": MANY_KEYS, "cluster": "large"}
 
 ROWS: Final = (
-    Row("tcp-put", "Python: 256 puts", "put", 256, 3, "tcp", "leader"),
-    Row("tcp-get", "Python: 256 gets", "get", 256, 1, "tcp", "leader"),
-    Row("tcp-put-1", "Python: 1 put", "put", 1, 1, "tcp", "leader"),
-    Row("cas", "64 compare-and-swaps", "cas", 64, 1, "tcp", "leader"),
-    Row("lock-1", "lock, 1 waiter", "lock", 2, 1, "tcp", "leader", connections=2),
-    Row("lock-100", "lock, 100 waiters", "lock", 101, 1, "tcp", "leader", connections=12),
-    Row("watch", "put to 1,000 watchers", "watch", 1, 1, "tcp", keys=1000, connections=12),
-    Row("keepalive", "renewals of 10,000 leases", "keepalive", 256, 1, "tcp", "leader"),
-    Row(
-        "asyncio-put",
-        "socket, asyncio: 256 puts",
-        "put",
-        256,
-        3,
-        "socket",
-        "leader",
-        loop="asyncio",
-    ),
-    Row("uvloop-put", "socket: 256 puts", "put", 256, 3, "socket", "leader"),
-    Row("uvloop-get", "socket: 256 gets", "get", 256, 1, "socket", "leader"),
-    Row("grpc-put", "aetcd on both: 256 puts", "put", 256, 1, "aetcd", "leader"),
-    Row("grpc-get", "aetcd on both: 256 gets", "get", 256, 1, "aetcd", "leader"),
+    Row("tcp-put", "Python: 256 puts", "put", 256, "tcp", "leader"),
+    Row("tcp-get", "Python: 256 gets", "get", 256, "tcp", "leader"),
+    Row("tcp-put-1", "Python: 1 put", "put", 1, "tcp", "leader"),
+    Row("cas", "64 compare-and-swaps", "cas", 64, "tcp", "leader"),
+    Row("lock-1", "lock, 1 waiter", "lock", 2, "tcp", "leader", connections=2),
+    Row("lock-100", "lock, 100 waiters", "lock", 101, "tcp", "leader", connections=12),
+    Row("watch", "put to 1,000 watchers", "watch", 1, "tcp", keys=1000, connections=12),
+    Row("keepalive", "renewals of 10,000 leases", "keepalive", 256, "tcp", "leader"),
+    Row("asyncio-put", "socket, asyncio: 256 puts", "put", 256, "socket", "leader", loop="asyncio"),
+    Row("uvloop-put", "socket: 256 puts", "put", 256, "socket", "leader"),
+    Row("uvloop-get", "socket: 256 gets", "get", 256, "socket", "leader"),
+    Row("grpc-put", "aetcd on both: 256 puts", "put", 256, "aetcd", "leader"),
+    Row("grpc-get", "aetcd on both: 256 gets", "get", 256, "aetcd", "leader"),
     Row("etcd3gw-put", "etcd3gw: 256 puts", "put", 256, client="etcd3gw"),
     Row("etcd3gw-get", "etcd3gw: 256 gets", "get", 256, client="etcd3gw"),
-    Row("http-put", "JSON: 64 puts", "put", 64, 1.2, "http"),
-    Row("http-get", "JSON: 64 gets", "get", 64, 1.2, "http"),
-    Row("put-1-leader", "1 put, at the leader", "put", 1, 1, node="leader"),
-    Row("put-1-follower", "1 put, at a follower", "put", 1, 1, node="follower"),
-    Row("put-64", "64 puts", "put", 64, 1.7),
-    Row("put-256", "256 puts", "put", 256, 1.7),
-    Row("put-256-tcp", "256 puts, TCP on both", "put", 256, 1.7, "c-tcp"),
-    Row("get-1", "1 get, at a follower", "get", 1, 1, node="follower"),
-    Row("get-64", "64 gets", "get", 64, 1),
+    Row("http-put", "JSON: 64 puts", "put", 64, "http"),
+    Row("http-get", "JSON: 64 gets", "get", 64, "http"),
+    Row("put-1-leader", "1 put, at the leader", "put", 1, node="leader"),
+    Row("put-1-follower", "1 put, at a follower", "put", 1, node="follower"),
+    Row("put-64", "64 puts", "put", 64),
+    Row("put-256", "256 puts", "put", 256),
+    Row("put-256-tcp", "256 puts, TCP on both", "put", 256, "c-tcp"),
+    Row("get-1", "1 get, at a follower", "get", 1, node="follower"),
+    Row("get-64", "64 gets", "get", 64),
     Row("put-1mb", "8 puts of 1 MB", "put", 8, size=LARGE, keys=100),
-    Row("tls-put", "TLS: 256 puts", "put", 256, 3, "tcp", "leader", cluster="tls"),
-    Row("tls-get", "TLS: 256 gets", "get", 256, 1, "tcp", "leader", cluster="tls"),
-    Row("million-get", "1,000,000 keys: 256 gets", "get", 256, 1, "tcp", "leader", **_LARGE),
-    Row("million-put", "1,000,000 keys: 256 puts", "put", 256, 1, "tcp", "leader", **_LARGE),
+    Row("tls-put", "TLS: 256 puts", "put", 256, "tcp", "leader", cluster="tls"),
+    Row("tls-get", "TLS: 256 gets", "get", 256, "tcp", "leader", cluster="tls"),
+    Row("million-get", "1,000,000 keys: 256 gets", "get", 256, "tcp", "leader", **_LARGE),
+    Row("million-put", "1,000,000 keys: 256 puts", "put", 256, "tcp", "leader", **_LARGE),
 )
 
 

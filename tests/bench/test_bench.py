@@ -81,23 +81,21 @@ def run_of(*ours: float) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("rates", "aim", "tail"),
+    ("rates", "rate", "tail"),
     [
-        ((1000, 990, 1100), "1.7 x: met", "0.50 x: met"),
-        ((450, 400, 480), "1.7 x: not met", "1.11 x: not met"),
+        ((1000, 990, 1100), "2.00 x (2.0-2.2)", "0.50 x"),
+        ((450, 400, 480), "0.90 x (0.8-1.0)", "1.11 x"),
     ],
 )
-def test_the_table_shows_whether_goals_are_met(
-    rates: tuple[float, ...], aim: str, tail: str
-) -> None:
+def test_the_table_shows_the_ratios_to_etcd(rates: tuple[float, ...], rate: str, tail: str) -> None:
     row = next(row for row in ROWS if row.name == "put-64")
     rows = run_of(*rates)["rows"]
     cells = report.cells(row, rows["put-64"])
-    assert cells[-2:] == [aim, tail]
+    assert cells[-2:] == [rate, tail]
     for markdown in (False, True):
         heading = report.heading(markdown).splitlines()
         assert report.line(cells, markdown).count("|") == heading[-1].count("|")
-    assert report.memory(rows)[-3:] == ["1.00 x", "0.5 x: not met", ""]
+    assert report.memory(rows)[-2:] == ["1.00 x", ""]
 
 
 @pytest.mark.parametrize(

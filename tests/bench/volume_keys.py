@@ -144,7 +144,8 @@ def many_keys(folder: Path, count: int, say: Say) -> dict[str, Any]:
     """Compare gets at two sizes; then list, save, check, restore, recover and delete all keys."""
     few, gets = count // SMALL_SHARE, min(5000, count // 10)
     commands = Commands(say)
-    with Cluster(folder / "small", 1) as small, Cluster(folder / "large", 1) as large:
+    own = ("--state-machine", "kv")  # `_fill` writes the records of the default state machine.
+    with Cluster(folder / "small", 1, own) as small, Cluster(folder / "large", 1, own) as large:
         say(f"keys: writing {few:,} and {count:,} keys")
         _start_filled(small, few)
         _start_filled(large, count)
