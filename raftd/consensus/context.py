@@ -119,7 +119,7 @@ class NodeContext:
         self.refusals: Counter[Reason] = Counter()  # Messages of peers that were refused.
         self.failed = False
         self.closing = False
-        self._scheduled = False  # Stays true once the node has stopped: no more turns.
+        self._scheduled = False
 
     def _turn(self) -> None:
         raise NotImplementedError

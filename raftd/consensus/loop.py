@@ -43,7 +43,7 @@ T = TypeVar("T")
 
 
 class RaftLoop(NodeContext):
-    """Runs the Raft core of one member, which only it and its parts use; see `NodeContext`."""
+    """Drives the Raft core of one member; other packages read it, and change it through `call`."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class RaftLoop(NodeContext):
             self.owner.failed(error)
 
     def _halt(self) -> None:
-        self.failed = self._scheduled = True
+        self.failed = True
         if self._timer is not None:
             self._timer.cancel()
 
@@ -411,7 +411,7 @@ class RaftLoop(NodeContext):
             self.owner.answered()  # Clients first; the rest of the work can wait.
         if ready.committed_entries:
             self._entries_applied(ready.committed_entries[-1])
-        # After that, so that a read also sees the members and leases of the entries it waited for.
+        # Answer reads after `_entries_applied`, so that they see its members and leases.
         if self.reads.active and self.reads.answer(ready.read_states):
             self.owner.answered()
         if self._driver.unsynced and not self._flushing:

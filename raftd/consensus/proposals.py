@@ -88,7 +88,8 @@ class Proposals(AdmittedRequests):
         self.waiting = PendingProposals(HOLD_ELECTIONS * context.config.election_timeout)
         self.forwards: deque[tuple[int, list[Entry]]] = deque()
         self._forward_after = 0.0
-        # Until then a held proposal may have a condition, so each must be checked.
+        # A held proposal may have a condition, so each must be checked, at most until then.
+        self._has_conditions = False
         self._conditions_until = 0.0
         self.guard("", (), (), lambda machine, data: None)
 
@@ -154,6 +155,7 @@ class Proposals(AdmittedRequests):
         """Let only the present leadership of this node append the newest proposal; return it."""
         proposal = self.waiting.held[-1]
         proposal.only_in_term = self._raft.term if self._raft.leader_id == self._id else -1
+        self._has_conditions = True
         self._conditions_until = max(self._conditions_until, proposal.deadline)
         return proposal
 
@@ -296,13 +298,13 @@ class Proposals(AdmittedRequests):
             # Without a majority the outcome would only become unknown.
             if self._cluster.quorum_linked and not self._raft.lead_transferee:
                 proposals = self.waiting.take_held()
-                if self._conditions_until:
+                if self._has_conditions:
                     self._append_with_conditions(proposals)
                 else:
                     self._append(proposals)
         elif self._network.reachable(leader_id) and self._loop.time() >= self._forward_after:
             proposals = self.waiting.take_held()
-            if self._conditions_until:
+            if self._has_conditions:
                 self._fail([each for each in proposals if each.only_in_term], self._deposed())
                 proposals = [each for each in proposals if not each.only_in_term]
             if proposals and (unsent := self._forward(leader_id, proposals)):
@@ -503,7 +505,7 @@ class Proposals(AdmittedRequests):
         """Fail the proposals that have timed out."""
         expired = self.waiting.expired(now)
         if now > self._conditions_until:
-            self._conditions_until = 0.0  # No proposal is held after its deadline.
+            self._has_conditions = False  # No proposal is held after its deadline.
         if expired:
             self._end(expired, self._cluster.no_leader_error(), self._cluster.unknown_error())
 

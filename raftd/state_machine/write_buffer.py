@@ -99,6 +99,7 @@ class WriteBuffer(Records):
         self.deletes = 0
         # The undo log: for each write since `begin`, its key and the previous unsaved value.
         self._undo: list[tuple[bytes, bytes | _Absent | None]] = []
+        # Bound to this list, so `_undo` must be changed in place and never assigned again.
         self.begin = self._undo.clear
         """Begin a command: ``undo`` reverts the writes from now on."""
         self._ranges: list[tuple[bytes, bytes]] = []

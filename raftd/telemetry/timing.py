@@ -37,6 +37,7 @@ class Durations:
         self._total = self._worst = 0.0
         self._recent: deque[float] = deque(maxlen=_RECENT)
         self._new: list[float] = []
+        # Bound to this list, so `_new` must be changed in place and never assigned again.
         self.note: Callable[[float], None] = self._new.append
         """Add a duration in seconds."""
 
