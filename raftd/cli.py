@@ -12,6 +12,7 @@ import click
 
 from raftd.config.daemon_config import ConfigError, DaemonConfig, load
 from raftd.config.options import BY_KEY, OPTIONS, Option
+from raftd.config.subjects import by_subject
 from raftd.version import __version__
 
 EXIT_USAGE = 2
@@ -195,7 +196,23 @@ def _toml(value: Any) -> str:
     return json.dumps(value).replace("\x7f", "\\u007f")
 
 
-main = click.Command(
+class GroupedCommand(click.Command):
+    """A command whose help lists the options by subject."""
+
+    def groups(self, ctx: click.Context) -> dict[str, list[click.Parameter]]:
+        """Return the options of each subject."""
+        params = {max(param.opts, key=len): param for param in self.get_params(ctx)}
+        return {
+            name: [params[flag] for flag in flags] for name, flags in by_subject(params).items()
+        }
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for subject, params in self.groups(ctx).items():
+            with formatter.section(subject):
+                formatter.write_dl([row for param in params if (row := param.get_help_record(ctx))])
+
+
+main = GroupedCommand(
     "raftd",
     callback=_run,
     params=[
@@ -229,6 +246,8 @@ main = click.Command(
     help=(
         "Run one node of a Raft cluster, with a replicated log and a key-value store on RocksDB. "
         "Use raftctl to work with it.\n\n"
+        "\b\nStart each of the first members with its id and the same list of peers:\n"
+        "  raftd --id 1 --peers 1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003\n\n"
         "Exit status: 0 stopped as asked, 1 failed, 2 bad settings, 4 not this node's data, "
         "9 corrupt data, 70 an internal error or an entry that this node cannot apply, "
         "74 the disk failed, 75 the data directory is in use."

@@ -15,7 +15,7 @@ from raftctl.cli import cli
 from raftctl.command import Group
 from raftctl.errors import EXIT_MEANINGS
 from raftctl.options import GlobalOption
-from raftd.cli import main as raftd_command
+from raftd.cli import GroupedCommand, main as raftd_command
 from raftd.config.options import OPTIONS
 
 
@@ -41,11 +41,20 @@ def description(_level: int, *path: str) -> Iterator[str]:
             yield prose(block)
 
 
-def options(_level: int, *path: str) -> Iterator[str]:
+def options(level: int, *path: str) -> Iterator[str]:
     """Yield the table of a command's options; for raftctl itself, of the global ones."""
     command = find(*path)
     context = click.Context(command)
-    params = command.get_params(context) if len(path) == 1 else command.params
+    if isinstance(command, GroupedCommand):
+        for subject, params in command.groups(context).items():
+            yield heading(level, subject)
+            yield from _option_table(params, context)
+    else:
+        params = command.get_params(context) if len(path) == 1 else command.params
+        yield from _option_table(params, context)
+
+
+def _option_table(params: list[click.Parameter], context: click.Context) -> Iterator[str]:
     rows = [
         (_option_names(param, context), _option_text(param, context))
         for param in params
