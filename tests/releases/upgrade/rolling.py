@@ -18,17 +18,20 @@ from tests.releases.upgrade.mixed import (
     run,
 )
 
-HOLD = ("--max-cluster-version", "1")
-
 
 def version_line(node):
     return next(line for line in on(node, "status").out.splitlines() if "cluster version" in line)
 
 
-def test_a_rolling_upgrade_with_one_node_back_and_forward_again():
-    with Mixed([SECOND] * 3, "--state-machine", "kv") as cluster:
+@pytest.mark.parametrize(
+    ("earlier", "name", "version", "machine"),
+    [(SECOND, "0.1.0", 1, "kv"), (THIRD, "0.2.0", 2, "log")],
+)
+def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, version, machine):
+    hold = ("--max-cluster-version", str(version))
+    with Mixed([earlier] * 3, "--state-machine", machine) as cluster:
         cluster.start()
-        with Workload(SECOND, cluster) as old, Workload(TODAY, cluster) as new:
+        with Workload(earlier, cluster) as old, Workload(TODAY, cluster) as new:
 
             def restart(node_id, release, *options):
                 cluster[node_id].restart_as(release, *options)
@@ -40,23 +43,25 @@ def test_a_rolling_upgrade_with_one_node_back_and_forward_again():
                         raftctl("transfer-leader", str(node_id), node=cluster[node_id])
                 check_verify(cluster, node_id)
 
-            restart(1, TODAY, *HOLD)
-            assert "node 2 runs raftd 0.1.0, node 3 runs raftd 0.1.0" in version_line(cluster[1])
+            restart(1, TODAY, *hold)
+            assert f"node 2 runs raftd {name}, node 3 runs raftd {name}" in version_line(cluster[1])
             assert "upgrade the other members" in on(cluster[2], "doctor").out
-            restart(2, TODAY, *HOLD)
-            restart(3, TODAY, *HOLD)
-            assert version_line(cluster[1]).count("has max-cluster-version 1") == 3
+            restart(2, TODAY, *hold)
+            restart(3, TODAY, *hold)
+            assert version_line(cluster[1]).count(f"has max-cluster-version {version}") == 3
 
             raftctl("snapshot", "create", node=cluster[2])
-            restart(2, SECOND)
-            restart(2, TODAY, *HOLD)
+            for node_id in (2, 3, 1):
+                restart(node_id, earlier)
+            for node_id in (1, 2, 3):
+                restart(node_id, TODAY, *hold)
 
             for node_id in (1, 2, 3):
-                assert version_line(cluster[1]).startswith("cluster version 1")
+                assert version_line(cluster[1]).startswith(f"cluster version {version}")
                 restart(node_id, TODAY)
             assert version_line(cluster[1]) == "cluster version 3"
 
-            cluster[3].restart_as(SECOND)
+            cluster[3].restart_as(earlier)
             assert cluster[3].wait() != 0
             assert "damaged" not in cluster[3].last_lines(3)
             restart(3, TODAY)
