@@ -14,6 +14,7 @@ from raftd.service.access import Role, User, is_owner, role_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.member_requests import MemberRequests
+from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
 from raftwire import limits
 from raftwire.admin import error_response, parse_request, read_id
@@ -28,7 +29,7 @@ _PIPELINE_MAX: Final = limits.ADMIN_PIPELINE_MAX
 _OWNER: Final = User(0, 0, Role.ADMINISTRATOR)
 
 
-class AdminConnection(Caller, asyncio.Protocol):
+class AdminConnection(Caller, PacedProtocol):
     """One client. Its requests are served in its turn, and only while it reads the answers."""
 
     _parse = staticmethod(parse_request)
@@ -42,10 +43,8 @@ class AdminConnection(Caller, asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._frames: deque[bytes] = deque()
         """Requests that have arrived and are not served yet; while there are any, none are read."""
-        self._paused = False
         self._ready: deque[tuple[int, int, bytes | None]] = deque()
         """Confirmed reads that are not answered yet: id, index and query."""
-        self._scheduled = False  # `_serve` will be called in this client's next turn.
         self._out = bytearray()
         self._blocked: asyncio.Future[None] | None = None  # While the transport's buffer is full.
         self._unanswered = 0
@@ -117,42 +116,15 @@ class AdminConnection(Caller, asyncio.Protocol):
                 if len(self._out) > _BUFFER_BYTES_MAX:
                     self.flush()  # It schedules the rest.
                     break
-                if self._rounds.over():
-                    self._schedule()
-                    break
-                if not self.account.limited:
-                    self._serve_next()
-                elif not self.account.pause():
-                    self._rounds.measured(self._serve_next, self.account)
-                else:
-                    self._schedule()
+                if not self._in_turn(self._serve_next):
                     break
         except MessageError as error:
             self._malformed(error)
         except Exception as error:
             self._service.contain(error)
             self.close()
-        if frames or self._paused:
-            self._pace_reading()
-
-    def _pace_reading(self) -> None:
-        """Read from the socket only while no request waits to be served."""
-        if bool(self._frames) != self._paused and not self.gone and self._transport is not None:
-            self._paused = not self._paused
-            if self._paused:
-                self._transport.pause_reading()
-            else:
-                self._transport.resume_reading()
-
-    def _schedule(self) -> None:
-        """Serve the rest in this client's next turn."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._rounds.later(self._take_turn, self.account.pause())
-
-    def _take_turn(self) -> None:
-        self._scheduled = False
-        self._serve()
+        if (frames or self._paused) and not self.gone and self._transport is not None:
+            self._pace_reading(self._transport, waiting=bool(frames))
 
     def _serve_next(self) -> None:
         """Answer a confirmed read, or else serve the next request."""
