@@ -216,6 +216,8 @@ class Daemon:
             await self._stop.wait()
             stopped = True
             if self._failure is None:
+                for _, _, server in ports:
+                    server.wind_down()
                 await self._wind_down(member)
         finally:
             if watching is not None:

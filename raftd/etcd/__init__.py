@@ -8,7 +8,7 @@ keys.py, leases.py, watches.py, locks.py, cluster.py  the services
 api.py       the table of all methods and their paths
 codec.py     the messages in JSON
 gateway.py   JSON over HTTP/1.1
-grpc.py      gRPC over HTTP/2
-http2.py     the HTTP/2 library, with limits and caches
+http2.py     a connection of HTTP/2: its limits, its turns and its end
+grpc.py      gRPC on its streams
 port.py      the server with both
 """

@@ -1,156 +1,352 @@
-"""The server side of h2, with the limits of the client port, and without its repeated work.
+"""The server side of an HTTP/2 connection: its limits, its turns on the event loop, and its end.
 
-The calls of a gRPC connection have the same few headers. Decoding, validating and encoding them
-anew each time would be half of h2's work, so the results are cached. h2 still does all of it once.
-Each connection has its own caches, so no client's headers affect another.
+ngh2 (libnghttp2) does framing, HPACK, validation and flow control. It resets the stream of a
+malformed request, which is never seen here. It parses a whole chunk of input before the first of
+its events is handled, so a stream may be closed already when its request is.
 """
 
-from collections.abc import Iterable
-from typing import Any, Final
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from struct import Struct
+from typing import Any, Final, Protocol
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.settings import SettingCodes, Settings
-from h2.utilities import HeaderValidationFlags, validate_headers
-from hpack import Decoder, Encoder, HeaderTuple
+import ngh2
+from ngh2 import ErrorCode, Header, Setting
 
+from raftd.service.budget import Account
+from raftd.service.pacing import PacedProtocol
+from raftd.service.service import Service
+from raftd.web.server import Connection
 from raftwire.limits import KIB, MIB
 
 STREAMS_MAX: Final = 1000
 """Calls of one connection at a time; clients queue further ones."""
 
 HEADER_BYTES_MAX: Final = 16 * KIB
-"""The headers of one call."""
+"""The headers of one call, as HPACK counts them. A call with more is refused."""
+
+HEADER_BYTES_READ_MAX: Final = 64 * KIB
+"""Headers that are read in order to refuse their call alone. More end the connection."""
 
 WINDOW_BYTES: Final = 1 * MIB
-"""Bytes that a client may send ahead, on a connection and on each of its streams."""
+"""Bytes that a client may send ahead on each stream."""
 
-_CACHE_ENTRIES_MAX: Final = 8
-_CACHED_BYTES_MAX: Final = 1 * KIB
-"""The lists of headers in each cache, and the size of each list."""
+QUEUED_BYTES_MAX: Final = 256 * KIB
+"""Responses of a stream that wait for its client; beyond it no more are made, and no more of its
+requests are taken."""
 
-_CLEANUP_STREAMS: Final = 64
-"""Closed streams that may collect before h2 drops them, besides as many as are open."""
+RESETS_MAX: Final = 2 * STREAMS_MAX
+RESETS_SECONDS: Final = 10.0
+"""A connection is closed if it resets more unanswered calls than this within this many seconds."""
 
-Header = tuple[bytes, bytes]
+FIELD_OVERHEAD_BYTES: Final = 32
+"""HPACK counts each header as this much longer than its name and value."""
 
-_CONFIGURATION: Final = H2Configuration(
-    client_side=False,
-    validate_inbound_headers=False,  # `request_headers` and `check_trailers` have h2 do it.
-    normalize_inbound_headers=False,  # It only joins cookies.
-    validate_outbound_headers=False,
-    normalize_outbound_headers=False,
+_CONNECTION_WINDOW_BYTES: Final = 1024 * MIB
+"""So large that stalled streams never stall the others. The port's budget bounds their memory."""
+
+_READ_BYTES: Final = 4 * KIB
+_WRITE_BYTES: Final = 128 * KIB
+"""Bytes that are parsed, and that are sent, in one step. Tiny frames take the most time."""
+
+_UNLIMITED: Final = 2**32
+_CONFIGURATION: Final = ngh2.Configuration(
+    auto_window_update=False,
+    max_inbound_header_list_size=HEADER_BYTES_READ_MAX,
+    max_inbound_header_count=HEADER_BYTES_READ_MAX // FIELD_OVERHEAD_BYTES,
+    # The library would also count answered calls, and clients end every watch with a reset.
+    stream_reset_rate_limit=(_UNLIMITED, _UNLIMITED),
 )
-_REQUEST: Final = HeaderValidationFlags(
-    is_client=False, is_trailer=False, is_response_header=False, is_push_promise=False
-)
+_SETTINGS: Final = {
+    Setting.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+    Setting.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
+    Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
+    Setting.NO_RFC7540_PRIORITIES: 1,  # Only then can streams be made to take turns.
+}
+
+_GOAWAY: Final = Struct(">9sII")
+_GOAWAY_HEAD: Final = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
+"""The last frame is made here: a session that has failed or finished sends nothing more."""
+
+_LAST_PING: Final = b"stopping"
 
 
-class Http2Connection(H2Connection):
-    """A server's connection. Pass received headers to `request_headers` or `check_trailers`."""
+class Stream(Protocol):
+    """The server's side of a request. It is in `Http2Server.streams` until it has ended."""
 
-    MAX_CLOSED_STREAMS = 4 * STREAMS_MAX  # By default it remembers 6 MB of them.
+    answered: bool
+    """Its response has begun."""
 
-    def __init__(self) -> None:
-        super().__init__(_CONFIGURATION)
-        limits = {
-            SettingCodes.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
-            SettingCodes.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
-            SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
-        }
-        self.local_settings = Settings(client=False, initial_values=limits)
-        self.encoder, self.decoder = CachingEncoder(), CachingDecoder(HEADER_BYTES_MAX)
-        self._count_again_at = 0
-        self._valid: set[tuple[Header, ...]] = set()
+    def open(self, headers: Sequence[Header]) -> None:
+        """Take the headers of the request."""
 
-    @property
-    def open_inbound_streams(self) -> int:
-        """The open streams; well below the limit, some closed ones may be counted too.
+    def data_received(self, data: bytes, last: bool) -> None:
+        """Take a part of the body, and acknowledge it later; ``last``: the body ends with it."""
 
-        h2 compares this with the limit for each new stream. Its own count visits every stream, and
-        drops the closed ones.
+    def resume(self) -> None:
+        """Continue: it was in `Http2Server.full`, and its client has read enough."""
+
+    def drop(self) -> None:
+        """Stop working for the request, and call `Http2Server.forget`."""
+
+
+class Http2Server(PacedProtocol):
+    """One client's connection. A subclass makes its streams.
+
+    Attributes:
+        session: Streams queue their responses in it, and then call `write_soon`.
+        full: The streams that wait because they have queued more than `QUEUED_BYTES_MAX`.
+    """
+
+    def __init__(self, service: Service, connection: Connection, account: Account) -> None:
+        self.connection, self.account = connection, account
+        self.session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
+        self.streams: dict[int, Stream] = {}
+        self.full: dict[int, Stream] = {}
+        self.closed = False
+        self._service, self._rounds = service, service.rounds
+        self._transport = connection.transport
+        self._unread = bytearray()
+        self._queued = 0  # Bytes of responses in the session, as last counted.
+        self._last_stream = 0  # No later one has been served.
+        self._resets, self._resets_since = 0, 0.0
+        self._writable = self._accepting = True
+        self._write_due = self._greeted = self._winding_down = False
+        self._more_to_write = False  # The output so far may end inside a frame.
+
+    def _new_stream(self, stream_id: int) -> Stream:
+        raise NotImplementedError
+
+    def forget(self, stream_id: int) -> None:
+        """Note that a stream has ended. The session still sends what it has queued."""
+        del self.streams[stream_id]
+        if self.full:
+            self.full.pop(stream_id, None)
+
+    # --- the transport ------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        connection = self.connection
+        connection.on_idle = connection.on_shutdown = self.close
+        connection.on_wind_down = self._wind_down
+        connection.busy = False
+        connection.abort_after(connection.limits.request)
+        self.session.initiate_connection(_SETTINGS)
+        self.session.set_local_window_size(_CONNECTION_WINDOW_BYTES)
+        self._transport.write(self.session.data_to_send())
+
+    def data_received(self, data: bytes) -> None:
+        if not self.closed:
+            self._unread += data
+            if self._scheduled:
+                self._pace_reading(self._transport, waiting=True)
+            else:
+                self._serve()
+
+    def pause_writing(self) -> None:
+        self._writable = False
+        self.connection.abort_after(self.connection.limits.write)
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        if not self.closed:
+            self._set_deadline()
+            self.write_soon()
+            self._schedule()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.closed = True
+        self._unread.clear()
+        for stream in list(self.streams.values()):
+            stream.drop()
+
+    def _set_deadline(self) -> None:
+        if self.streams or self._queued:
+            self.connection.busy = True
+            if self._writable:
+                self.connection.mark_busy()
+        elif self._writable and self._greeted:
+            self.connection.mark_idle()  # Pings count as use.
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def _serve(self) -> None:
+        """Read frames as long as it is this client's turn, and it reads the responses."""
+        while self._unread and self._writable and self._in_turn(self._read_some):
+            pass
+        if not self.closed:
+            if self._unread or self._paused:
+                self._pace_reading(self._transport, waiting=bool(self._unread))
+            self._set_deadline()
+            if self.session.want_write or self._queued:
+                self.write_soon()
+
+    def _read_some(self) -> None:
+        data = self._unread[:_READ_BYTES]
+        del self._unread[:_READ_BYTES]
+        try:
+            self.session.receive_data(data)
+            self._handle_events()
+        except Exception as error:
+            self._failed(error)
+
+    def _handle_events(self) -> None:
+        events = self.session.events()
+        if events and type(last := events[-1]) is ngh2.ConnectionClosed:
+            self._on_finished(last)  # The session takes no answers to the earlier events.
+            return
+        for event in events:
+            if (handle := _EVENT_HANDLERS.get(type(event))) and not self.closed:
+                handle(self, event)
+
+    def _on_request(self, event: ngh2.RequestReceived) -> None:
+        if self._accepting:  # Otherwise the client is told to make the call elsewhere.
+            stream_id = self._last_stream = event.stream_id
+            stream = self.streams[stream_id] = self._new_stream(stream_id)
+            stream.open(event.headers)
+            if event.end_stream and stream_id in self.streams:
+                stream.data_received(b"", True)
+
+    def _on_data(self, event: ngh2.DataReceived) -> None:
+        if (stream := self.streams.get(event.stream_id)) is not None:
+            stream.data_received(event.data, event.end_stream)
+        else:
+            self.session.acknowledge_received_data(len(event.data), event.stream_id)
+
+    def _on_trailers(self, event: ngh2.TrailersReceived) -> None:
+        if (stream := self.streams.get(event.stream_id)) is not None:
+            stream.data_received(b"", True)
+
+    def _on_stream_closed(self, event: ngh2.StreamClosed) -> None:
+        if (stream := self.streams.get(event.stream_id)) is not None:
+            stream.drop()
+            if not stream.answered:
+                self._count_reset()
+
+    def _count_reset(self) -> None:
+        now = self._service.member.loop.time()
+        if now - self._resets_since > RESETS_SECONDS:
+            self._resets, self._resets_since = 0, now
+        self._resets += 1
+        if self._resets > RESETS_MAX:
+            self.close(ErrorCode.ENHANCE_YOUR_CALM)
+
+    def _on_settings(self, event: ngh2.SettingsReceived) -> None:
+        self._greeted = True
+
+    # --- writing ------------------------------------------------------------------------------
+
+    def write_soon(self) -> None:
+        """Send the queued output in the next turn, in one write with all that is added by then."""
+        if not self._write_due:
+            self._write_due = True
+            self._rounds.later(self._write_in_turn, self.account.pause())
+
+    def _write_in_turn(self) -> None:
+        self._write_due = False
+        self._write_now()
+
+    def _write_now(self) -> None:
+        if self.closed or self._transport.is_closing():
+            return
+        try:
+            if self.account.limited:
+                self._rounds.measured(self._write, self.account)
+            else:
+                self._write()
+        except Exception as error:
+            self._failed(error)
+
+    def _write(self) -> None:
+        session = self.session
+        if self._writable:
+            data = session.data_to_send(_WRITE_BYTES)
+            self._more_to_write = len(data) == _WRITE_BYTES
+            if data:
+                self._transport.write(data)
+            self._handle_events()
+            if self.closed:
+                return
+            if self._more_to_write:
+                self.write_soon()
+        if (queued := session.queued_body_size()) != self._queued:
+            self.connection.hold(queued - self._queued)
+            self._queued = queued
+        if self.full:
+            for stream_id in list(self.full):
+                if session.queued_body_size(stream_id) <= QUEUED_BYTES_MAX:
+                    self.full.pop(stream_id).resume()
+        self._set_deadline()
+
+    # --- the end ------------------------------------------------------------------------------
+
+    def _wind_down(self) -> None:
+        """Tell the client to make further calls elsewhere; those in flight go on (RFC 9113, 6.8).
+
+        The answer to the ping arrives after every call that the client began before it knew.
         """
-        if len(self.streams) < self._count_again_at:
-            return len(self.streams)
-        count = super().open_inbound_streams
-        self._count_again_at = min(2 * count + _CLEANUP_STREAMS, STREAMS_MAX)
-        return count
+        if self.closed or self._winding_down:
+            return
+        self._winding_down = True
+        self.session.send_shutdown_notice()
+        self._write_now()  # The library would send a ping ahead of all other frames.
+        if not self.closed:
+            self.session.ping(_LAST_PING)
+            self.write_soon()
 
-    def request_headers(self, headers: list[Header]) -> dict[bytes, bytes]:
-        """Return the headers of a request by their names; ProtocolError if they are malformed."""
-        by_name = dict(headers)
-        if (timeout := by_name.get(b"grpc-timeout", b"")).isalnum():
-            # It differs from call to call, and all values of letters and digits are equally valid.
-            headers = headers.copy()
-            headers[headers.index((b"grpc-timeout", timeout))] = (b"grpc-timeout", b"1S")
-        if (key := tuple(headers)) not in self._valid:
-            list(validate_headers(key, _REQUEST))
-            if len(self._valid) >= _CACHE_ENTRIES_MAX:
-                self._valid.clear()
-            if _is_small(key):
-                self._valid.add(key)
-        return by_name
+    def _on_ping_answered(self, event: ngh2.PingAcknowledged) -> None:
+        if self._winding_down and self._accepting and event.opaque_data == _LAST_PING:
+            self._accepting = False
+            self.session.send_goaway(last_stream_id=self._last_stream)
 
-    def check_trailers(self, headers: list[Header]) -> None:
-        """Raise ProtocolError if the trailers of a request are malformed."""
-        list(validate_headers(headers, _REQUEST._replace(is_trailer=True)))
+    def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
+        """End after the GOAWAY for an error, or after the last call that a GOAWAY had left open."""
+        if event.error_code:
+            self.close(None)
+            return
+        self._say_goaway(ErrorCode.NO_ERROR)
+        # Closing is left to the client. If it sent a frame to a closed socket, the kernel would
+        # drop the responses that are still on their way.
+        self._pace_reading(self._transport, waiting=False)
+        if self._transport.can_write_eof():
+            self._transport.write_eof()
+        self.connection.busy = False
+        self.connection.abort_after(self.connection.limits.write)
 
+    def _failed(self, error: Exception) -> None:
+        if isinstance(error, ngh2.DenialOfServiceError):
+            self.close(ErrorCode.ENHANCE_YOUR_CALM)
+        elif isinstance(error, ngh2.ConnectionProtocolError):
+            self.close(ErrorCode.PROTOCOL_ERROR)
+        else:
+            self._service.contain(error)
+            self.close(ErrorCode.INTERNAL_ERROR)
 
-def _is_small(headers: Iterable[Header]) -> bool:
-    """Return whether headers may be cached. As in HPACK, each counts 32 bytes more than it has."""
-    return sum(len(name) + len(value) + 32 for name, value in headers) <= _CACHED_BYTES_MAX
+    def close(self, code: ErrorCode | None = ErrorCode.NO_ERROR) -> None:
+        """Send the queued output and GOAWAY, and close; ``code`` None: it has been sent."""
+        self._say_goaway(code)
+        self.connection.close()
 
-
-def _table_state(coder: Decoder | Encoder) -> tuple[int, int, object]:
-    """Return a value that `_is_unchanged` compares after a header block."""
-    table = coder.header_table
-    entries = table.dynamic_entries
-    return table.maxsize, len(entries), entries[0] if entries else None
-
-
-def _is_unchanged(coder: Decoder | Encoder, before: tuple[int, int, object]) -> bool:
-    """Return whether HPACK's dynamic table is as before. Each insertion makes a new first entry."""
-    now = _table_state(coder)
-    return now == before and now[2] is before[2]
-
-
-class CachingDecoder(Decoder):
-    """A header block that leaves the dynamic table unchanged means the same until that changes."""
-
-    def __init__(self, header_bytes_max: int) -> None:
-        super().__init__(header_bytes_max)
-        self._decoded: dict[bytes, Iterable[HeaderTuple]] = {}
-
-    def decode(self, data: bytes, raw: bool = False) -> Iterable[HeaderTuple]:
-        """Return the headers of a block as bytes; the caller must not change the list."""
-        assert raw
-        if (headers := self._decoded.get(data)) is not None:
-            return headers
-        before = _table_state(self)
-        headers = list(super().decode(data, raw))
-        if not _is_unchanged(self, before) or len(self._decoded) >= _CACHE_ENTRIES_MAX:
-            self._decoded.clear()
-        elif len(data) <= _CACHED_BYTES_MAX and _is_small(headers):
-            self._decoded[data] = headers
-        return headers
+    def _say_goaway(self, code: ErrorCode | None) -> None:
+        if self.closed:
+            return
+        self.connection_lost(None)
+        data = b""
+        with contextlib.suppress(ngh2.NGH2Error):  # A session that has failed has no output.
+            data = self.session.data_to_send()
+            self._more_to_write = False
+        if code is not None and not self._more_to_write:
+            data += _GOAWAY.pack(_GOAWAY_HEAD, self._last_stream, code)
+        if not self._transport.is_closing():
+            self._transport.write(data)
 
 
-class CachingEncoder(Encoder):
-    """Headers that are all in the table have the same encoding until the table changes."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._encoded: dict[tuple[Header, ...], bytes] = {}
-
-    def encode(self, headers: Any, huffman: bool = True) -> bytes:
-        """Return the header block of a list of pairs of bytes."""
-        key, resized = tuple(headers), self.header_table.resized
-        if not resized and (block := self._encoded.get(key)) is not None:
-            return block
-        before = _table_state(self)
-        block = super().encode(key, huffman)
-        if resized or not _is_unchanged(self, before) or len(self._encoded) >= _CACHE_ENTRIES_MAX:
-            self._encoded.clear()
-        elif _is_small(key):
-            self._encoded[key] = block
-        return block
+_EVENT_HANDLERS: Final[dict[type[ngh2.Event], Callable[[Http2Server, Any], None]]] = {
+    ngh2.RequestReceived: Http2Server._on_request,
+    ngh2.DataReceived: Http2Server._on_data,
+    ngh2.TrailersReceived: Http2Server._on_trailers,
+    ngh2.StreamClosed: Http2Server._on_stream_closed,
+    ngh2.SettingsReceived: Http2Server._on_settings,
+    ngh2.PingAcknowledged: Http2Server._on_ping_answered,
+}

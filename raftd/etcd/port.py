@@ -22,7 +22,7 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
     backend = Backend(service, machine)
 
     def grpc_protocol(connection: Connection) -> asyncio.Protocol:
-        from raftd.etcd.grpc import GrpcConnection  # h2 takes 6 MB, which most nodes do not need.
+        from raftd.etcd.grpc import GrpcConnection  # Most nodes never need its library.
 
         return GrpcConnection(backend, connection)
 

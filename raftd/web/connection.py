@@ -22,6 +22,9 @@ RAFTWIRE: Final = "raftwire"
 
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0"
 
+_NOTICE_SECONDS: Final = 0.1
+"""Time in which the notice to an idle client leaves, before its connection is aborted."""
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
@@ -62,7 +65,7 @@ class ConnectionPool:
             evicted = min(candidates, key=lambda one: (one.busy, one.idle_since))
             if evicted.busy and greediest == connection.client:
                 return False
-            evicted.abort()
+            evicted.dismiss()
             self.forget(evicted)
         self._connections[connection] = None
         connection.admitted = True
@@ -83,6 +86,12 @@ class ConnectionPool:
             del self._connections[connection]
             self.held -= connection.held
 
+    def wind_down(self) -> None:
+        """Tell the clients whose protocol can say so that the server will close."""
+        for connection in list(self._connections):
+            if connection.on_wind_down is not None:
+                connection.on_wind_down()
+
     def close(self) -> None:
         """Shut down all connections."""
         for connection in list(self._connections):
@@ -93,21 +102,26 @@ class Connection(asyncio.Protocol):
     """One client's connection. It is closed when its certificate expires or its CA is replaced.
 
     Attributes:
+        host: The client's IP address.
         certificate: As from ``getpeercert``; None without TLS.
         busy: Whether requests are in flight. Idle connections are evicted first.
         held: Bytes of its requests and answers in flight; it has held some since ``held_since``.
+        on_idle: Called before the connection is closed for being idle, to tell the client.
+        on_wind_down: Called when the server will close soon.
         on_shutdown: Called when the server closes; by default the connection is aborted.
     """
 
     transport: asyncio.Transport
 
-    def __init__(self, pool: ConnectionPool) -> None:
-        self._pool, self.limits = pool, pool.limits
+    def __init__(self, pool: ConnectionPool, host: str = "") -> None:
+        self._pool, self.limits, self.host = pool, pool.limits, host
         self._loop = asyncio.get_running_loop()
         self.certificate: Mapping[str, Any] | None = None
         self.admitted = self.busy = False
         self.idle_since = self._loop.time()
         self.held, self.held_since = 0, 0.0
+        self.on_idle: Callable[[], None] | None = None
+        self.on_wind_down: Callable[[], None] | None = None
         self.on_shutdown: Callable[[], None] | None = None
         self._protocol: asyncio.Protocol | None = None
         self._first_bytes = b""
@@ -117,8 +131,8 @@ class Connection(asyncio.Protocol):
 
     @property
     def client(self) -> object:
-        """The names in its certificate; None without one."""
-        return self.certificate and self.certificate.get("subjectAltName")
+        """The names in its certificate; its host without one."""
+        return self.certificate.get("subjectAltName") if self.certificate else self.host
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -178,7 +192,8 @@ class Connection(asyncio.Protocol):
         if self._admission is not None:
             self._pool.security.forget(self._admission)
         self._pool.forget(self)
-        protocol, self._protocol, self.on_shutdown = self._protocol, None, None
+        protocol, self._protocol = self._protocol, None
+        self.on_idle = self.on_wind_down = self.on_shutdown = None
         if protocol is not None:
             protocol.connection_lost(exc)
         self._set_timer(math.inf)
@@ -210,6 +225,14 @@ class Connection(asyncio.Protocol):
         """End the connection because the server closes."""
         (self.on_shutdown or self.abort)()
 
+    def dismiss(self) -> None:
+        """End a connection whose time is up, or whose place is needed."""
+        if self.on_idle is None or self.busy or self.transport.is_closing():
+            self.abort()
+        else:
+            self.on_idle()
+            self.abort_after(_NOTICE_SECONDS)
+
     def close(self) -> None:
         """Close once the client has read everything; abort if it reads too slowly."""
         if not self.transport.is_closing():
@@ -240,7 +263,8 @@ class Connection(asyncio.Protocol):
 
     def _timer_fired(self) -> None:
         if self._deadline <= self._timer_due:
-            self.abort()
+            self._set_timer(math.inf)
+            self.dismiss()
         else:
             self._set_timer(self._deadline)
 

@@ -71,6 +71,10 @@ class HttpServer:
             sock.close()
             raise
 
+    def wind_down(self) -> None:
+        """Tell the clients that the server will close; it still answers them."""
+        self._pool.wind_down()
+
     def close(self) -> None:
         """Stop listening, and shut down all connections."""
         for task in (*self._accepting, *self._handshakes):

@@ -279,7 +279,7 @@ def test_watches_end_on_a_removed_member_without_a_leader_and_at_a_stop():
 
 
 def test_the_daemon_does_not_load_http_2_before_it_is_used():
-    program = "import sys, raftd.daemon; sys.exit('h2' in sys.modules)"
+    program = "import sys, raftd.daemon; sys.exit('ngh2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 

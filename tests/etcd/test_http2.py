@@ -1,82 +1,33 @@
-"""HTTP/2 on the client port, frame by frame: limits, pings, deadlines, and the end."""
+"""HTTP/2 on the client port, frame by frame: limits, bad requests, deadlines, and the end."""
 
+import asyncio
 import contextlib
-import random
-import socket
-import struct
+import dataclasses
+import gzip
+import signal
 
 import pytest
 from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
-from hpack import Decoder, Encoder
 
-from raftd.etcd.grpc import RESETS_MAX
+from raftctl.ports import free_port
+from raftd.etcd import port as client_port
 from raftd.etcd.http2 import (
     HEADER_BYTES_MAX,
+    HEADER_BYTES_READ_MAX,
+    RESETS_MAX,
     STREAMS_MAX,
     WINDOW_BYTES,
-    CachingDecoder,
-    CachingEncoder,
 )
 from raftd.etcd.proto import etcd_pb2 as pb
-from tests.etcd.servers import running_raftd
+from raftd.telemetry.logger import new_log
+from tests.etcd.in_process import node_in_this_loop
+from tests.etcd.peer import PUT, RANGE, WATCH, Peer, framed
+from tests.etcd.servers import Port, b64, running_raftd
 
-PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
-
-
-def framed(message, compressed=0):
-    data = message.SerializeToString()
-    return struct.pack(">BI", compressed, len(data)) + data
-
-
-class Peer:
-    """A client that sends what it is told to, whatever the server's settings allow."""
-
-    def __init__(self, port):
-        self.socket = socket.create_connection(("127.0.0.1", port.number), timeout=60)
-        self.h2 = H2Connection(
-            H2Configuration(
-                header_encoding="latin-1",
-                validate_outbound_headers=False,
-                normalize_outbound_headers=False,
-            )
-        )
-        self.h2.initiate_connection()
-        self._events = []
-
-    def close(self):
-        self.socket.close()
-
-    def open(self, path, body=None, **headers):
-        stream = self.h2.get_next_available_stream_id()
-        first = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "raftd"}
-        named = {name.replace("_", "-"): value for name, value in headers.items()}
-        self.h2.send_headers(stream, (first | {"content-type": "application/grpc"} | named).items())
-        if body is not None:
-            self.h2.send_data(stream, body, end_stream=True)
-        return stream
-
-    def until(self, *kinds):
-        """Return the next event of one of these kinds."""
-        while True:
-            while self._events:
-                if isinstance(event := self._events.pop(0), kinds):
-                    return event
-            with contextlib.suppress(ConnectionError):
-                self.socket.sendall(self.h2.data_to_send())
-            data = self.socket.recv(1 << 16)
-            assert data, "closed without a word"
-            self._events += self.h2.receive_data(data)
-
-    def outcome(self):
-        """Return the last headers of the next call that ends."""
-        while True:
-            event = self.until(events.ResponseReceived, events.TrailersReceived)
-            if event.stream_ended:
-                return dict(event.headers)
+A_PUT = framed(pb.PutRequest(key=b"k"))
+WINDOW_MAX = 2**31 - 1
 
 
 @pytest.fixture(scope="module")
@@ -91,26 +42,79 @@ def peer(port):
         yield found
 
 
+def watch(peer, key):
+    stream = peer.open(WATCH)
+    peer.h2.send_data(stream, framed(pb.WatchRequest(create_request={"key": key})))
+    assert pb.WatchResponse.FromString(peer.until(events.DataReceived).data[5:]).created
+    return stream
+
+
+def assert_watching(port, peer, stream, key):
+    port.post("kv/put", {"key": b64(key)})
+    event = peer.until(events.DataReceived)
+    assert event.stream_id == stream
+    assert pb.WatchResponse.FromString(event.data[5:]).events[0].kv.key == key
+
+
+# --- one bad request --------------------------------------------------------------------------
+
+
 def test_a_bad_call_ends_only_itself(peer):
-    put = framed(pb.PutRequest(key=b"k"))
+    zipped, with_gzip = gzip.compress(A_PUT[5:]), {"grpc_encoding": "gzip"}
     for path, body, headers, status, text in (
-        (PUT, put[:-1], {}, "3", "cut short"),
+        (PUT, A_PUT[:-1], {}, "3", "cut short"),
         (PUT, b"", {}, "3", "cut short"),
         (PUT, b"\0\0\0\0\1\xff", {}, "3", "no PutRequest"),
-        (PUT, framed(pb.PutRequest(key=b"k"), compressed=1), {}, "12", "compressed"),
+        (PUT, framed(zipped, 1), {}, "12", "compressed"),
+        (PUT, framed(zipped, 1), {"grpc_encoding": "snappy"}, "12", "gzip"),
+        (PUT, framed(zipped[:-1], 1), with_gzip, "3", "gzip"),
+        (PUT, framed(b"plain", 1), with_gzip, "3", "gzip"),
+        (PUT, framed(gzip.compress(bytes(10_000_000)), 1), with_gzip, "3", "too large"),
         (PUT, b"\0\xff\xff\xff\xff", {}, "3", "too large"),
-        (PUT, put, {"grpc_timeout": "soon"}, "3", "grpc-timeout"),
-        (PUT, put, {"origin": "https://example.org"}, "7", "web pages"),
+        (PUT, A_PUT, {"grpc_timeout": "soon"}, "3", "grpc-timeout"),
+        (PUT, A_PUT, {"origin": "https://example.org"}, "7", "web pages"),
+        (PUT, A_PUT, {"padding": "x" * HEADER_BYTES_MAX}, "8", "metadata"),
+        (PUT, A_PUT, {f"x{n}": "" for n in range(1500)}, "8", "metadata"),
         (RANGE, framed(pb.RangeRequest(key=b"k", sort_target=9)), {}, "3", "invalid sort option"),
-        ("/etcdserverpb.Maintenance/Snapshot", put, {}, "12", "raftctl snapshot save"),
-        (PUT, put, {}, "0", ""),
+        ("/etcdserverpb.Maintenance/Snapshot", A_PUT, {}, "12", "raftctl snapshot save"),
+        (PUT, framed(zipped, 1), with_gzip, "0", ""),
+        (PUT, A_PUT, with_gzip, "0", ""),
+        (PUT, A_PUT, {}, "0", ""),
     ):
         peer.open(path, body, **headers)
         found = peer.outcome()
         assert found["grpc-status"] == status
         assert text in found.get("grpc-message", "")
     peer.open("/v3/kv/put", b"{}", content_type="application/json")
-    assert peer.outcome()[":status"] == "415"
+    assert dict(peer.until(events.ResponseReceived).headers)[":status"] == "415"
+
+
+MALFORMED = {
+    "trailing space": {"token": "abc "},
+    "upper case": {"Origin": "https://example.org"},
+    "line break": {"grpc_timeout": "30S\n"},
+    "header of HTTP/1.1": {"connection": "close"},
+    "te": {"te": "gzip"},
+    "wrong length": {"content_length": "1"},
+    "empty path": {":path": ""},
+    "unknown pseudo-header": {":colour": "red"},
+}
+
+
+@pytest.mark.parametrize("fault", [*MALFORMED, "pseudo-header in trailers"])
+def test_a_malformed_request_resets_only_its_stream(port, peer, fault):
+    watching, put = watch(peer, b"malformed"), framed(pb.PutRequest(key=b"never"))
+    if fault in MALFORMED:
+        stream = peer.open(PUT, put, **MALFORMED[fault])
+    else:
+        peer.h2.send_headers(stream := peer.open(PUT), [(":path", PUT)], end_stream=True)
+    reset = peer.until(events.StreamReset)
+    assert (reset.stream_id, reset.error_code) == (stream, ErrorCodes.PROTOCOL_ERROR)
+    assert_watching(port, peer, watching, b"malformed")
+    assert "kvs" not in port.post("kv/range", {"key": b64("never")})
+
+
+# --- flow control -----------------------------------------------------------------------------
 
 
 def test_a_ping_is_answered_and_a_deadline_kept(peer):
@@ -129,6 +133,18 @@ def test_an_answer_waits_for_the_window_of_its_client(peer):
     peer.h2.increment_flow_control_window(10_000, stream)
     assert len(peer.until(events.DataReceived).data) > 4900
     assert peer.outcome()["grpc-status"] == "0"
+
+
+def test_a_long_answer_does_not_hold_up_a_short_one(port, peer):
+    port.post("kv/put", {"key": b64("long"), "value": b64(bytes(500_000))})
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_MAX})
+    peer.open(RANGE, framed(pb.RangeRequest(key=b"long")))
+    peer.until(events.DataReceived)  # It uses up the connection's window.
+    short = peer.open(RANGE, framed(pb.RangeRequest(key=b"absent")))
+    while peer.until(events.ResponseReceived).stream_id != short:
+        pass
+    peer.h2.increment_flow_control_window(1_000_000)
+    assert peer.until(events.StreamEnded).stream_id == short
 
 
 def test_closed_streams_do_not_count_against_the_limit(peer):
@@ -155,26 +171,30 @@ def test_the_windows_open_again_for_one_stream_and_for_many(peer, path):
         peer.until(events.DataReceived)
 
 
-def test_cached_header_blocks_follow_the_table_of_hpack():
-    rng = random.Random(1)
-    lists = [
-        [(b":status", b"200"), (b"x-%d" % (n % 3), b"%d" % n * (1 + n * n))] for n in range(12)
-    ]
-    encoder, decoder = CachingEncoder(), CachingDecoder(HEADER_BYTES_MAX)
-    plain_encoder, plain_decoder = Encoder(), Decoder()
-    for _ in range(1000):
-        if rng.random() < 0.03:
-            size = rng.choice((0, 100, 300, 4096))
-            encoder.header_table_size = plain_encoder.header_table_size = size
-        headers = rng.choice(lists[: rng.choice((2, 4, 12))])
-        block = encoder.encode(headers)
-        assert block == plain_encoder.encode(headers)
-        assert decoder.decode(block, raw=True) == plain_decoder.decode(block, raw=True) == headers
+# --- limits -----------------------------------------------------------------------------------
 
 
-def too_many_streams(peer):
-    for _ in range(STREAMS_MAX + 1):
-        peer.open(WATCH)
+def test_a_stream_beyond_the_limit_is_refused(peer):
+    for _ in range(STREAMS_MAX + 1):  # The client has not seen the limit yet.
+        last = peer.open(WATCH)
+    reset = peer.until(events.StreamReset)
+    assert (reset.stream_id, reset.error_code) == (last, ErrorCodes.REFUSED_STREAM)
+
+
+def test_answered_calls_may_be_reset_at_any_rate(peer):
+    create = framed(pb.WatchRequest(create_request={"key": b"reset"}))
+    peer.h2.increment_flow_control_window(1_000_000)
+    for _ in range(RESETS_MAX // 300 + 1):
+        streams = [peer.open(WATCH, create) for _ in range(300)]
+        for _ in streams:
+            assert isinstance(
+                peer.until(events.ResponseReceived, events.ConnectionTerminated),
+                events.ResponseReceived,
+            )
+        for stream in streams:
+            peer.h2.reset_stream(stream)
+    peer.open(PUT, A_PUT)
+    assert peer.outcome()["grpc-status"] == "0"
 
 
 def too_many_resets(peer):
@@ -182,38 +202,21 @@ def too_many_resets(peer):
         peer.h2.reset_stream(peer.open(WATCH))
 
 
-def too_long_headers(peer):
-    peer.open(PUT, padding="x" * HEADER_BYTES_MAX)
+def far_too_long_headers(peer):
+    peer.open(PUT, **{f"x{n}": "0" * 1000 for n in range(HEADER_BYTES_READ_MAX // 1000)})
 
 
-def after_good_calls(peer, **headers):
-    for _ in range(3):
-        peer.open(PUT, framed(pb.PutRequest(key=b"k")), grpc_timeout="30S")
-        assert peer.outcome()["grpc-status"] == "0"
-    return peer.open(PUT, **{"grpc_timeout": "30S"} | headers)
-
-
-def upper_case_header(peer):
-    after_good_calls(peer, Origin="https://example.org")
-
-
-def line_break_in_timeout(peer):
-    after_good_calls(peer, grpc_timeout="30S\n")
-
-
-def pseudo_header_in_trailers(peer):
-    peer.h2.send_headers(after_good_calls(peer), [(":path", PUT)], end_stream=True)
+def data_without_a_stream(peer):
+    peer.flush()
+    peer.socket.sendall(bytes(9))
 
 
 @pytest.mark.parametrize(
     ("exceed", "code"),
     [
-        (too_many_streams, ErrorCodes.PROTOCOL_ERROR),
         (too_many_resets, ErrorCodes.ENHANCE_YOUR_CALM),
-        (too_long_headers, ErrorCodes.ENHANCE_YOUR_CALM),
-        (upper_case_header, ErrorCodes.PROTOCOL_ERROR),
-        (line_break_in_timeout, ErrorCodes.PROTOCOL_ERROR),
-        (pseudo_header_in_trailers, ErrorCodes.PROTOCOL_ERROR),
+        (far_too_long_headers, ErrorCodes.ENHANCE_YOUR_CALM),
+        (data_without_a_stream, ErrorCodes.PROTOCOL_ERROR),
     ],
 )
 def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
@@ -222,20 +225,93 @@ def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
     assert "header" in port.post("kv/range", {"key": "aw=="})
 
 
-def test_a_node_that_stops_says_goaway():
+# --- GOAWAY -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("inside", [False, True])
+def test_a_put_is_answered_after_the_goaway_of_its_client(peer, inside):
+    stream = peer.open(PUT, None if inside else A_PUT)
+    peer.h2.send_goaway()
+    if inside:
+        peer.h2.ping(bytes(8))
+        peer.until(events.PingAckReceived)
+        peer.h2.send_data(stream, A_PUT, end_stream=True)
+    assert peer.outcome()["grpc-status"] == "0"
+    last = peer.until(events.ConnectionTerminated)
+    assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
+    assert peer.socket.recv(1) == b""
+
+
+def test_a_watch_goes_on_after_the_goaway_of_its_client(port, peer):
+    stream = watch(peer, b"goaway")
+    peer.h2.send_goaway()
+    peer.h2.ping(bytes(8))
+    peer.until(events.PingAckReceived)
+    assert_watching(port, peer, stream, b"goaway")
+    peer.h2.reset_stream(stream)
+    assert peer.until(events.ConnectionTerminated).error_code == ErrorCodes.NO_ERROR
+
+
+def test_a_long_answer_is_complete_after_the_goaway_of_its_client(port, peer):
+    port.post("kv/put", {"key": b64("last"), "value": b64(bytes(1_500_000))})
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_MAX})
+    peer.h2.increment_flow_control_window(2_000_000)
+    peer.open(RANGE, framed(pb.RangeRequest(key=b"last")))
+    peer.h2.send_goaway()
+    size = 0
+    while isinstance(
+        event := peer.until(events.DataReceived, events.StreamEnded), events.DataReceived
+    ):
+        size += len(event.data)
+        peer.h2.ping(bytes(8))  # It arrives when the node has sent everything.
+    assert size > 1_500_000
+
+
+@pytest.mark.parametrize("limit", [{"idle": 0.05}, {"connections": 1}])
+def test_an_idle_connection_ends_with_goaway(short_dir, monkeypatch, limit):
+    monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limit))
+    port = Port(free_port())
+
+    def idle():
+        with contextlib.closing(Peer(port)) as peer:
+            stream = peer.open(PUT, A_PUT)
+            peer.outcome()
+            with contextlib.closing(Peer(port)):
+                last = peer.until(events.ConnectionTerminated)
+            assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
+
+    async def run():
+        async with node_in_this_loop(short_dir) as node:
+            server = client_port.etcd_server(node.backend.service, new_log())
+            with contextlib.closing(server):
+                await server.listen(port.address)
+                await asyncio.to_thread(idle)
+
+    asyncio.run(run())
+
+
+def test_a_node_that_stops_ends_its_watches_and_says_goaway():
     with running_raftd() as cluster, contextlib.closing(Peer(cluster.ports[1])) as peer:
-        peer.h2.send_data(peer.open(WATCH), framed(pb.WatchRequest(create_request={})))
-        peer.until(events.DataReceived)
+        stream = watch(peer, b"k")
         assert cluster[1].terminate() == 0
         assert peer.outcome()["grpc-status"] == "14"
-        assert peer.until(events.ConnectionTerminated).error_code == ErrorCodes.NO_ERROR
+        last = peer.until(events.ConnectionTerminated)
+        assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
 
 
-def test_repeated_headers_are_encoded_and_decoded_once():
-    encoder, decoder = CachingEncoder(), CachingDecoder(HEADER_BYTES_MAX)
-    headers = [(b":status", b"200"), (b"content-type", b"application/grpc")]
-    # The first block adds to the table, and the second only refers to it.
-    _, second, third = blocks = [encoder.encode(headers) for _ in range(3)]
-    assert third is second
-    _, second, third = (decoder.decode(block, raw=True) for block in blocks)
-    assert third is second
+def test_a_node_that_winds_down_sends_new_calls_away_and_finishes_the_others():
+    options = "--election-timeout", "20s", "--shutdown-timeout", "60s"
+    with running_raftd(2, *options) as cluster:
+        leader = cluster.leader()
+        with contextlib.closing(Peer(cluster.ports[leader])) as peer:
+            peer.open(PUT, A_PUT)
+            peer.outcome()
+            cluster[3 - leader].signal(signal.SIGSTOP)
+            pending = peer.open(PUT, A_PUT)
+            peer.h2.ping(bytes(8))
+            peer.until(events.PingAckReceived)
+            cluster[leader].signal(signal.SIGTERM)
+            ids = [peer.until(events.ConnectionTerminated).last_stream_id for _ in range(2)]
+            assert ids == [WINDOW_MAX, pending]
+            cluster[3 - leader].signal(signal.SIGCONT)
+            assert peer.outcome()["grpc-status"] == "0"
