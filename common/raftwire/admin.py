@@ -99,6 +99,8 @@ class MemberOptions(TypedDict, total=False):
     #: Check and describe the change without making it.
     dry_run: bool
     #: Skip the checks that keep the cluster able to commit.
+    force: bool
+    #: The same as ``force``.
     unsafe: bool
     #: Wait for a lagging learner: `add` until it is a voter, `promote` instead of being refused.
     wait: bool
@@ -406,6 +408,8 @@ def member_change(
             raise LocalError(f"a node id is 1 to 2^53-1, not {node_id}")
     more: Any = options
     timeout = more.pop("timeout", None)
+    if more.pop("force", False):
+        more["unsafe"] = True
     body = pb.MemberChangeRequest(
         kind=kind.upper(),
         voters=voters,

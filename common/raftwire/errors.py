@@ -250,7 +250,7 @@ class Code(StrEnum):
         "UNSAFE_RECONFIG",
         _REJECTED,
         None,
-        "start the missing members first; --unsafe skips this check",
+        "bring the missing members back first; --force skips this check",
     )
     INVALID_CONFIG = _refused(
         "INVALID_CONFIG", _REJECTED, None, "name at least one voter, and each id once"

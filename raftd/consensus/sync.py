@@ -30,6 +30,14 @@ class Lag(NamedTuple):
     blocks_commits: bool = True  # False if it has the entries, or may have them.
 
 
+class SnapshotFailure(NamedTuple):
+    """Why a member has not installed its snapshot, and how to fix that."""
+
+    text: str
+    advice: str
+    position: int  # The member's last entry at that time. Once it has more, the failure is over.
+
+
 class _Sample(NamedTuple):
     at: float
     committed: int  # The cluster's commit index, as known to this node.
@@ -54,6 +62,7 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
+        self._snapshot_failures: dict[int, SnapshotFailure] = {}
 
     @property
     def window(self) -> float:
@@ -86,6 +95,32 @@ class Sync:
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
         self._reports.pop(peer_id, None)
+
+    def snapshot_failed(self, member: int, reason: str, advice: str = "") -> None:
+        """Record why ``member``, which may be this node, has not installed a snapshot."""
+        self._snapshot_failures[member] = SnapshotFailure(
+            f"its snapshot was not installed: {reason}",
+            advice or "correct that; the leader sends the snapshot again by itself",
+            self._position(member),
+        )
+
+    def snapshot_accepted(self, member: int) -> None:
+        """Record that ``member`` has begun to receive a snapshot."""
+        self._snapshot_failures.pop(member, None)
+
+    def snapshot_failure(self, member: int) -> SnapshotFailure | None:
+        """Return why a member is stuck without its snapshot; None if it is not."""
+        failure = self._snapshot_failures.get(member)
+        if failure is not None and self._position(member) > failure.position:
+            del self._snapshot_failures[member]
+            return None
+        return failure
+
+    def _position(self, member: int) -> int:
+        if member == self._raft.id:
+            return self._raft.raft_log.last_index()
+        progress = self._raft.prs.get(member)
+        return 0 if progress is None else progress.matched
 
     def lagging(self, missing: Container[int]) -> dict[int, Lag]:
         """Return the connected members that are not in sync, this node included."""

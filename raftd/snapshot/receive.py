@@ -82,8 +82,10 @@ class Receiver:
         except SnapshotError as error:
             damaged = isinstance(error, SnapshotDamaged)
             code, reason = Code.CORRUPT if damaged else Code.INVALID_REQUEST, str(error)
+            self._note_failure(reason)
         except OSError as error:
             code, reason = Code.INTERNAL, f"cannot keep the snapshot: {error}"
+            self._note_failure(reason)
         except Exception as error:
             code, reason = Code.INTERNAL, f"cannot take the snapshot: {error!r}"
             if session.installing:
@@ -137,15 +139,27 @@ class Receiver:
             previous.lost()
             previous.wire.hang_up()
         if manifest.size > SNAPSHOT_BYTES_MAX:
-            return f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}"
+            return self._note_failure(
+                f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}",
+                "delete data, so that the next snapshot is smaller",
+            )
         # The file and the staged records both need space before the old state is deleted.
         needed = 2 * manifest.size + self._node.config.min_free_disk
         needed -= self._files.bytes_present(manifest.id)
         free = self._store.kv.free_bytes()
         if needed > free:
-            return f"it takes {needed} bytes to install, and the disk has {free} free"
+            return self._note_failure(
+                f"it takes {needed} bytes to install, and the disk has {free} free",
+                "free space on that disk, or lower --min-free-disk",
+            )
+        self._node.cluster.sync.snapshot_accepted(self._node.id)
         self._session = session
         return ""
+
+    def _note_failure(self, reason: str, advice: str = "") -> str:
+        """Make the reason why a snapshot is not installed known to health, and return it."""
+        self._node.cluster.sync.snapshot_failed(self._node.id, reason, advice)
+        return reason
 
     async def _download(
         self, session: "SnapshotSession", manifest: SnapshotManifest

@@ -71,6 +71,7 @@ class Sender:
     def __init__(self, node: RaftLoop, files: SnapshotStore, dial: Dial, threads: Threads) -> None:
         self._loop = asyncio.get_running_loop()
         self._config, self._log, self._report = node.config, node.log, node.snapshot_sent
+        self._sync = node.cluster.sync
         self._files = files
         self._dial = dial
         self._threads = threads
@@ -110,6 +111,7 @@ class Sender:
                 reason = str(error) or repr(error)
             if reason:
                 self._log.warning("snapshot not sent", to=to, reason=reason)
+                self._sync.snapshot_failed(to, reason)
                 # Back off: the peer has just refused, or is unreachable.
                 failures = self._failures[to] = min(self._failures.get(to, 0) + 1, _FAILURES_MAX)
                 await asyncio.sleep(self._config.heartbeat * 2 ** (failures - 1))
@@ -157,6 +159,7 @@ class Sender:
                     file, self._loop.time(), answer.resume.offset, answer.resume.offset
                 )
                 self.transfers[message.to] = transfer
+                self._sync.snapshot_accepted(message.to)
                 await self._send_chunks(dialer, source, transfer, answers)
                 self._failures.pop(message.to, None)
                 answer = await self._answer(answers)

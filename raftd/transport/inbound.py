@@ -304,7 +304,9 @@ class Inbound:
 
     def _connected(self, sock: socket.socket, peer: object) -> None:
         connection = Connection(self)
-        connection.peer = str(peer)
+        if isinstance(peer, tuple):
+            host, port = peer[:2]
+            connection.peer = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.admit(connection)
         task = asyncio.create_task(self._handshake(sock, connection), name="handshake")
         connection.handshake = task

@@ -994,12 +994,14 @@ class Member(_message.Message):
     def __init__(self_, id: _Optional[int] = ..., addr: _Optional[str] = ..., role: _Optional[str] = ..., leader: _Optional[bool] = ..., reachable: _Optional[bool] = ..., since_ms: _Optional[int] = ..., error: _Optional[str] = ..., version: _Optional[str] = ..., promotable: _Optional[bool] = ..., self: _Optional[bool] = ..., client_url: _Optional[str] = ...) -> None: ...
 
 class MemberListReply(_message.Message):
-    __slots__ = ("members", "config")
+    __slots__ = ("members", "config", "outdated")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
+    OUTDATED_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedCompositeFieldContainer[Member]
     config: Configuration
-    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ...) -> None: ...
+    outdated: str
+    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., outdated: _Optional[str] = ...) -> None: ...
 
 class MemberChangeRequest(_message.Message):
     __slots__ = ("kind", "voters", "learners", "no_learners", "addrs", "successor", "auto_finalize", "expect_config", "dry_run", "unsafe", "campaign", "id", "addr", "new_id", "wait", "no_wait")
@@ -1186,18 +1188,20 @@ class CampaignRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class CampaignReply(_message.Message):
-    __slots__ = ("won", "leader", "term", "took_ms", "reason")
+    __slots__ = ("won", "leader", "term", "took_ms", "reason", "unchanged")
     WON_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     TOOK_MS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_FIELD_NUMBER: _ClassVar[int]
     won: bool
     leader: int
     term: int
     took_ms: int
     reason: str
-    def __init__(self, won: _Optional[bool] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., took_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    unchanged: bool
+    def __init__(self, won: _Optional[bool] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., took_ms: _Optional[int] = ..., reason: _Optional[str] = ..., unchanged: _Optional[bool] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
     __slots__ = ("id",)
