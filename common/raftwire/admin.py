@@ -45,7 +45,7 @@ from raftwire.proto import admin_pb2 as pb
 
 #: Versions of the admin protocol this code speaks, both ends included.
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 2
+PROTOCOL_MAX: Final = 3
 
 Request = pb.Request
 Response = pb.Response

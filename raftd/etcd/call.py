@@ -22,7 +22,7 @@ from raftd.service.answers import refused_by_machine
 from raftd.service.budget import Account
 from raftd.service.handler import Caller, seconds_within
 from raftd.service.service import Service
-from raftd.service.watch import SharedPages, WatchNotifier, removed_error
+from raftd.service.watch import removed_error
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, Reader
 from raftd.state_machine.kv import KvMachine
@@ -100,8 +100,6 @@ class Backend:
 
     def __init__(self, service: Service, machine: KvMachine) -> None:
         self.service, self.member, self.machine = service, service.member, machine
-        self.notifier = WatchNotifier(self.member)
-        self.pages = SharedPages(self.member)
         self.waiting: set[EtcdCall] = set()
         """The calls that may wait indefinitely."""
         self.long_reads: defaultdict[Account, deque[EtcdCall]] = defaultdict(deque)

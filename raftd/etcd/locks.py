@@ -12,7 +12,8 @@ from raftd.etcd import commands, errors, keys, leases
 from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.etcd.watches import ChangeReader, check_task_limit
+from raftd.etcd.watches import check_task_limit, follow
+from raftd.service.changes import ChangeReader
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
 from raftd.state_machine.kv.records import KEY, unpack_meta
@@ -104,10 +105,10 @@ async def _observe(call: EtcdCall, name: bytes) -> None:
         with contextlib.suppress(HistoryCompacted):
             if response is None:
                 wanted = kv.KvWatch(key=name + b"/", prefix=True, start_revision=start)
-                await _changed(ChangeReader(call, wanted))
+                await _changed(follow(call, wanted))
                 continue
             await call.emit(response)
-            reader = ChangeReader(call, kv.KvWatch(key=response.kv.key, start_revision=start))
+            reader = follow(call, kv.KvWatch(key=response.kv.key, start_revision=start))
             await _send_proclamations(call, reader)
 
 
@@ -219,9 +220,7 @@ async def _wait_until_first(call: EtcdCall, name: bytes, key: bytes, created: in
     while before := _predecessor(call, name, key, created):
         waited, start = True, call.backend.machine.revision + 1
         changes = [
-            asyncio.ensure_future(
-                _changed(ChangeReader(call, kv.KvWatch(key=k, start_revision=start)))
-            )
+            asyncio.ensure_future(_changed(follow(call, kv.KvWatch(key=k, start_revision=start))))
             for k in (before, key)
         ]
         try:

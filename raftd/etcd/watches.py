@@ -8,61 +8,31 @@ from raftd.etcd.call import EtcdCall
 from raftd.etcd.commands import copy_pair
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.service.changes import ChangeReader
 from raftd.service.watch import ProgressPacer
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv.ranges import span
 from raftd.state_machine.kv.records import DELETE
 from raftwire.errors import AdminError
-from raftwire.limits import ADMIN_TASKS_MAX, ADMIN_TASKS_READER_MAX
+from raftwire.limits import ADMIN_TASKS_MAX, ADMIN_TASKS_READER_MAX, MIB
 from raftwire.proto import kv_pb2 as kv
 
 NO_WATCH: Final = -1
 """The id in a response that is for no watch, or for all."""
 
+FRAGMENT_BYTES: Final = 1 * MIB
+"""Events in one response, if the watch allows fragments; a single one may be larger."""
+
 _STEP_EVENTS: Final = 500
 _PROGRESS_POLL_SECONDS: Final = 0.005
 
 
-class ChangeReader:
-    """Reads the changes of some keys from a revision on; refuses keys that are not the client's."""
-
-    def __init__(self, call: EtcdCall, wanted: kv.KvWatch) -> None:
-        keys = kv.KvWatch()
-        keys.CopyFrom(wanted)
-        keys.ClearField("start_revision")  # So that watches of the same keys share their pages.
-        request = call.request()
-        request.watch.data = self._request = keys.SerializeToString()
-        call.authorize(request)
-        self._backend = call.backend
-        self.span = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
-        self.position = wanted.start_revision
-        """The first revision that was not read yet."""
-        self._woken: asyncio.Future[int] | None = None
-
-    @property
-    def reached(self) -> int:
-        """The first revision that may have changes which were not read yet."""
-        if self._woken is not None and not self._woken.done():
-            return max(self.position, self._backend.notifier.position)
-        return self.position
-
-    def read(self) -> kv.KvWatchEvents:
-        """Return the next changes; there may be none. Raises HistoryCompacted."""
-        backend = self._backend
-        page = backend.pages.read(backend.member.applier.hosted["kv"], self._request, self.position)
-        self.position = page.next
-        return kv.KvWatchEvents.FromString(page.data)
-
-    async def wait(self, *, reported: bool = True) -> None:
-        """Return when there may be more to read; unless ``reported``, also after some seconds."""
-        backend = self._backend
-        if self.position <= backend.machine.revision:
-            await asyncio.sleep(0)
-            return
-        self._woken = backend.member.loop.create_future()
-        self.position = await backend.notifier.wait(
-            backend.machine, self.span, self.position, reported=reported, woken=self._woken
-        )
+def follow(call: EtcdCall, wanted: kv.KvWatch) -> ChangeReader:
+    """Return a reader of the changes of some keys; refuse keys that are not the client's."""
+    request = call.request()
+    request.watch.data = wanted.SerializeToString()
+    call.authorize(request)
+    service = call.backend.service
+    return ChangeReader(call.backend.machine, service.pages, service.notifier, wanted)
 
 
 class _Watch:
@@ -73,7 +43,7 @@ class _Watch:
     def __init__(self, watch_id: int, request: pb.WatchCreateRequest, reader: ChangeReader) -> None:
         self.id, self.reader = watch_id, reader
         self.start = reader.position
-        self.progress = request.progress_notify
+        self.progress, self.fragment = request.progress_notify, request.fragment
         # The numbers of the filters are those of the types of event that they leave out.
         self.filters = {kind for kind in pb.Event.EventType.values() if kind in request.filters}
 
@@ -147,7 +117,7 @@ class WatchStream:
             prev_kv=request.prev_kv,
             start_revision=max(start, 1) if start else self._backend.machine.revision + 1,
         )
-        reader = ChangeReader(self._call, wanted)
+        reader = follow(self._call, wanted)
         first, end = reader.span
         if first >= end:
             raise invalid("mvcc: watcher range is empty")
@@ -194,9 +164,15 @@ class WatchStream:
         pacer.reported(watch.reader.position)
 
     async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
-        response = pb.WatchResponse(watch_id=watch.id)
-        self._backend.stamp(response.header, up_to)
+        response, size = pb.WatchResponse(watch_id=watch.id), 0
         for number, found in enumerate(events, 1):
+            if watch.fragment:
+                size += (event_bytes := found.ByteSize())
+                if size > FRAGMENT_BYTES and response.events:
+                    response.fragment = True
+                    await self._emit(response, up_to)
+                    await self._call.responder.drain()
+                    response, size = pb.WatchResponse(watch_id=watch.id), event_bytes
             event = response.events.add()
             if found.type == DELETE:
                 event.type = pb.Event.DELETE
@@ -205,8 +181,12 @@ class WatchStream:
                 copy_pair(found.prev, event.prev_kv)
             if number % _STEP_EVENTS == 0:
                 await asyncio.sleep(0)
-        await self._call.emit(response)
+        await self._emit(response, up_to)
         self._sent_up_to = max(self._sent_up_to, events[-1].kv.mod_revision)
+
+    async def _emit(self, response: pb.WatchResponse, revision: int) -> None:
+        self._backend.stamp(response.header, revision)
+        await self._call.emit(response)
 
     async def _report_progress(self) -> None:
         """Report a revision up to which every watch has been sent all its events, and none beyond.

@@ -4,10 +4,9 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 
-from google.protobuf.message import DecodeError
-
-from raftwire.admin import Request, Response, error_to_message
-from raftwire.errors import AdminError, Code
+from raftwire.admin import Request, Response, error_to_message, parse_response
+from raftwire.errors import AdminError, Code, MessageError
+from raftwire.parts import Joiner
 from raftwire.peer import PeerFrame, Relay
 
 
@@ -33,6 +32,7 @@ class Relays:
         # Start from the incarnation, so that late responses to a previous process match nothing.
         self._next = incarnation % 2**40 << 20
         self._waiting: dict[int, tuple[int, bool, asyncio.Future[Response]]] = {}
+        self._joiners: dict[int, Joiner] = {}
 
     async def ask(
         self, peer_id: int, relay: Relay, seconds: float, *, reads: bool = False
@@ -70,6 +70,7 @@ class Relays:
         def forget(_: object) -> None:
             timer.cancel()
             del self._waiting[number]
+            self._joiners.pop(number, None)
 
         timer = loop.call_later(seconds, expire)
         self._waiting[number] = (peer_id, reads, future)
@@ -82,13 +83,17 @@ class Relays:
         return await self.ask(peer_id, relay, seconds, reads=True)
 
     def answered(self, peer_id: int, number: int, answer: bytes) -> bool:
-        """Deliver a response; return False if it is malformed."""
+        """Deliver a response, or a part of it; return False if it is malformed."""
         asked, _, future = self._waiting.get(number, (0, False, None))
         if future is None or asked != peer_id:
             return True  # The request has timed out, or was sent to another member.
         try:
-            response = Response.FromString(answer)
-        except DecodeError:
+            response = parse_response(answer)
+            if response.HasField("part"):
+                if (whole := self._joiners.setdefault(number, Joiner()).add(response)) is None:
+                    return True
+                response = whole
+        except MessageError:
             return False
         if not future.done():
             future.set_result(response)

@@ -11,11 +11,14 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.storage.kvstore import StoreError
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import now_ms
-from raftwire.admin import Response, error_to_message
+from raftwire.admin import Response, error_from_message, error_to_message
 from raftwire.errors import AdminError, Code, Outcome
 
 _APPLIED: Final = ApplyOutcome.APPLIED
 _APPLIED_NUMBER: Final = Outcome.APPLIED.number
+
+_SHORT_TEXT: Final = 4096
+"""Characters that remain of each text in an error that is too large to be sent."""
 
 
 class NamedQuery(bytes):
@@ -71,6 +74,23 @@ class Answers:
         # Encoded messages one after the other are one message with the fields of all.
         head = Response(id=request_id).SerializeToString()
         return head + self._header() + self._failure_encoded
+
+    def too_large(self, encoded: bytes, most: int, hint: str) -> bytes:
+        """Return the error in place of an answer that cannot be sent; it keeps the outcome."""
+        response = Response.FromString(encoded)
+        if response.HasField("error"):
+            error = error_from_message(response.error)
+            error.message = f"{error.message[:_SHORT_TEXT]} [truncated]"
+            error.details = {name: text[:_SHORT_TEXT] for name, text in error.details.items()}
+            return self.error(response.id, error)
+        details = {"limit": "size of an answer", "value": len(encoded), "cap": most}
+        subject, outcome = "the answer", Outcome.NOT_APPLIED
+        if index := response.propose.index:
+            subject = f"the command was applied as entry {index}, but its result"
+            outcome, details["index"] = Outcome.APPLIED, index
+        text = f"{subject} has {len(encoded)} bytes, and at most {most} can be sent this way"
+        error = AdminError(Code.TOO_LARGE, text, hint=hint, outcome=outcome, details=details)
+        return self.error(response.id, error)
 
     def proposal(self, request_id: int, applied: Applied) -> bytes:
         """Return the answer to a proposal that was applied."""

@@ -5,6 +5,7 @@ One read can deliver many requests, and one write sends many answers.
 
 import asyncio
 from collections import deque
+from collections.abc import Iterable
 from functools import partial
 from typing import Final, cast
 
@@ -16,16 +17,17 @@ from raftd.service.handler import Caller
 from raftd.service.member_requests import MemberRequests
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
-from raftwire import limits
+from raftwire import limits, parts
 from raftwire.admin import error_response, parse_request, read_id
 from raftwire.credentials import Credentials, credentials_of
 from raftwire.errors import AdminError, Code, FrameError, MessageError, Outcome
-from raftwire.frame import FrameDecoder
+from raftwire.frame import FrameDecoder, encode_frame
 
 _BUFFER_BYTES_MAX: Final = limits.ADMIN_QUEUED_BYTES_MAX // 2
 """Answers in a connection's own buffer, and in that of its transport."""
 
 _PIPELINE_MAX: Final = limits.ADMIN_PIPELINE_MAX
+_FRAME_BYTES_MAX: Final = limits.ADMIN_RESPONSE_BYTES_MAX
 _OWNER: Final = User(0, 0, Role.ADMINISTRATOR)
 
 
@@ -48,6 +50,7 @@ class AdminConnection(Caller, PacedProtocol):
         self._out = bytearray()
         self._blocked: asyncio.Future[None] | None = None  # While the transport's buffer is full.
         self._unanswered = 0
+        self._protocol = 0  # As of the client's last request.
 
     def admitted(self, user: User, account: Account) -> None:
         """Set the user at the other end."""
@@ -95,7 +98,9 @@ class AdminConnection(Caller, PacedProtocol):
     def _refuse_skipped(self) -> None:
         """Refuse requests that are too long to be read; the client's others are served."""
         for size, head in self._decoder.skipped:
-            most, words = self._decoder.bytes_max, f"the request has {size} bytes"
+            # A frame has some space beside its proposal, which is not part of the setting.
+            most = self._decoder.bytes_max - limits.ADMIN_REQUEST_BYTES_MAX
+            words = f"the request has {size} bytes"
             error = over_limit("max_entry_bytes", size, most, words, Code.TOO_LARGE)
             self._unanswered += 1
             self.request_failed(read_id(head), error)
@@ -132,7 +137,9 @@ class AdminConnection(Caller, PacedProtocol):
             super().read_ready(*self._ready.popleft())
         else:
             self._unanswered += 1
-            self._service.serve(self, self._parse(self._frames.popleft()))
+            request = self._parse(self._frames.popleft())
+            self._protocol = request.protocol
+            self._service.serve(self, request)
 
     def request_cancelled(self) -> None:
         """Free the request's place in the pipeline."""
@@ -160,8 +167,21 @@ class AdminConnection(Caller, PacedProtocol):
         out = self._out
         if not out:
             self._server.flush_soon(self)
-        out += len(encoded).to_bytes(4)
-        out += encoded
+        if (size := len(encoded)) > _FRAME_BYTES_MAX:
+            for frame in self._frames_of(request_id, encoded, more=more):
+                out += encode_frame(frame)
+        else:
+            out += size.to_bytes(4)
+            out += encoded
+
+    def _frames_of(self, request_id: int, encoded: bytes, *, more: bool) -> Iterable[bytes]:
+        """Return the parts of a large answer, or an error for a client that cannot join them."""
+        if self._protocol >= parts.PROTOCOL:
+            return parts.split(encoded)
+        if more and (stream := self.tasks.get(request_id)) is not None:
+            stream.cancel()  # Its later answers would hide that this one is missing.
+        hint = "use raftwire or raftctl 0.3.0 or later, which receive answers of any size"
+        return (self.answers.too_large(encoded, _FRAME_BYTES_MAX, hint),)
 
     def flush(self) -> None:
         """Write the queued answers."""

@@ -1,6 +1,8 @@
 """Serves the requests that other members relay for their clients."""
 
 import asyncio
+from collections.abc import Iterable
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
@@ -8,10 +10,16 @@ from raftd.service.access import User, user_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.service import Service
+from raftwire import limits, parts
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.peer import PeerFrame, Relay
 from raftwire.proto.peer_pb2 import RelayReply
+
+_FRAME_BYTES_MAX: Final = limits.PEER_FRAME_BYTES_MAX - limits.KIB
+"""The largest answer that fits into a frame between members."""
+_PARTS_BYTES_MAX: Final = limits.PEER_QUEUE_BYTES_MAX // 2
+"""The largest answer that is sent in parts: they are all queued at once, beside Raft's messages."""
 
 
 class RelayedCaller(Caller):
@@ -19,11 +27,22 @@ class RelayedCaller(Caller):
 
     def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
         super().__init__(service.answers, user, account, via)
-        self._outbound = service.member.outbound
+        self._member = service.member
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        reply = RelayReply(id=request_id, response=encoded)
-        self._outbound.send_frame(self.via, PeerFrame(relay_reply=reply))
+        for frame in self._frames_of(encoded):
+            reply = RelayReply(id=request_id, response=frame)
+            if not self._member.outbound.send_frame(self.via, PeerFrame(relay_reply=reply)):
+                return  # Later parts would complete an answer that has a gap.
+
+    def _frames_of(self, encoded: bytes) -> Iterable[bytes]:
+        if len(encoded) <= _FRAME_BYTES_MAX:
+            return (encoded,)
+        members_join_parts = self._member.versions.current >= 3
+        most = _PARTS_BYTES_MAX if members_join_parts else _FRAME_BYTES_MAX
+        if len(encoded) <= most:
+            return parts.split(encoded)
+        return (self.answers.too_large(encoded, most, "send such requests to the leader"),)
 
 
 class MemberRequests:

@@ -19,6 +19,7 @@ from raftwire.endpoints import is_url, parse_url
 from raftwire.errors import AdminError, Code, RemoteError
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ADMIN_PIPELINE_MAX, ADMIN_RESPONSE_BYTES_MAX
+from raftwire.parts import Joiner
 
 if TYPE_CHECKING:
     from raftwire._transport._tls import Certificates, Session
@@ -57,6 +58,7 @@ class Channel:
             assert certificates is not None
             self._tls = _tls.Session(certificates, endpoint, self.url.host)
         self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
+        self._joiner = Joiner()
         self._last_id = 0
         self._cancels = 0
         self._first_bytes = b""
@@ -183,6 +185,10 @@ class Channel:
         try:
             for frame in self._decoder.feed(data):
                 response = admin.parse_response(frame)
+                if not response.id and response.HasField("part"):
+                    if (whole := self._joiner.add(response)) is None:
+                        continue
+                    response = whole
                 if self._callbacks and response.id in self._callbacks:
                     self._callbacks.pop(response.id)(response)
                 elif response.id:

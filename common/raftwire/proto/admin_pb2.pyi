@@ -95,7 +95,7 @@ class Request(_message.Message):
     def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., no_forward: _Optional[bool] = ..., protocol: _Optional[int] = ..., state_machine: _Optional[str] = ..., hello: _Optional[_Union[HelloRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., propose: _Optional[_Union[ProposeRequest, _Mapping]] = ..., query: _Optional[_Union[QueryRequest, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeRequest, _Mapping]] = ..., log_read: _Optional[_Union[LogReadRequest, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatRequest, _Mapping]] = ..., watch: _Optional[_Union[WatchRequest, _Mapping]] = ..., leases: _Optional[_Union[LeasesRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., progress: _Optional[_Union[ProgressRequest, _Mapping]] = ..., health: _Optional[_Union[HealthRequest, _Mapping]] = ..., wait: _Optional[_Union[WaitRequest, _Mapping]] = ..., events: _Optional[_Union[EventsRequest, _Mapping]] = ..., metrics: _Optional[_Union[MetricsRequest, _Mapping]] = ..., verify: _Optional[_Union[VerifyRequest, _Mapping]] = ..., member_list: _Optional[_Union[MemberListRequest, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeRequest, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusRequest, _Mapping]] = ..., campaign: _Optional[_Union[CampaignRequest, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderRequest, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateRequest, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListRequest, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveRequest, _Mapping]] = ..., compact: _Optional[_Union[CompactRequest, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelRequest, _Mapping]] = ..., config: _Optional[_Union[ConfigRequest, _Mapping]] = ..., reload: _Optional[_Union[ReloadRequest, _Mapping]] = ...) -> None: ...
 
 class Response(_message.Message):
-    __slots__ = ("id", "more", "node", "leader", "term", "error", "cluster_id", "as_of_ms", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "loglevel", "config", "reload")
+    __slots__ = ("id", "more", "node", "leader", "term", "error", "cluster_id", "as_of_ms", "part", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "loglevel", "config", "reload")
     ID_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -104,6 +104,7 @@ class Response(_message.Message):
     ERROR_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     AS_OF_MS_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     PROPOSE_FIELD_NUMBER: _ClassVar[int]
@@ -141,6 +142,7 @@ class Response(_message.Message):
     error: Error
     cluster_id: str
     as_of_ms: int
+    part: ResponsePart
     hello: HelloReply
     cancel: CancelReply
     propose: ProposeReply
@@ -170,7 +172,15 @@ class Response(_message.Message):
     loglevel: LogLevelReply
     config: ConfigReply
     reload: ReloadReply
-    def __init__(self, id: _Optional[int] = ..., more: _Optional[bool] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., cluster_id: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., hello: _Optional[_Union[HelloReply, _Mapping]] = ..., cancel: _Optional[_Union[CancelReply, _Mapping]] = ..., propose: _Optional[_Union[ProposeReply, _Mapping]] = ..., query: _Optional[_Union[QueryReply, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeReply, _Mapping]] = ..., log_read: _Optional[_Union[LogReadReply, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatReply, _Mapping]] = ..., watch: _Optional[_Union[WatchReply, _Mapping]] = ..., leases: _Optional[_Union[LeasesReply, _Mapping]] = ..., status: _Optional[_Union[StatusReply, _Mapping]] = ..., progress: _Optional[_Union[ProgressReply, _Mapping]] = ..., health: _Optional[_Union[HealthReply, _Mapping]] = ..., wait: _Optional[_Union[WaitReply, _Mapping]] = ..., events: _Optional[_Union[EventsReply, _Mapping]] = ..., metrics: _Optional[_Union[MetricsReply, _Mapping]] = ..., verify: _Optional[_Union[VerifyReply, _Mapping]] = ..., member_list: _Optional[_Union[MemberListReply, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeReply, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusReply, _Mapping]] = ..., campaign: _Optional[_Union[CampaignReply, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderReply, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateReply, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListReply, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveReply, _Mapping]] = ..., compact: _Optional[_Union[CompactReply, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelReply, _Mapping]] = ..., config: _Optional[_Union[ConfigReply, _Mapping]] = ..., reload: _Optional[_Union[ReloadReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., more: _Optional[bool] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., cluster_id: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., part: _Optional[_Union[ResponsePart, _Mapping]] = ..., hello: _Optional[_Union[HelloReply, _Mapping]] = ..., cancel: _Optional[_Union[CancelReply, _Mapping]] = ..., propose: _Optional[_Union[ProposeReply, _Mapping]] = ..., query: _Optional[_Union[QueryReply, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeReply, _Mapping]] = ..., log_read: _Optional[_Union[LogReadReply, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatReply, _Mapping]] = ..., watch: _Optional[_Union[WatchReply, _Mapping]] = ..., leases: _Optional[_Union[LeasesReply, _Mapping]] = ..., status: _Optional[_Union[StatusReply, _Mapping]] = ..., progress: _Optional[_Union[ProgressReply, _Mapping]] = ..., health: _Optional[_Union[HealthReply, _Mapping]] = ..., wait: _Optional[_Union[WaitReply, _Mapping]] = ..., events: _Optional[_Union[EventsReply, _Mapping]] = ..., metrics: _Optional[_Union[MetricsReply, _Mapping]] = ..., verify: _Optional[_Union[VerifyReply, _Mapping]] = ..., member_list: _Optional[_Union[MemberListReply, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeReply, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusReply, _Mapping]] = ..., campaign: _Optional[_Union[CampaignReply, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderReply, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateReply, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListReply, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveReply, _Mapping]] = ..., compact: _Optional[_Union[CompactReply, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelReply, _Mapping]] = ..., config: _Optional[_Union[ConfigReply, _Mapping]] = ..., reload: _Optional[_Union[ReloadReply, _Mapping]] = ...) -> None: ...
+
+class ResponsePart(_message.Message):
+    __slots__ = ("data", "last")
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    last: bool
+    def __init__(self, data: _Optional[bytes] = ..., last: _Optional[bool] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "message", "hint", "outcome", "retryable", "retry_after_ms", "details")

@@ -80,16 +80,20 @@ class KvDeny(_message.Message):
     def __init__(self, names: _Optional[_Iterable[str]] = ..., allow: _Optional[bool] = ...) -> None: ...
 
 class KvDeleteRange(_message.Message):
-    __slots__ = ("key", "range_end", "prefix", "prev_kv")
+    __slots__ = ("key", "range_end", "prefix", "prev_kv", "in_steps", "max_mod_revision")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     PREV_KV_FIELD_NUMBER: _ClassVar[int]
+    IN_STEPS_FIELD_NUMBER: _ClassVar[int]
+    MAX_MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     prefix: bool
     prev_kv: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., prefix: _Optional[bool] = ..., prev_kv: _Optional[bool] = ...) -> None: ...
+    in_steps: bool
+    max_mod_revision: int
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., prefix: _Optional[bool] = ..., prev_kv: _Optional[bool] = ..., in_steps: _Optional[bool] = ..., max_mod_revision: _Optional[int] = ...) -> None: ...
 
 class KvTxn(_message.Message):
     __slots__ = ("compare", "success", "failure")
@@ -176,7 +180,7 @@ class KvCompareAndSwap(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., absent: _Optional[bool] = ..., mod_revision: _Optional[int] = ..., value: _Optional[bytes] = ..., present: _Optional[bool] = ..., put: _Optional[bytes] = ..., delete: _Optional[bool] = ...) -> None: ...
 
 class KvResult(_message.Message):
-    __slots__ = ("revision", "succeeded", "deleted", "prev", "parts", "range", "more", "denied")
+    __slots__ = ("revision", "succeeded", "deleted", "prev", "parts", "range", "more", "denied", "next")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
@@ -185,6 +189,7 @@ class KvResult(_message.Message):
     RANGE_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     DENIED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
     revision: int
     succeeded: bool
     deleted: int
@@ -193,7 +198,8 @@ class KvResult(_message.Message):
     range: KvQueryResult
     more: bool
     denied: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, revision: _Optional[int] = ..., succeeded: _Optional[bool] = ..., deleted: _Optional[int] = ..., prev: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[KvResult, _Mapping]]] = ..., range: _Optional[_Union[KvQueryResult, _Mapping]] = ..., more: _Optional[bool] = ..., denied: _Optional[_Iterable[str]] = ...) -> None: ...
+    next: bytes
+    def __init__(self, revision: _Optional[int] = ..., succeeded: _Optional[bool] = ..., deleted: _Optional[int] = ..., prev: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[KvResult, _Mapping]]] = ..., range: _Optional[_Union[KvQueryResult, _Mapping]] = ..., more: _Optional[bool] = ..., denied: _Optional[_Iterable[str]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class KvQuery(_message.Message):
     __slots__ = ("get", "range", "leases", "claims", "scope")

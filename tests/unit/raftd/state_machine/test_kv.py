@@ -12,7 +12,7 @@ from typing import Any, NoReturn, cast
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies as st
 
-from raftd.service.watch import WatchNotifier
+from raftd.service.changes import WatchNotifier
 from raftd.state_machine import history as history_module
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv import machine as kv_module, ranges as ranges_module, txn as txn_module
