@@ -45,6 +45,7 @@ from raftd.storage.kvstore import (
 from raftd.telemetry import logger as logging
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import Log
+from raftd.telemetry.output import nonblocking_stderr
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security, SecurityError
 from raftd.version import __version__
@@ -85,20 +86,27 @@ class StartFailed(Exception):
 def run(config: DaemonConfig) -> int:
     """Run the daemon until it ends; return its exit status."""
     os.umask(0o077)  # Files are private to this user.
+    heap.set_up()
     try:
-        log = logging.set_up(config.log_level, config.log_format, path=config.log_file)
+        return _run(config)
+    finally:
+        logging.finish()
+
+
+def _run(config: DaemonConfig) -> int:
+    try:
+        log = logging.set_up(config.log_level, config.log_format, config.data_dir, config.log_file)
     except OSError as error:
         sys.stderr.write(f"raftd: --log-file {config.log_file}: {error.strerror or error}\n")
         return EXIT_RUNTIME
     log = log.bind(node=config.node_id)
     for text in config.warnings:
         log.warning("setting adjusted", reason=text)
-    faulthandler.enable()  # When a watchdog aborts the process, its stacks are logged.
-    heap.set_up()
+    stacks = nonblocking_stderr()
+    faulthandler.enable(stacks)  # When a watchdog aborts the process, its stacks are logged.
     with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
-        status = runner.run(_main(config, log))
-        with contextlib.suppress(OSError):
-            sys.stderr.flush()
+        status = runner.run(_main(config, log, stacks))
+        logging.finish()
         # All is closed and on disk. Python would wait for threads that still look up a name.
         os._exit(status)
 
@@ -115,8 +123,8 @@ def _loop_factory(choice: str) -> Callable[[], asyncio.AbstractEventLoop] | None
     return uvloop.new_event_loop
 
 
-async def _main(config: DaemonConfig, log: Log) -> int:
-    daemon = Daemon(config, log)
+async def _main(config: DaemonConfig, log: Log, stacks: int) -> int:
+    daemon = Daemon(config, log, stacks)
     try:
         await daemon.run()
     except BaseException as error:
@@ -160,9 +168,14 @@ def _starting(what: str, advice: str = "") -> Iterator[None]:
 
 
 class Daemon:
-    """One running node, with its ports, signals and watchdog."""
+    """One running node, with its ports, signals and watchdog.
 
-    def __init__(self, config: DaemonConfig, log: Log) -> None:
+    Args:
+        stacks: The descriptor to which SIGUSR1 writes the stacks of the threads.
+    """
+
+    def __init__(self, config: DaemonConfig, log: Log, stacks: int) -> None:
+        self._stacks = stacks
         self.config = config
         self.log = log
         self._loop = asyncio.get_running_loop()
@@ -307,7 +320,7 @@ class Daemon:
         self._loop.add_signal_handler(signal.SIGHUP, self._reload)
         self._loop.add_signal_handler(signal.SIGUSR1, self._dump)
         # Also works while the loop hangs: the stacks at once, the tasks when it continues.
-        faulthandler.register(signal.SIGUSR1, all_threads=True, chain=True)
+        faulthandler.register(signal.SIGUSR1, self._stacks, all_threads=True, chain=True)
 
     def _signalled(self, number: signal.Signals) -> None:
         if self._stop.is_set():

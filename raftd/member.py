@@ -31,6 +31,7 @@ from raftd.state_machine import StateMachine
 from raftd.state_machine.applier import Applier
 from raftd.storage.damage import record_failure
 from raftd.storage.log_store import LogStore
+from raftd.telemetry.backlog import Backlog
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
@@ -218,6 +219,7 @@ class Member(Wiring):
         counters = self.consensus.counters
         found = {name: getattr(counters, name) for name in type(counters).__slots__}
         found["messages_dropped"] = self.peers.outbound.dropped
+        found["log_lines_dropped"] = Backlog.dropped
         for kind, count in self.consensus.refusals.items():
             found[f"refused_message_{kind}"] = count
         for reason, count in self.peers.inbound.refused.items():

@@ -29,6 +29,7 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.storage.kvstore import LockedError, StoreError
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import new_log
+from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftwire import AsyncClient, AsyncKv, AsyncLock, InProcess
@@ -146,7 +147,12 @@ class Node:
                 await asyncio.wait({self._closing})
             self._closing = self._access.failure = None
             self._machines.attach()
-            await self._start(*await self._open())
+            self._offload = offload = Offload()
+            try:
+                await self._start(*await self._open())
+            except BaseException:
+                await offload.close()
+                raise
         finally:
             self._starting = False
 
@@ -242,6 +248,7 @@ class Node:
             await self._close(member, clean=self._access.failure is None)
 
     async def _close(self, member: Member, *, clean: bool) -> None:
+        offload = self._offload
         while self._tasks:
             self._tasks.pop().cancel()
         try:
@@ -252,6 +259,7 @@ class Node:
             await member.close(clean=clean)
         finally:
             host.after_fork.pop(self, None)
+            await offload.close()
 
     @property
     def _member(self) -> Member | None:

@@ -19,6 +19,7 @@ class Notifier:
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self._status = ""
         self._ready = self._stopping = False
+        self._ready_is_due = False  # READY=1 was not taken, and is sent with the next message.
         self.watchdog_seconds = _watchdog_seconds(environ) if address else 0.0
         """How long the service manager waits for `alive`; 0: it has no watchdog."""
 
@@ -62,10 +63,14 @@ class Notifier:
     def _send(self, *lines: str) -> None:
         if not self._address:
             return
+        if self._ready_is_due and self._ready and "RELOADING=1" not in lines:
+            lines = (*dict.fromkeys(("READY=1", *lines)),)
+        self._ready_is_due = "READY=1" in lines
         # The node neither fails nor waits if the manager does not listen.
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)
             sock.sendto("\n".join(lines).encode(), self._address)
+            self._ready_is_due = False
 
 
 def _watchdog_seconds(environ: Mapping[str, str]) -> float:

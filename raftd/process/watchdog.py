@@ -10,6 +10,7 @@ from typing import Final
 from raftd.config.daemon_config import DaemonConfig
 from raftd.member import Member
 from raftd.process.systemd import Notifier
+from raftd.telemetry.backlog import Backlog
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations
 
@@ -25,6 +26,7 @@ class Watchdog:
         self._member = member
         self._log = log
         self._ticks = -1
+        self._dropped_lines = Backlog.dropped
         self._warned: dict[str, float] = {}
         # Whether the node ticked and completed its writes, as of the last check.
         self.moving = True
@@ -57,6 +59,10 @@ class Watchdog:
             self._log.warning("slow disk", **found)
         if found := self._slow("apply", member.apply_times, self._config.slow_apply, now):
             self._log.warning("slow apply", **found)
+        lines = Backlog.dropped_before_recovery - self._dropped_lines
+        if lines > 0 and self._may_warn("log lines dropped", now):
+            self._dropped_lines += lines
+            self._log.warning("log lines dropped", lines=lines)
         seconds = now - member.peers.changed_at
         if (
             node.cluster.members.to_conf_state().voters_outgoing

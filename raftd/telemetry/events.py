@@ -114,6 +114,7 @@ _BY_KIND: Final = {
     "limit": {
         "disk full": "Proposals are refused: the quota or the free space is used up.",
         "disk has room again": "Proposals are accepted again.",
+        "log lines dropped": "The log was not read, or could not be written; it works again.",
         "the event loop stood still": "The process was suspended, or got no CPU time.",
     },
     "security": {

@@ -5,7 +5,6 @@ daemon only `set_up` configures logging: readable lines on a terminal and JSON o
 node's term and applied index once it runs. Event names are listed in `raftd.telemetry.events`.
 """
 
-import contextlib
 import json
 import logging
 import os
@@ -16,6 +15,8 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from structlog.stdlib import BoundLogger, filter_by_level
+
+from raftd.telemetry.output import Output, device_of
 
 Log = BoundLogger
 
@@ -61,7 +62,7 @@ def _parse_record(record: logging.LogRecord) -> tuple[str, str, _Values]:
 class _LineFormatter(logging.Formatter):
     """Formats records as console lines or JSON. ``context`` supplies values for every line."""
 
-    def __init__(self, stream: TextIO, log_format: str) -> None:
+    def __init__(self, stream: TextIO | Output, log_format: str) -> None:
         super().__init__()
         self.context: Callable[[], Mapping[str, Any]] = dict
         self._terminal, self._journal = stream.isatty(), in_journal(stream)
@@ -109,20 +110,26 @@ class _Tap(logging.Handler):
         self._tap(event, level, {k: v for k, v in values.items() if k not in _BOUND})
 
 
-class _Output(logging.StreamHandler[TextIO]):
-    def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802  (an override)
-        """Fall back to standard error if the log file cannot be written, as on a full disk."""
-        with contextlib.suppress(OSError, ValueError):
-            print(self.format(record), file=sys.stderr, flush=True)
+class _Handler(logging.Handler):
+    """Writes lines to ``output``: the log file, or ``stderr``. `set_up` sets both."""
 
-    def flush(self) -> None:
-        """Flush, ignoring errors: otherwise a full disk would prevent switching to another file."""
-        with contextlib.suppress(OSError):
-            super().flush()
+    stderr: Output | None = None
+    output: Output | None = None
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            line = f"{self.format(record)}\n".encode("utf-8", "backslashreplace")
+        except Exception:
+            self.handleError(record)
+            return
+        if self.output is not None:
+            self.output.write(line)
 
 
-_output: Final = _Output()
+_output: Final = _Handler()
 """The daemon's only output handler."""
+_standard: Final[list[Output]] = []
+"""Standard output and standard error."""
 
 
 def level() -> str:
@@ -150,21 +157,49 @@ def set_context(context: Callable[[], Mapping[str, Any]]) -> None:
 
 def reopen(path: Path | None) -> None:
     """Reopen ``path``, or switch to standard error if None. On OSError nothing has changed."""
-    # Line buffered: the file is complete if the process is killed.
-    stream = sys.stderr if path is None else path.open("a", buffering=1, encoding="utf-8")
-    previous = _output.setStream(stream)
-    if previous not in (None, sys.stderr):
-        with contextlib.suppress(OSError):
-            previous.close()
+    stderr = _output.stderr
+    if stderr is None:
+        return  # The program that embeds this node has its own handlers.
+    if path is not None and _output.output is not None and _output.output.is_at(path):
+        return  # If it is stalled, each further output would keep a thread and its lines.
+    output = stderr if path is None else stderr.open_file(path)
+    _output.acquire()  # Another thread may be writing to the previous one.
+    previous, _output.output = _output.output, output
+    _output.release()
+    if previous is not None and previous is not stderr:
+        previous.retire()
 
 
-def set_up(level_name: str, log_format: str, path: Path | None = None) -> Log:
-    """Configure logging for the process and return its first logger; for ``path`` see `reopen`."""
+def set_up(level_name: str, log_format: str, data_dir: Path, path: Path | None = None) -> Log:
+    """Configure logging for the process and return its first logger; for ``path`` see `reopen`.
+
+    It also replaces ``sys.stdout`` and ``sys.stderr``, for the warnings of libraries and the prints
+    of state machines. Call `finish` before the process ends, even if this raises.
+    """
+    # A closed standard descriptor would be given to the next file that is opened, perhaps the WAL.
+    while (null := os.open(os.devnull, os.O_RDWR)) <= 2:
+        pass
+    os.close(null)
+    device = device_of(data_dir)
+    _standard[:] = Output(1, device), Output(2, device)
+    sys.stdout, sys.stderr = (output.as_text() for output in _standard)
+    _output.stderr = _standard[1]
     reopen(path)
-    _output.setFormatter(_LineFormatter(_output.stream, log_format))
+    assert _output.output is not None
+    _output.setFormatter(_LineFormatter(_output.output, log_format))
     logging.basicConfig(handlers=[_output], level=logging.WARNING, force=True)
     set_level(level_name)
     return new_log()
+
+
+def finish() -> None:
+    """Write the queued lines if the log takes them soon, and restore the standard streams."""
+    sys.stdout.flush()
+    sys.stderr.flush()
+    for output in dict.fromkeys((_output.output, *_standard)):
+        if output is not None:
+            output.finish()
+    sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__
 
 
 def with_priority(level_name: str, text: str) -> str:
@@ -173,7 +208,7 @@ def with_priority(level_name: str, text: str) -> str:
     return mark + text.replace("\n", f"\n{mark}")
 
 
-def in_journal(stream: TextIO) -> bool:
+def in_journal(stream: TextIO | Output) -> bool:
     """Return whether what is written to a stream goes to systemd's journal."""
     try:
         found = os.fstat(stream.fileno())

@@ -18,6 +18,7 @@ from raftd.consensus.health import State
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
 from raftd.service.handlers.replies import progress_reply, resident_bytes
+from raftd.telemetry.backlog import Backlog
 from raftd.telemetry.timing import Durations, now_ms
 from raftd.version import __version__
 
@@ -86,6 +87,7 @@ _HELP: Final = {
     "raftd_refused_connections_total{reason}": "Connections from peers refused or closed.",
     "raftd_refused_messages_total{reason}": "Raft messages refused.",
     "raftd_refused_clients_total{what}": "Clients and requests refused.",
+    "raftd_log_lines_dropped_total": "Log lines lost, because the log was not read or failed.",
     "raftd_tls_not_after_seconds": "When the certificate expires, seconds since 1970.",
     "raftd_tls_ca_not_after_seconds": "When the first CA expires, seconds since 1970.",
     "raftd_tls_crl_not_after_seconds": "When the revocation list expires, seconds since 1970.",
@@ -265,6 +267,7 @@ class Metrics:
         return {
             "raftd_refused_connections_total": dict(sorted(member.peers.inbound.refused.items())),
             "raftd_refused_messages_total": dict(sorted(member.consensus.refusals.items())),
+            "raftd_log_lines_dropped_total": Backlog.dropped,
             "raftd_refused_clients_total": {
                 name.removeprefix("refused_"): number for name, number in requests.items()
             },

@@ -148,9 +148,8 @@ def test_a_reload_reopens_the_log_file(node: Node) -> None:
     with node.client() as client:
         client.reload()
         client.loglevel("info")
-    text = node.log_path.read_text()[said:]
-    assert "log level set" in text
-    assert "Traceback" not in text
+    wait_for("the line", lambda: "log level set" in node.log_path.read_text()[said:])
+    assert "Traceback" not in node.log_path.read_text()[said:]
 
 
 def test_events_are_numbered_and_followed(node: Node) -> None:

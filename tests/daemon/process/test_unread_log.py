@@ -1,0 +1,82 @@
+"""A log that nobody reads stops no node: its lines are dropped and counted."""
+
+import contextlib
+import signal
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from raftctl.ports import free_port
+from raftd.process.systemd import Notifier
+from tests.harness.host import StalledPipe
+from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
+
+
+@pytest.mark.parametrize("log", ["stderr", "file"])
+def test_a_daemon_serves_counts_and_stops(log):
+    with Cluster(1) as cluster, contextlib.closing(StalledPipe(cluster.folder / "pipe")) as pipe:
+        node = cluster[1]
+        if log == "stderr":
+            node.prefix = pipe.as_stderr()
+        else:
+            node.arguments += ["--log-file", str(pipe.path)]
+        cluster.start()
+        with node.client(DEADLINE) as client:
+
+            def dropped():
+                node.signal(signal.SIGUSR1)  # Its handler writes to standard error.
+                client.reload()
+                for _ in range(300):
+                    client.loglevel("info")
+                return client.status().counters["log_lines_dropped"] > 0
+
+            wait_for("lines to be dropped", dropped)
+            client.kv.put("still", "serving")
+            assert "raftd_log_lines_dropped_total 0" not in client.metrics()
+        assert pipe.is_full()
+        said = []
+
+        def reported():
+            said.append(pipe.read())
+            return "log lines dropped" in "".join(said)
+
+        wait_for("the report of the loss", reported)
+        assert '"event": "serving"' in "".join(said)
+        pipe.is_full()
+        assert node.terminate() == 0
+
+
+PROGRAM = """
+import logging, sys, raftd
+logging.basicConfig(level=logging.INFO)
+with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir=sys.argv[2]) as node:
+    node.kv.put("key", "value")
+    print(node.kv.get("key").value.decode())
+"""
+
+
+def test_an_embedded_node_serves_and_its_program_ends(tmp_path):
+    with contextlib.closing(StalledPipe(tmp_path / "pipe")) as pipe:
+        command = [sys.executable, "-c", PROGRAM, f"127.0.0.1:{free_port()}", tmp_path / "data"]
+        printed = subprocess.check_output(
+            [*pipe.as_stderr(), *command], env=environment(), timeout=2 * DEADLINE
+        )
+    assert printed == b"value\n"
+
+
+def test_ready_is_repeated_if_the_service_manager_did_not_take_it(tmp_path):
+    notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "notify")})
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.setblocking(False)
+        for _ in range(2000):  # More than its queue holds.
+            notifier.alive()
+        notifier.ready()
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                assert manager.recv(100) == b"WATCHDOG=1"
+        notifier.alive()
+        notifier.alive()
+        assert [manager.recv(100), manager.recv(100)] == [b"READY=1\nWATCHDOG=1", b"WATCHDOG=1"]
