@@ -25,7 +25,7 @@ from tests.simulation.campaign import (
     run_some,
     take_apart,
 )
-from tests.simulation.coverage_counters import EXPECTED, missing
+from tests.simulation.coverage_counters import EXPECTED, EXPECTED_OF_OPERATOR, missing
 from tests.simulation.engine.run import run_seed
 from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
@@ -46,6 +46,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--every", type=int, help="report progress after so many seeds")
     parser.add_argument("--mode", choices=("core", "engine"), help="library alone, or daemon")
     parser.add_argument(
+        "--profile", choices=("operator",), help="only membership commands among handicaps"
+    )
+    parser.add_argument(
         "--failures", type=int, default=1, help="stop after so many violations; 0: never"
     )
     parser.add_argument("--found", type=Path, default=_FOUND, help="folder for recordings")
@@ -59,6 +62,8 @@ def main(arguments: list[str] | None = None) -> int:
     )
     options = parser.parse_args(arguments)
     fixed: dict[str, Any] = {"mode": options.mode} if options.mode else {}
+    if options.profile:
+        fixed["profile"] = options.profile
     if options.mutant:
         with MUTANTS[options.mutant]():
             return _run(options, {**MUTANTS[options.mutant].needs, **fixed})
@@ -145,8 +150,9 @@ def _campaign(options: argparse.Namespace, fixed: dict[str, Any]) -> int:
     if options.counters:
         for name, count in sorted(total.counters.items()):
             print(f"  {name} {count}")
-    absent = missing(total.counters)
-    print(f"{len(EXPECTED) - len(absent)} of {len(EXPECTED)} counters of coverage are not zero")
+    expected = EXPECTED_OF_OPERATOR if fixed.get("profile") else EXPECTED
+    absent = missing(total.counters, expected)
+    print(f"{len(expected) - len(absent)} of {len(expected)} counters of coverage are not zero")
     if absent:
         print(f"not covered: {', '.join(absent)}")
     for number, (seed, check, text) in enumerate(total.failures):

@@ -169,7 +169,9 @@ def take_apart(
     say(f"faults that matter: {', '.join(sorted(settings.faults)) or 'none'}")
     file = directory / f"{mutant or f'seed-{seed}'}.json"
     recording = Recording(seed, git_commit(), str(violation), settings, mutant=mutant)
-    if violation.check == "liveness":
+    if settings.profile:
+        say("the text of the violation lists the faults and commands")
+    elif violation.check == "liveness":
         for line in _standstill(seed, settings):
             say(line)
     else:

@@ -86,9 +86,22 @@ EXPECTED: Final = frozenset(
 )
 
 
-def missing(counters: Mapping[str, int]) -> list[str]:
+EXPECTED_OF_OPERATOR: Final = frozenset(
+    {
+        "command_done",
+        "command_TIMEOUT_UNKNOWN",
+        "command_UNSAFE_RECONFIG",
+        "promise_checked",
+        "advice_abort",
+        "advice_repair",
+    }
+)
+"""The same for the profile ``operator``."""
+
+
+def missing(counters: Mapping[str, int], expected: frozenset[str] = EXPECTED) -> list[str]:
     """Return the events that a campaign has not covered."""
-    return sorted(name for name in EXPECTED if not counters.get(name))
+    return sorted(name for name in expected if not counters.get(name))
 
 
 _CRASHES: Final = {"crash_at_point": 60.0}

@@ -134,7 +134,7 @@ class DaemonNode(SimNode):
         self._to_note: list[Entry] = []
         # The position in the journal of the store after each write of the `MiniDisk`.
         self._positions: list[int] = []
-        self.snapshots: list[tuple[int, ConfState, bytes, Snapshot]] = []
+        self._kept: list[tuple[int, ConfState, bytes, Snapshot]] = []
         """The kept snapshots, newest last: index, configuration, file, message."""
         self.snapshot_wanted = False
         # The last applied advance of the clock, and its time.
@@ -369,7 +369,7 @@ class DaemonNode(SimNode):
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return the newest suitable snapshot, or start to create one, as the daemon does."""
         at_least = max(request_index, self.store.first_index() - 1)
-        for index, conf_state, _, message in reversed(self.snapshots[-1:]):
+        for index, conf_state, _, message in reversed(self._kept[-1:]):
             if index >= at_least and to in member_ids(conf_state):
                 self.world.checker.count("snapshot_sent")
                 return message
@@ -401,8 +401,8 @@ class DaemonNode(SimNode):
         manifest = SnapshotManifest(name, len(data), writer.sha256)
         message = Snapshot(data=_encode_manifest(manifest), metadata=header.metadata())
         self.world.files[name] = data
-        self.snapshots.append((header.index, header.conf_state, data, message))
-        del self.snapshots[:-2]
+        self._kept.append((header.index, header.conf_state, data, message))
+        del self._kept[:-2]
         if self.raft.state is StateRole.Leader:
             self.raw.ping()
         return False

@@ -10,22 +10,27 @@ from __future__ import annotations
 
 from asyncio import Future, Task, _set_running_loop, all_tasks
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
+from raft import Error
 from raft.eraftpb import Entry, Message, MsgSnapshot
 from raftd.consensus.flush import Flusher
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.leader import LeaderDuties
 from raftd.etcd.call import Backend
+from raftd.member import Member
+from raftd.membership.change import Membership
 from raftd.membership.peers import PeerSession
 from raftd.membership.planned import PlannedChange
 from raftd.membership.target import Target
 from raftd.service.budget import Rounds
 from raftd.service.handlers.log import LogService
+from raftd.service.handlers.membership import MembershipService
+from raftd.service.handlers.status import StatusService
 from raftd.service.member_requests import MemberRequests
 from raftd.service.service import Service
 from raftd.state_machine.applier import Applied
@@ -252,6 +257,7 @@ class EngineNode(DaemonNode, Wiring):
         self.refused_before = 0
         self._noted = (0, 0)
         self.config: Any = None
+        self._cut_off: Collection[int] = ()
 
     @property
     def kind(self) -> str:
@@ -260,6 +266,8 @@ class EngineNode(DaemonNode, Wiring):
 
     _log: Any = _Silent()
     security: Any = SimpleNamespace(material=None)
+    snapshots: Any = SimpleNamespace(transfers={})
+    health = Member.health
 
     @property
     def settled(self) -> bool:
@@ -320,8 +328,8 @@ class EngineNode(DaemonNode, Wiring):
             wall_ms=lambda: int(world.time) + wrong,
             flusher=TurnFlusher,
             outbound=partial(SimLinks, node=self),
-            planned=partial(WatchedChange, lag_max=_LAG_MAX),
-            duties=SimDuties,
+            planned=PlannedChange if settings.profile else partial(WatchedChange, lag_max=_LAG_MAX),
+            duties=LeaderDuties if settings.profile else SimDuties,
             lease_second=LEASE_MS / _SECONDS,
         )
         with self.loop.running():
@@ -338,7 +346,10 @@ class EngineNode(DaemonNode, Wiring):
         self.planned.count = world.checker.count
         self.service = Service(self, self._log)
         self.service.rounds = FreeRounds(self.loop)
-        LogService(self.service)
+        self.membership = Membership(self.consensus, self.planned, self.book, self._probe)
+        for handlers in (LogService, MembershipService, StatusService):
+            handlers(self.service)
+        self._note_rollback_campaigns()
         self.port = Backend(self.service, self.applier.machine)
         self.accepted = []
         self.peers.attach(self.consensus, None, self.conditions, self.versions, self)
@@ -350,6 +361,28 @@ class EngineNode(DaemonNode, Wiring):
         self.start_parts()
         self.peers.listening()
         self._watch()
+
+    def _note_rollback_campaigns(self) -> None:
+        """Tell the checker of the campaigns that an abort starts, which need C_old only."""
+        campaign, forced = self.raw.campaign_for_rollback, self.world.checker.forced
+
+        def noted() -> None:
+            candidacy = (self.id, self.raft.term + 1)
+            known = candidacy in forced
+            forced.add(candidacy)  # Before the call: a single voter of C_old wins immediately.
+            try:
+                campaign()
+            except Error:
+                if not known:
+                    forced.discard(candidacy)
+                raise
+
+        self.raw.campaign_for_rollback = noted
+
+    async def _probe(self, node_id: int, address: str) -> None:
+        peer = self.world.nodes[node_id]
+        if not peer.up or peer.paused or node_id in self._cut_off:
+            raise TimeoutError("timed out")
 
     def steady_clock(self) -> None:
         """Let the clock of this node have its normal speed."""
@@ -407,12 +440,16 @@ class EngineNode(DaemonNode, Wiring):
             return entries
         return [entry for entry in entries if entry.index > index]
 
-    def links(self, cut_off: Sequence[int]) -> None:
-        """Notice which connections are up, and connect to other nodes."""
-        nodes = self.world.nodes
+    def links(self, cut_off: Collection[int], unheard: Collection[int] | None = None) -> None:
+        """Notice which connections are up, and connect to other nodes.
+
+        ``unheard`` are the nodes that cannot connect to this one, if they differ from ``cut_off``.
+        """
+        nodes, self._cut_off = self.world.nodes, cut_off
+        unheard = cut_off if unheard is None else unheard
         for end in self.accepted[:]:
             peer = nodes[end.peer_id]
-            if end.peer_id in cut_off or peer.incarnation != end.incarnation or not end.open:
+            if end.peer_id in unheard or peer.incarnation != end.incarnation or not end.open:
                 self.accepted.remove(end)
                 end.session.lost()
         self.outbound.look(cut_off)
@@ -465,13 +502,16 @@ class EngineNode(DaemonNode, Wiring):
 
     def remote(self, what: str, *args: Any) -> None:
         """Receive a request of a client on another host; see `port`."""
+        self.run_task(getattr(self.world.remote, what)(self, *args))
+
+    def run_task(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a client's coroutine on this node's event loop."""
 
         def ended(task: Task[None]) -> None:
             if not task.cancelled():
                 self.loop.failure = self.loop.failure or task.exception()
 
-        asked = getattr(self.world.remote, what)(self, *args)
-        self.loop.create_task(asked).add_done_callback(ended)
+        self.loop.create_task(work).add_done_callback(ended)
 
     def step(self, m: Message) -> None:
         """Receive a message."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from raft.eraftpb import Message
 from raftd.transport.inbound import Session
-from raftd.transport.links import Link, LinkState, Outbound
+from raftd.transport.links import _SILENT_ADVICE, _SILENT_CHECKS, Link, LinkState, Outbound
 from raftwire.errors import Code, HelloRefused
 from raftwire.peer import (
     Hello,
@@ -55,6 +55,8 @@ class SimLink(Link):
         self.dialed, self._tried = "", ()
         self._accepted: Accepted | None = None
         self._waits = False
+        self.silent = False  # Whether the connection is open, but the peer sends nothing.
+        self._heard, self._silent_checks = 0.0, 0
         self._node.world.up_changed = True
 
     def dial_now(self) -> None:
@@ -74,10 +76,21 @@ class SimLink(Link):
         return self.dialed if settled and self.dialed != address in self.addresses else ""
 
     def check_silence(self, heard: float) -> None:
-        """Do nothing: the schedule says which links work."""
+        """As `Link.check_silence`, unless frames are lost at random, as no connection does."""
+        self._silent_checks = self._silent_checks + 1 if heard == self._heard else 0
+        self._heard = heard
+        state = self.state
+        lossless = self._node.world.settings.profile
+        if lossless and state.reachable and self._silent_checks >= _SILENT_CHECKS:
+            self.silent, state.reachable = True, False
+            state.error, state.advice = "connected, but silent", _SILENT_ADVICE
+            self._owner.link_lost(self.peer_id)
 
     def heard_again(self) -> None:
-        """Do nothing; see `listen`."""
+        """As `Link.heard_again`."""
+        if self.silent:
+            self.silent, self.state.reachable, self.state.advice = False, True, ""
+            self._owner.link_up(self.peer_id)
 
     def close(self) -> None:
         """Close the connection."""
@@ -88,12 +101,12 @@ class SimLink(Link):
         """Notice whether the connection is up; connect if it is not and the network allows it."""
         peer = cast("EngineNode", self._node.world.nodes.get(self.peer_id))
         end, state = self._accepted, self.state
-        if state.reachable and not (
+        if (state.reachable or self.silent) and not (
             linked and end is not None and end.open and end in peer.accepted
         ):
-            state.reachable, state.error = False, "cut off"
+            self.silent, state.reachable, state.error, state.advice = False, False, "cut off", ""
             self._owner.link_lost(self.peer_id)
-        if not linked or peer.address not in self.addresses:
+        if not linked or self.silent or peer.paused or peer.address not in self.addresses:
             return
         self._tried = self.addresses
         if not state.reachable:
@@ -123,7 +136,7 @@ class SimLink(Link):
             if isinstance(error, RefusedByPeer):
                 self._owner.refused(error)
             return
-        self.dialed, self.state.reachable = peer.address, True
+        self.dialed, self.state.reachable, self._silent_checks = peer.address, True, 0
         if reply.HasField("config"):
             self._owner.left_out(reply.config)
         self._owner.link_up(self.peer_id)
@@ -142,9 +155,14 @@ class SimLinks(Outbound):
         """Send messages; the schedule drops those to nodes that are not reachable."""
         self.node.send(messages)
 
+    def connected(self, peer_id: int) -> bool:
+        """Return whether the connection to a peer is open, even if the peer is silent."""
+        link = cast("SimLink | None", self.link(peer_id))
+        return link is not None and (link.state.reachable or link.silent)
+
     def send_frame(self, peer_id: int, frame: PeerFrame) -> bool:
         """Send a frame, if the link is up."""
-        if not self.reachable(peer_id):
+        if not self.connected(peer_id):
             return False
         self.node.world.frames.append((self.node, peer_id, frame.SerializeToString()))
         return True

@@ -143,18 +143,7 @@ class Run:
         """Run the seed; a violation is returned, not raised."""
         outcome = Outcome(self.seed)
         try:
-            self.run_with_faults()
-            Healing(self).heal_and_wait()
-            if self.engines:
-                check_restored(self.world, self.rng)
-            if not check_linearizable(
-                [*self.world.single_key_operations()], self.world.checker.model.first
-            ):
-                self.world.checker.count("history_undecided")
-            if self.engines and self.settings.loses_disks:
-                check_lost_disks(self)
-            elif self.engines:
-                check_tolerance(self)
+            self.phases()
         except Violation as violation:
             outcome.violation = violation
         world = self.world
@@ -170,6 +159,21 @@ class Run:
         outcome.answered = self.answered
         outcome.sim_ms = self.now
         return outcome
+
+    def phases(self) -> None:
+        """Run the phases of the seed; a violation is raised."""
+        self.run_with_faults()
+        Healing(self).heal_and_wait()
+        if self.engines:
+            check_restored(self.world, self.rng)
+        if not check_linearizable(
+            [*self.world.single_key_operations()], self.world.checker.model.first
+        ):
+            self.world.checker.count("history_undecided")
+        if self.engines and self.settings.loses_disks:
+            check_lost_disks(self)
+        elif self.engines:
+            check_tolerance(self)
 
     def _begin(self) -> None:
         for node_id in list(self.world.nodes):
@@ -553,12 +557,15 @@ def run_settings(seed: int, settings: Settings) -> Outcome:
     all in the youngest generation, which is faster to collect than all modules. Those that are
     still in use then need a full collection, which nothing else here would ever start.
     """
+    from tests.simulation.operating.scenario import OperatorRun  # It is a subclass of `Run`.
+
+    kind = OperatorRun if settings.profile == "operator" else Run
     enabled = gc.isenabled()
     gc.collect(0)  # Older objects are then not examined at the end.
     gc.disable()
     try:
         with _seconds(SECONDS_MAX):
-            return Run(seed, settings).run()
+            return kind(seed, settings).run()
     except Violation as violation:  # The cluster cannot be created.
         return Outcome(seed, violation=violation)
     finally:

@@ -7,16 +7,21 @@ show when all faults happen at once.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from raft import NO_LIMIT, Config, ReadOnlyOption
+
+LARGE_BYTES = 16_384
+"""The size of a large entry in the profile ``operator``, and of the largest append."""
 
 
 @dataclass(slots=True)
 class Settings:
     """The settings of a seed. Times are in simulated milliseconds."""
 
+    profile: str = ""
+    """``operator``: see `tests.simulation.operating`; empty: all faults, then a calm phase."""
     # The cluster.
     voters: int = 3
     learners: int = 0
@@ -196,9 +201,33 @@ def lease_rates(election_tick: int) -> tuple[float, float]:
     return (election_tick - 2) / (election_tick - 1), 1.0
 
 
+def _draw_for_operator(rng: random.Random) -> Settings:
+    """Return raftd's default timeouts, in few ticks, and a cluster of a usual size."""
+    delay = rng.choice((0.2, 2.0, 20.0))
+    return Settings(
+        profile="operator",
+        mode="engine",
+        voters=rng.choice((1, 2, 3, 3, 3, 3, 4, 5)),
+        learners=rng.choice((0, 0, 0, 1)),
+        tick_ms=250.0,
+        election_tick=4,
+        rates=(0.97, 1.03),
+        delay_ms=(delay, delay),
+        flush_ms=rng.choice(((0.0, 0.0), (0.0, 0.0), (1.0, 10.0))),
+        max_size_per_msg=LARGE_BYTES,
+        max_inflight_bytes=2 * LARGE_BYTES,
+        batch_append=True,
+        clients=1,
+        timeout_ms=1000.0,
+        holds_version=rng.choice((0, 0, 0, 1)),
+    )
+
+
 def draw(seed: int, steps: int = 2000, **fixed: Any) -> Settings:
     """Return the settings of `seed`; `fixed` ones replace them, ``more_faults`` are added."""
     rng = random.Random(f"swarm {seed}")
+    if fixed.get("profile") == "operator":
+        return replace(_draw_for_operator(rng), **fixed)
     chance = rng.random
     settings = Settings(steps=steps)
     s = settings

@@ -1,0 +1,266 @@
+"""An operator changes the members of a cluster that has handicaps. The checks, by their ids:
+
+``change_done``
+    After a change that is reported done, a write succeeds within two election timeouts, and as many
+    voters may stop as the reply has promised.
+``change_serves``
+    A cluster that served before a command serves after it, whether the change is done or not.
+``change_advice``
+    A cluster that does not serve does so once the operator has followed ``member status``.
+``change_rollback``
+    No Finalize is appended before a majority of the new voters has stored its Begin.
+
+The first two are not promised after ``--force``, or if a fault follows the command.
+"""
+
+from __future__ import annotations
+
+import random
+from itertools import permutations
+
+from raft import majority
+from raftd.storage.entry_text import change_in_words
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
+from tests.harness.advice import read_advice
+from tests.harness.checkers import Violation
+from tests.harness.cluster import Op
+from tests.simulation.operating.commands import ask, draw_command
+from tests.simulation.operating.network import HandicappedRun
+
+_COMMAND_SECONDS = 3.0
+_NOTICE_MS = 4500.0
+"""After this time every node has noticed a handicap, and has reported it."""
+_ELECTIONS_MAX = 15
+"""Election timeouts that a majority may need, after a failure, until a write succeeds."""
+_ADVICE_MAX = 8
+"""How often the operator asks for advice. One piece of advice need not name every handicap."""
+
+
+class OperatorRun(HandicappedRun):
+    """A few rounds, each of some faults, a command, and the checks."""
+
+    def __init__(self, *args):
+        super().__init__(*args)
+        self._story = []
+        self._writes = 0
+        self._cut_at = -_NOTICE_MS
+        self._forced = False  # Whether a forced change may still be in progress.
+
+    def phases(self):
+        """Run the rounds."""
+        state = random.getstate()
+        random.seed(self.seed)  # The daemon draws the pauses between campaigns for a rollback.
+        try:
+            self.world.operate(1, "campaign")
+            self._require_service("change_advice", _ELECTIONS_MAX, "in a new cluster")
+            self.wait(self.between((0.0, 1500.0)))
+            for _ in range(self.rng.choice((1, 1, 2, 3))):
+                self._round()
+        finally:
+            random.setstate(state)
+
+    @property
+    def _conf(self):
+        return self.world.checker.conf
+
+    def _tell(self, words):
+        self._story.append(f"{self.now / 1000:.2f} s: {words}")
+
+    def _violation(self, check, text):
+        return Violation(check, "\n  ".join([text, *self._story]))
+
+    # -- Rounds --------------------------------------------------------------------------------
+
+    def _round(self):
+        rng, world = self.rng, self.world
+        first = len(world.nodes) + 1
+        newcomers = list(range(first, first + rng.choice((0, 1, 1, 3, 3))))
+        for node_id in newcomers:
+            world.ensure_node(node_id)
+        for _ in range(rng.choice((0, 1, 1, 1, 2, 3))):
+            self._fault(newcomers)
+            self.wait(rng.choice((0.0, 0.0, 0.0, 30.0, 700.0, _NOTICE_MS)))
+        served = self._serves(200.0) and not self._majority_full()
+        before = self._conf
+        command, answer = self._command(newcomers)
+        disturbed = rng.random() < 0.25
+        if disturbed:
+            self.wait(self.between((0.0, rng.choice((30.0, 300.0)))), answer.has_come)
+            if rng.random() < 0.7:
+                self._fault(newcomers)
+            else:
+                self._command(newcomers)
+        self.wait(1000 * _COMMAND_SECONDS, answer.has_come)
+        done = answer.response is not None
+        self._tell("done" if done else f"not done: {answer.error}")
+        world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
+        if not (disturbed or self._forced):
+            if done and command.kind != Change.ABORT and self._conf.quorums() != before.quorums():
+                self._check_done(answer.response.member_change)
+            elif served:
+                self._require_service("change_serves", 2, "after the command, but one did before")
+        self._check_advice()
+        self._tidy_up()
+
+    def _fault(self, newcomers):
+        rng = self.rng
+        ids = sorted({*self._conf.members(), *newcomers})
+        node_id = rng.choice(ids)
+        kind = rng.choice(("kill", "freeze", "fill", "slow_down", "backlog", "cut", "cut", "apart"))
+        if kind in ("cut", "apart"):
+            if kind == "cut":
+                others = rng.sample(ids, rng.choice((1, 1, len(ids))) if len(ids) > 1 else 0)
+                links = {(node_id, other) for other in others if other != node_id}
+                back = {(other, node_id) for _, other in links}
+                links = rng.choice((links, back, links | back))
+            else:
+                # Hosts that were set up together lack the same rule of a firewall.
+                group = newcomers if len(newcomers) > 1 else rng.sample(ids, min(len(ids), 3))
+                links = set(permutations(group, 2))
+            self._tell(f"{kind} {sorted(links)}")
+            self._cut_at = self.now
+            self.sever(links)
+            return
+        self._tell(f"{kind} {node_id}")
+        if kind == "backlog":
+            self.slow_down(node_id)
+            self.write_much()
+        else:
+            getattr(self, kind)(node_id)
+
+    def _command(self, newcomers):
+        rng, world = self.rng, self.world
+        leader = world.leader()
+        planned = leader is not None and leader.planned.request is not None
+        addresses = world.nodes[1].where_all_are()
+        command = draw_command(rng, self._conf, newcomers, addresses, planned=planned)
+        self._forced |= command.unsafe
+        node_id = rng.choice(self.responsive(self._conf.members()) or [0])
+        self._tell(
+            f"at node {node_id}, with leader {leader and leader.id}: {change_in_words(command)}"
+            f"{' --force' * command.unsafe}{' --wait' * command.wait}"
+        )
+        return command, ask(world, node_id, _COMMAND_SECONDS, member_change=command)
+
+    def _tidy_up(self):
+        """Stop the nodes that are not members, and sometimes repair the others."""
+        members, leader = self._conf.members(), self.world.leader()
+        if leader is not None and not self._conf.joint and leader.planned.request is None:
+            self._forced = False
+            for node_id in sorted(self.world.nodes.keys() - members):
+                self.kill(node_id)
+        if self.rng.random() < 0.5:
+            self._tell("repair all")
+            for node_id in sorted(members):
+                self.revive(node_id)
+                self.free_space(node_id)
+                self.speed_up(node_id)
+
+    # -- Properties ----------------------------------------------------------------------------
+
+    def _serves(self, milliseconds):
+        """Return whether some member acknowledges a new write within this time."""
+        world, end, ops = self.world, self.now + milliseconds, []
+        while self.now < end:
+            leaders = [i for i in self.responsive(world.nodes) if world.nodes[i].raft.is_leader()]
+            for node_id in leaders:
+                self._writes += 1
+                value = b"%d" % self._writes
+                data = world.encode_op("put", b"k", value, b"")
+                ops.append(Op(b"w" + value, "put", b"k", value, b"", 0, data))
+                world.invoke(ops[-1], node_id)
+            if self.wait(min(250.0, end - self.now), lambda: any(op.returned for op in ops)):
+                return True
+        return False
+
+    def _require_service(self, check, elections, when):
+        if not self._serves(elections * self.election_ms):
+            raise self._violation(check, f"no write succeeds {when}")
+
+    def _majority_full(self):
+        return any(len(v - self.full) < majority(len(v)) for v in self._conf.quorums())
+
+    def _check_done(self, reply):
+        self._require_service("change_done", 2, "after a change that is reported done")
+        promised = reply.quorum_after.tolerance
+        if reply.after.joint:
+            promised = min(promised, reply.quorum_before.tolerance)
+        # Below cluster version 3, links are known only from the members' regular reports.
+        unnoticed = self.settings.holds_version and self.now - self._cut_at < 2 * _NOTICE_MS
+        if not promised or unnoticed or reply.after.promotable:
+            return
+        handicapped = {*self.full, *self.rates, *(one for link in self.cut for one in link)}
+        voters = self.responsive(frozenset().union(*self._conf.quorums()))
+        self.rng.shuffle(voters)
+        if self.rng.random() < 0.7:
+            voters.sort(key=lambda voter: voter in handicapped)  # Losing the others hurts most.
+        stopped = voters[:promised]
+        self._tell(f"kill {stopped}")
+        for node_id in stopped:
+            self.kill(node_id)
+        self.world.checker.count("promise_checked")
+        when = f"after {promised} failures, which the reply promised to tolerate"
+        self._require_service("change_done", _ELECTIONS_MAX, when)
+        for node_id in stopped:
+            self.world.start(node_id)
+
+    def _check_advice(self):
+        for _ in range(_ADVICE_MAX):
+            if self._serves(_NOTICE_MS):
+                return
+            members = sorted(self._conf.members())
+            running = self.responsive(members)
+            if not running:
+                self.revive(self.rng.choice(members))
+                continue
+            node_id = self.rng.choice(running)
+            answer = ask(self.world, node_id, 2.0, member_status=MemberStatusRequest())
+            self.wait(2500.0, answer.has_come)
+            if answer.response is None:
+                raise self._violation("change_advice", f"member status fails: {answer.error}")
+            self._follow(node_id, answer.response.member_status.advice)
+        self._require_service("change_advice", _ELECTIONS_MAX, "although all advice was followed")
+
+    def _follow(self, asked, text):
+        """Do what the advice says; if it offers a choice, take either way."""
+        self._tell(f"node {asked} advises: {text}")
+        advice, world = read_advice(text), self.world
+        for node_id in advice.start:
+            link = world.nodes[asked].outbound
+            if world.nodes[node_id].up and link.connected(node_id):
+                raise self._violation("change_advice", f"node {node_id} runs and is connected")
+        if "abort" in advice.commands and (not advice.repairs or self.rng.random() < 0.6):
+            world.checker.count("advice_abort")
+            answer = ask(world, asked, 20.0, member_change=Change(kind=Change.ABORT))
+            self.wait(20_000.0, answer.has_come)
+            self._tell(f"abort: {answer.error or 'done'}")
+            # The cluster may have recovered since the advice was given.
+            if answer.response is None and not self._serves(2 * self.election_ms):
+                raise self._violation("change_advice", "the abort that was advised fails")
+            return
+        world.checker.count("advice_repair")
+        for node_ids, repair in (
+            (advice.start | advice.inspect, self.revive),
+            (advice.reconnect, self.reconnect),
+            (advice.free_space, self.free_space),
+            (advice.wait_for, self.speed_up),
+        ):
+            for node_id in sorted(node_ids):
+                repair(node_id)
+
+    def _send(self, node, m):
+        if any(entry.entry_type for entry in m.entries):
+            self._check_finalize(node.raft)
+        super()._send(node, m)
+
+    def _check_finalize(self, raft):
+        state = raft.prs.to_conf_state()
+        if state.voters_outgoing and any(c.kind.name == "FINALIZE" for c in raft.membership_log):
+            nodes = self.world.nodes
+            have = [v for v in state.voters if nodes[v].disk.platter.last >= state.begin_index]
+            if len(have) < majority(len(state.voters)):
+                raise self._violation(
+                    "change_rollback",
+                    f"node {raft.id} has appended Finalize, but of the new voters "
+                    f"{sorted(state.voters)} only {have} have its Begin",
+                )
