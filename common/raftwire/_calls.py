@@ -94,6 +94,10 @@ class Stream(ABC, Generic[T]):
     def take(self, reply: Any) -> Iterable[T]:
         """Return the items in a reply, and advance the position."""
 
+    def starter(self) -> Aggregate[None] | None:
+        """Return a request that fixes the position; None unless the stream begins "now"."""
+        return None
+
 
 class Aggregate(Stream[Any], Generic[T]):
     """A stream whose responses are combined into one result."""

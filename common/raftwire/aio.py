@@ -296,7 +296,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
         """Return an iterator over the items of a stream; see ``raftwire.streams``."""
         waits = Waits()
-        return AsyncItems(stream, self._until_closed(stream, waits), waits)
+        return AsyncItems(stream, self._until_closed(stream, waits), waits, self.call)
 
     async def _until_closed(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
         """Yield the items; closing the iterator ends them, closing the client is an error."""

@@ -17,7 +17,7 @@ from raftwire._transport._connection import Connection
 from raftwire._transport._route import Scope, scope_of
 from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait
-from raftwire.errors import AdminError, Outcome
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.methods import AdminMethods, BlockingCaller
 from raftwire.steps import run_steps
 from raftwire.streams import Answers, Items
@@ -318,7 +318,14 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     def read(self, stream: Stream[T]) -> Items[T]:
         """Return an iterator over the items of a stream; see ``raftwire.streams``."""
         waits = Waits()
-        return Items(stream, self._until_closed(stream, waits), waits)
+        items = Items(stream, self._until_closed(stream, waits), waits, self.call)
+        try:
+            items.start()
+        except AdminError as error:
+            # The first `next` asks again, and is where callers expect the errors of a stream.
+            if error.code == Code.CANCELLED:
+                raise
+        return items
 
     def _until_closed(self, stream: Stream[T], waits: Waits) -> Generator[T]:
         """Yield the items; closing the iterator ends them, closing the client is an error."""

@@ -319,9 +319,13 @@ def _watch(
     none. The iterator's ``revision`` is the one up to which all changes were delivered, so a
     program that stores it can resume from ``revision + 1``.
 
+    The watch of a ``Client`` starts before this method returns, and that of an ``AsyncClient`` in
+    ``async with`` or ``await changes.start()``. Otherwise, and if no member answers this method, it
+    starts with the iteration. ``with`` and ``start()`` raise an error instead.
+
     Args:
         key, end, prefix: The key or the range to watch.
-        start_revision: The first revision to deliver; 0: start when the iteration begins.
+        start_revision: The first revision to deliver; 0: the next one.
         prev: Include the previous pair in each change. It is missing if one command deleted or
             replaced more than 4 MiB, or the disks were full.
         timeout: Seconds to wait for each change, also while no member is reachable; None: no limit.
@@ -396,6 +400,10 @@ class _Watch(Stream[KvWatchEvent]):
         super().__init__(call)
         self._watch = KvWatch.FromString(call.request.watch.data)
 
+    def starter(self) -> Aggregate[None] | None:
+        """Return the request for the current revision, unless the first one is known."""
+        return None if self._watch.start_revision else _WatchStart(self)
+
     def take(self, reply: KvWatchEvents) -> Iterable[KvWatchEvent]:
         """Return the changes in a reply."""
         if reply.revision >= self._watch.start_revision:  # It may not exist yet.
@@ -414,6 +422,22 @@ class _Watch(Stream[KvWatchEvent]):
             yield event
         self.revision = revision
         yield events[-1]
+
+
+class _WatchStart(Aggregate[None]):
+    """The first response of a watch from now on, which has the revision and no changes."""
+
+    def __init__(self, watch: _Watch) -> None:
+        super().__init__(watch.call)
+        self._watch = watch
+
+    def take(self, reply: KvWatchEvents) -> Iterable[Any]:
+        """Give the watch its position, unless its iteration has found one meanwhile."""
+        self.done = True
+        return () if self._watch.starter() is None else self._watch.take(reply)
+
+    def result(self) -> None:
+        """Return nothing."""
 
 
 class _Commands:

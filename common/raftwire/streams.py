@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable, Iterator
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+)
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 from zlib import crc32
 
 from raftwire._transport._waits import Waits
@@ -16,9 +24,19 @@ T = TypeVar("T")
 
 
 class Items(Iterator[T]):
-    """An iterator over the items of a stream. To end it early, call ``close()`` or drop it."""
+    """An iterator over the items of a stream. To end it early, call ``close()`` or drop it.
 
-    def __init__(self, stream: Stream[T], items: Generator[T], waits: Waits | None = None) -> None:
+    A ``with`` statement calls ``start()`` and ``close()``.
+    """
+
+    def __init__(
+        self,
+        stream: Stream[T],
+        items: Generator[T],
+        waits: Waits | None = None,
+        call: Callable[[Aggregate[None]], None] | None = None,
+    ) -> None:
+        self._call = call
         self._waits = waits or Waits()
         self._stream = stream
         self._items = items
@@ -31,8 +49,24 @@ class Items(Iterator[T]):
 
     @property
     def revision(self) -> int:
-        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 before the first item."""
+        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 until it is known."""
         return self._stream.revision
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def start(self) -> Self:
+        """Make sure that a ``kv.watch`` has started, and so delivers every later change.
+
+        Raises:
+            AdminError: No member has answered in time, or the watch was refused.
+        """
+        if self._call is not None and (starter := self._stream.starter()) is not None:
+            self._call(starter)
+        return self
 
     def close(self) -> None:
         """End the stream and its connection; an iteration in another thread ends, too."""
@@ -42,11 +76,19 @@ class Items(Iterator[T]):
 
 
 class AsyncItems(AsyncIterator[T]):
-    """An asynchronous iterator over the items of a stream. To end it early, await ``aclose()``."""
+    """An asynchronous iterator over the items of a stream. To end it early, await ``aclose()``.
+
+    An ``async with`` statement awaits ``start()`` and ``aclose()``.
+    """
 
     def __init__(
-        self, stream: Stream[T], items: AsyncGenerator[T], waits: Waits | None = None
+        self,
+        stream: Stream[T],
+        items: AsyncGenerator[T],
+        waits: Waits | None = None,
+        call: Callable[[Aggregate[None]], Awaitable[None]] | None = None,
     ) -> None:
+        self._call = call
         self._waits = waits or Waits()
         self._stream = stream
         self._items = items
@@ -59,8 +101,20 @@ class AsyncItems(AsyncIterator[T]):
 
     @property
     def revision(self) -> int:
-        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 before the first item."""
+        """The revision that ``kv.range`` and ``kv.watch`` describe; 0 until it is known."""
         return self._stream.revision
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def start(self) -> Self:
+        """Start a ``kv.watch`` now instead of with the iteration; see ``Items.start``."""
+        if self._call is not None and (starter := self._stream.starter()) is not None:
+            await self._call(starter)
+        return self
 
     async def aclose(self) -> None:
         """End the stream and its connection; an iteration in another task ends, too."""

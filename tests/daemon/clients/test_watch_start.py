@@ -1,0 +1,39 @@
+"""A watch can start before its first ``next``."""
+
+import asyncio
+
+import pytest
+
+from raftwire import AdminError, AsyncClient, Client
+from tests.harness.processes import DEADLINE
+
+
+def test_a_blocking_watch_starts_when_it_is_made(client):
+    before = client.kv.put("made", "before").revision
+    changes = client.kv.watch("made", timeout=DEADLINE)
+    assert changes.revision == before
+    for value in "12":
+        client.kv.put("made", value)
+    with changes:
+        assert [next(changes).kv.value for _ in range(2)] == [b"1", b"2"]
+    assert list(changes) == []
+
+
+def test_an_asyncio_watch_starts_when_it_is_entered_or_told(single):
+    async def main():
+        async with AsyncClient(single, timeout=DEADLINE) as client:
+            await client.kv.put("entered", "before")
+            told = [await client.kv.watch("entered").start() for _ in range(12)]
+            async with client.kv.watch("entered") as entered:
+                await client.kv.put("entered", "after")
+                await told[0].start()  # A second start does not move it.
+                return {(await anext(changes)).kv.value for changes in (entered, *told)}
+
+    assert asyncio.run(asyncio.wait_for(main(), DEADLINE)) == {b"after"}
+
+
+def test_errors_are_raised_by_the_start_and_the_iteration(short_dir):
+    changes = Client(short_dir / "absent").kv.watch("k")
+    for use in (changes.start, changes.__enter__, changes.__next__):
+        with pytest.raises(AdminError, match="no such socket"):
+            use()
