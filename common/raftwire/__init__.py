@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from raftwire.aio import AsyncClient
+    from raftwire.async_lease import AsyncLease
     from raftwire.async_lock import AsyncLock
     from raftwire.client import Client
     from raftwire.endpoints import InProcess
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
         AdminError,
         Code,
         FrameError,
+        LeaseLost,
         LocalError,
         LockLost,
         Outcome,
@@ -33,12 +35,14 @@ if TYPE_CHECKING:
     )
     from raftwire.kv import Fence
     from raftwire.kv_methods import AsyncKv, Kv
+    from raftwire.lease import Lease
     from raftwire.lock import Lock
 
 __all__ = [
     "AdminError",
     "AsyncClient",
     "AsyncKv",
+    "AsyncLease",
     "AsyncLock",
     "Client",
     "Code",
@@ -46,6 +50,8 @@ __all__ = [
     "FrameError",
     "InProcess",
     "Kv",
+    "Lease",
+    "LeaseLost",
     "LocalError",
     "Lock",
     "LockLost",
@@ -57,11 +63,13 @@ __all__ = [
 _MODULES = {
     "AsyncClient": "raftwire.aio",
     "AsyncKv": "raftwire.kv_methods",
+    "AsyncLease": "raftwire.async_lease",
     "AsyncLock": "raftwire.async_lock",
     "Client": "raftwire.client",
     "Fence": "raftwire.kv",
     "InProcess": "raftwire.endpoints",
     "Kv": "raftwire.kv_methods",
+    "Lease": "raftwire.lease",
     "Lock": "raftwire.lock",
 }
 

@@ -7,10 +7,11 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
 from contextlib import aclosing
 from functools import cached_property, partial
-from itertools import count, islice
+from itertools import islice
 from os import getpid
+from threading import get_ident
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from raftwire import admin
 from raftwire._calls import Step
@@ -26,33 +27,22 @@ from raftwire._transport._attempts import (
 )
 from raftwire._transport._base import BaseClient
 from raftwire._transport._link import AsyncConnection, settle, wait_on
+from raftwire._transport._pool import Pool
 from raftwire._transport._route import Scope, scope_of
 from raftwire._transport._waits import Waits, cancelled
 from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Response, Steps, Stream, Wait
 from raftwire.errors import AdminError, Code, LocalError, Outcome
-from raftwire.limits import ADMIN_TASKS_MAX
 from raftwire.methods import AdminMethods, AsyncCaller
 from raftwire.steps import run_steps_async
 from raftwire.streams import Answers, AsyncItems
 
 if TYPE_CHECKING:
+    from raftwire.async_lease import AsyncLease
     from raftwire.async_lock import AsyncLock
     from raftwire.kv import KeyValue
     from raftwire.kv_methods import AsyncKv
 
 T = TypeVar("T")
-
-_POLLS_PER_LINK_MAX: Final = ADMIN_TASKS_MAX // 4
-"""Watches of locks on one connection. It leaves the node capacity for their renewals."""
-
-_OWN_LINKS_MAX: Final = 8
-"""Streams that get a connection each.
-
-Further watches share connections, because thousands would exhaust the descriptors of the process
-and the connections of the node.
-"""
-
-_WATCHES_PER_LINK_MAX: Final = 256
 
 
 class _Lagging(Exception):
@@ -69,8 +59,9 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     It has the methods of ``raftwire.Client``, as coroutines and asynchronous iterators, and runs in
     any event loop. Concurrent requests share a connection. A stream (``log_read``, ``watch``,
-    ``events``) uses another, so a slow reader delays nothing else. In another event loop, or after
-    ``fork()``, the client connects again.
+    ``events``) uses another, so a slow reader delays nothing else. The event loops of several
+    threads may share the client: each has its own connections, which are closed when it ends. After
+    ``fork()`` the client connects again.
 
     Args:
         sockets, timeout, no_forward, retries: As for ``raftwire.Client``.
@@ -82,10 +73,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     """
 
     def _start(self) -> None:
-        # By endpoint and number. 0: requests; positive: further locks; negative: shared watches.
-        self._links: dict[tuple[str, int], AsyncConnection] = {}
-        self._own_links = 0
-        self._owner: tuple[int, asyncio.AbstractEventLoop] | None = None
+        # By thread: the connections in the event loop that it has used last.
+        self._pools: dict[int, Pool] = {}
 
     @cached_property
     def kv(self) -> AsyncKv:
@@ -113,6 +102,21 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     elect = lock
 
+    def lease(
+        self,
+        ttl: float = 10,
+        *,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncLease:
+        """Return a lease that renews itself; see ``raftwire.AsyncLease``.
+
+        Use it in an ``async with`` statement, or await ``grant()``.
+        """
+        from raftwire.async_lease import AsyncLease
+
+        return AsyncLease(self, ttl, timeout=timeout, on_lost=on_lost)
+
     async def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
         """Return the holder of a lock; see ``raftwire.Client.holder``."""
         from raftwire._locks._claim import holder
@@ -126,25 +130,24 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the connections; calls that wait in other tasks fail with CANCELLED.
+        """Close the connections of all event loops; calls that wait fail with CANCELLED.
 
-        Locks that are held stay held. The client may be used again; it then connects again.
+        Locks and leases that are held stay held. The client connects again if it is used again.
         """
-        self._bind_to_loop()
-        self._end_waits()
-        self._links = {}
+        for pool in self._pools.copy().values():
+            pool.close()
         # Transports close in the next turn of the loop.
         await asyncio.sleep(0)
 
-    def _bind_to_loop(self) -> None:
-        """Bind the client to this process and event loop, abandoning connections of another."""
-        owner, before = (getpid(), asyncio.get_running_loop()), self._owner
-        if owner != before:
-            if before is not None and before[0] == owner[0] and before[1].is_running():
-                raise LocalError("another running event loop uses this client: make one for each")
-            self._links, self._owner = {}, owner
-            if before is not None:
-                self._waits = Waits()
+    def _pool(self) -> Pool:
+        """Return the connections of this process and event loop."""
+        pool, loop = self._pools.get(get_ident()), asyncio.get_running_loop()
+        if pool is None or pool.loop is not loop or pool.closed or pool.pid != getpid():
+            for thread, other in self._pools.copy().items():
+                if other.is_dead and self._pools.get(thread) is other:
+                    self._pools.pop(thread, None)
+            pool = self._pools[get_ident()] = Pool(self._route, self._channel)
+        return pool
 
     # ---- one request -----------------------------------------------------------------------------
 
@@ -152,8 +155,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None
     ) -> T:
         """Send a request that a function of ``raftwire.admin`` made, and return its result."""
-        self._bind_to_loop()
-        return await self._perform(call, self._waits, timeout)
+        return await self._perform(call, self._pool().waits, timeout)
 
     def _perform(
         self, work: Call[T] | Aggregate[T] | Steps[T], waits: Waits, timeout: float | None = None
@@ -187,7 +189,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             raise cancelled()
         while True:
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
-            link = self._link_to(endpoint, now)
+            pool = self._pool()
+            link = pool.link(endpoint, now)
             channel = link.channel
             link.users += 1
             try:
@@ -198,7 +201,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                 request_id = channel.send_call(call, deadline - now, self.no_forward)
                 link.flush_soon()
                 failover = self._failover(call, scope, timeout, attempts)
-                if waits is self._waits:
+                if waits is pool.waits:
                     # Most calls need no waker, because `aclose` ends them by closing the link.
                     try:
                         found = await link.expect(request_id, deadline + GRACE_S, failover, now)
@@ -234,8 +237,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     async def _poll(self, poll: Poll, waits: Waits) -> Any:
         call, endpoint, since = poll.call, self._route.pick(Scope.LEADER), monotonic()
         waits.check()
-        links = (self._link_to(endpoint, since, number) for number in count())
-        link = next(link for link in links if link.users < _POLLS_PER_LINK_MAX)
+        link = self._pool().poll_link(endpoint)
         channel, failover, request_id = link.channel, self._stream_failover(), 0
         link.users += 1
         try:
@@ -259,27 +261,6 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     # ---- connections -----------------------------------------------------------------------------
 
-    def _link_to(self, endpoint: str, now: float, number: int = 0) -> AsyncConnection:
-        """Return the shared connection to an endpoint; it may not be connected yet."""
-        link = self._links.get((endpoint, number))
-        if link is not None:
-            if link.channel.is_reusable(now) and not link.retired:
-                return link
-            link.retire()
-        link = self._links[endpoint, number] = self._new_link(endpoint)
-        return link
-
-    def _watch_link(self, endpoint: str) -> AsyncConnection:
-        now = monotonic()
-        links = (self._link_to(endpoint, now, number) for number in count(-1, -1))
-        return next(link for link in links if link.users < _WATCHES_PER_LINK_MAX)
-
-    def _new_link(self, endpoint: str, *, exclusive: bool = False) -> AsyncConnection:
-        unproven = self._route.is_unproven(endpoint)
-        return AsyncConnection(
-            self._channel(endpoint), self._waits, unproven=unproven, exclusive=exclusive
-        )
-
     def _avoid(self, link: AsyncConnection) -> None:
         """Prefer other endpoints, or a new connection if there is a load balancer."""
         if not link.retired:
@@ -300,8 +281,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
     async def _until_closed(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
         """Yield the items; closing the iterator ends them, closing the client is an error."""
-        self._bind_to_loop()
-        client_waits = self._waits
+        client_waits = self._pool().waits
         waits.attach(client_waits)
         try:
             async with aclosing(self._items(stream, waits)) as items:
@@ -322,13 +302,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         reading, scope = self._stream_attempts(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
-            shared = stream.resumable and stream.call.body == "watch"
-            shared = shared and self._own_links >= _OWN_LINKS_MAX
-            link = (
-                self._watch_link(endpoint) if shared else self._new_link(endpoint, exclusive=True)
-            )
-            self._own_links += not shared
-            link.users += 1
+            pool, may_share = self._pool(), stream.resumable and stream.call.body == "watch"
+            link = pool.take_stream_link(endpoint, may_share=may_share)
             try:
                 async with aclosing(self._items_of(link, stream, reading, waits)) as items:
                     async for item in items:
@@ -344,10 +319,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             else:
                 return
             finally:
-                self._own_links -= not shared
-                link.release()
-                if not shared:
-                    link.close()
+                pool.release_stream_link(link)
             await _sleep(delay, waits)
 
     async def _items_of(
@@ -396,8 +368,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
         See ``raftwire.Client.propose_many``.
         """
-        self._bind_to_loop()
-        waits = self._waits
+        waits = self._pool().waits
 
         async def propose(position: int, data: bytes, key: str) -> Proposed:
             began_at = monotonic()

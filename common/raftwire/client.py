@@ -25,6 +25,7 @@ from raftwire.streams import Answers, Items
 if TYPE_CHECKING:
     from raftwire.kv import KeyValue
     from raftwire.kv_methods import Kv
+    from raftwire.lease import Lease
     from raftwire.lock import Lock
 
 T = TypeVar("T")
@@ -70,6 +71,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     def _start(self) -> None:
         # The idle connections by endpoint: at most one for each thread.
         self._idle: dict[str, list[Connection]] = {}
+        self._waits = Waits()
 
     @cached_property
     def kv(self) -> Kv:
@@ -98,6 +100,21 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
 
     elect = lock
 
+    def lease(
+        self,
+        ttl: float = 10,
+        *,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lease:
+        """Return a lease that renews itself; see ``raftwire.Lease``.
+
+        Use it in a ``with`` statement, or call ``grant()``.
+        """
+        from raftwire.lease import Lease
+
+        return Lease(self, ttl, timeout=timeout, on_lost=on_lost)
+
     def holder(self, name: str, *, timeout: float | None = None) -> KeyValue | None:
         """Return the key-value pair of a lock's holder, or None if the lock is free.
 
@@ -117,9 +134,10 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     def close(self) -> None:
         """Close the connections; calls that wait in other threads fail with CANCELLED.
 
-        Locks that are held stay held. The client may be used again; it then connects again.
+        Locks and leases that are held stay held. The client connects again if it is used again.
         """
-        self._end_waits()
+        waits, self._waits = self._waits, Waits()
+        waits.end()
         self._drop_all_idle()
 
     # ---- one request -----------------------------------------------------------------------------

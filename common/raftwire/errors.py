@@ -75,6 +75,23 @@ class LockLost(Exception):
         return f"the lock {self.name!r} was lost: {self.reason}; another client may hold it now"
 
 
+class LeaseLost(Exception):
+    """A lease has ended, or may have.
+
+    Attributes:
+        id: The id of the lease.
+        reason: How it was lost.
+    """
+
+    def __init__(self, id: int, reason: str = "it was revoked, or has expired") -> None:
+        super().__init__(id, reason)
+        self.id = id
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"the lease {self.id} was lost: {self.reason}; its keys may be gone"
+
+
 class ExitCode(IntEnum):
     """The exit status of a command. The values are stable; ``raftctl --help`` explains them."""
 

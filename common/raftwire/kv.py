@@ -7,8 +7,8 @@ proposal, a query or a watch.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from operator import attrgetter
-from typing import NamedTuple
+from operator import attrgetter, index
+from typing import NamedTuple, SupportsIndex
 
 from google.protobuf.message import DecodeError
 
@@ -67,7 +67,9 @@ def _raw(text: bytes | str) -> bytes:
     return text.encode() if isinstance(text, str) else text
 
 
-def put(key: bytes | str, value: bytes | str, *, prev: bool = False, lease: int = 0) -> bytes:
+def put(
+    key: bytes | str, value: bytes | str, *, prev: bool = False, lease: SupportsIndex = 0
+) -> bytes:
     """Set a key; with ``prev`` the result includes the pair that was replaced.
 
     The key is deleted when ``lease`` ends. Without ``lease`` it has none, even if it had one
@@ -79,7 +81,7 @@ def put(key: bytes | str, value: bytes | str, *, prev: bool = False, lease: int 
     request.key = key.encode() if isinstance(key, str) else key
     request.value = value.encode() if isinstance(value, str) else value
     if prev or lease:
-        request.prev_kv, request.lease = prev, lease
+        request.prev_kv, request.lease = prev, index(lease or 0)
     return command.SerializeToString()
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from math import ceil, isfinite
-from typing import Any
+from operator import index
+from typing import Any, SupportsIndex
 
 from raftwire import admin, kv
 from raftwire._kv_calls import Fenced, check_revision, read, read_pair, result_of, write
 from raftwire._kv_delete import delete_any_size, revoke_any_size
 from raftwire.admin import Aggregate, Call, Consistency, Steps, Stream
-from raftwire.errors import LocalError
+from raftwire.errors import LeaseLost, LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
 from raftwire.limits import COUNT_MAX, LEASES_PER_REQUEST_MAX, NUMBER_MAX
 from raftwire.methods import AsyncCaller, BlockingCaller, Method, StreamMethod
@@ -41,14 +42,14 @@ def _put(
     value: Text,
     *,
     prev: bool = False,
-    lease: int = 0,
+    lease: SupportsIndex = 0,
     fence: Fenced | None = None,
     idempotency_key: str | None = None,
     timeout: float | None = None,
 ) -> Call[KvResult]:
     """Set a key; with ``prev`` the result includes the pair that was replaced.
 
-    With ``lease`` the key is deleted when that lease ends.
+    With ``lease``, an id or a ``Lease``, the key is deleted when that lease ends.
     """
     command = kv.put(key, value, prev=prev, lease=lease)
     return write(command, idempotency_key, timeout, fence=fence, both_forms=prev)
@@ -183,19 +184,20 @@ def _txn(
 def _grant(ttl: float, *, timeout: float | None = None) -> Call[int]:
     """Create a lease and return its id. It expires ``ttl`` seconds after its last renewal.
 
-    It may expire later, but never earlier. A fraction is rounded up to whole seconds.
+    It may expire later, but never earlier. A fraction is rounded up to whole seconds. The client's
+    ``lease()`` makes one that renews itself.
     """
     lease = new_lease_id()
     call = write(kv.lease_grant(lease, whole_seconds(ttl)), admin.new_key(), timeout)
     return call.returning(lambda reply: lease)
 
 
-def _revoke(lease: int, *, timeout: float | None = None) -> Steps[KvResult]:
+def _revoke(lease: SupportsIndex, *, timeout: float | None = None) -> Steps[KvResult]:
     """End a lease and delete its keys, 10,000 at a time; ``deleted`` is their number.
 
     A failure between batches is reported as by ``delete``, and leaves the lease with the rest.
     """
-    return revoke_any_size(lease, timeout)
+    return revoke_any_size(index(lease), timeout)
 
 
 def _compact(revision: int, *, timeout: float | None = None) -> Call[KvResult]:
@@ -212,13 +214,21 @@ def _deny(*names: str, allow: bool = False, timeout: float | None = None) -> Cal
     return write(kv.deny(names, allow=allow), admin.new_key(), timeout)
 
 
-def _renew(*leases: int, timeout: float | None = None) -> Steps[dict[int, float]]:
-    """Reset leases to their full TTL; return the seconds left by id, 0 for one that has ended."""
+def _renew(
+    *leases: int, check: bool = False, timeout: float | None = None
+) -> Steps[dict[int, float]]:
+    """Reset leases to their full TTL; return the seconds left by id, 0 for one that has ended.
+
+    Raises:
+        LeaseLost: With ``check``: one of them has ended. The others were renewed.
+    """
     times: dict[int, float] = {}
     for start in range(0, len(leases), LEASES_PER_REQUEST_MAX):
         some = leases[start : start + LEASES_PER_REQUEST_MAX]
         reply = yield admin.leases(some, renew=True, timeout=timeout).for_machine("kv")
         times |= {each.id: each.left_ms / 1000 for each in reply.leases}
+    if check and (ended := [lease for lease, left in times.items() if not left]):
+        raise LeaseLost(ended[0])
     return times
 
 

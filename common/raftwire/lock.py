@@ -9,17 +9,16 @@ and continues after its lease has expired.
 
 from __future__ import annotations
 
-import signal
+import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
-from os import getpid
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+from operator import call
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Self
 
-from raftwire._locks._claim import DELETED, RENEWALS, Claim, Lease
-from raftwire._locks._lock_base import BaseLock
-from raftwire._transport._waits import Waits
-from raftwire.admin import Response, Steps
+from raftwire._locks._keeper import BlockingClient, Keeper
+from raftwire._locks._lease import RENEWALS, LeaseClock
+from raftwire._locks._lock_base import BaseLock, Turn
 from raftwire.errors import LockLost
 
 if TYPE_CHECKING:
@@ -27,21 +26,11 @@ if TYPE_CHECKING:
 
 __all__ = ["RENEWALS", "AsyncLock", "Lease", "Lock", "LockLost"]
 
-T = TypeVar("T")
+Lease = LeaseClock
+"""The name under which earlier releases had this clock. It is not ``raftwire.Lease``."""
 
 
-class _Client(Protocol):
-    """The part of ``raftwire.Client`` that a lock uses."""
-
-    timeout: float
-    last: Response | None
-    _waits: Waits
-
-    def _perform(self, work: Steps[T], waits: Waits) -> T: ...
-    def _drop_all_idle(self) -> None: ...
-
-
-class Lock(BaseLock):
+class Lock(BaseLock[Keeper]):
     """A lock that one client at a time holds.
 
     Example::
@@ -52,6 +41,9 @@ class Lock(BaseLock):
     While it is held, a thread renews its lease and watches its key. When the lock is lost, ``lost``
     is set and ``on_lost`` is called in that thread. The ``with`` block is not interrupted; it
     raises ``LockLost`` at its end.
+
+    Threads may share the object as they would a ``threading.Lock``: one holds it, and the others
+    wait in the order of their calls. It is not reentrant.
 
     Args:
         client: The ``Client`` whose connections are used. ``Client.lock`` passes itself.
@@ -65,7 +57,7 @@ class Lock(BaseLock):
 
     def __init__(
         self,
-        client: _Client,
+        client: BlockingClient,
         name: str,
         value: bytes | str = b"",
         *,
@@ -78,11 +70,8 @@ class Lock(BaseLock):
         self.lost = threading.Event()
         self._client = client
         self._on_lost = on_lost
-        self._use = threading.Lock()
-        self._releasing = threading.Lock()
-        self._waiting, self._keeping, self._client_waits = Waits(), Waits(), Waits()
-        self._keeper: threading.Thread | None = None
-        self._pid = 0
+        # The frame that has the `with` statement of the latest block.
+        self._block_frame: FrameType | None = None
 
     def __enter__(self) -> Self:
         """Wait for the lock.
@@ -91,8 +80,11 @@ class Lock(BaseLock):
             TimeoutError: The lock was not free within ``timeout``.
             AdminError: As ``acquire``.
         """
-        if not self.acquire():
+        self._check_not_reentered()
+        if (turn := self._acquire(self._wait_seconds(True, None))) is None:
             raise self._busy()
+        self._block_frame = sys._getframe(1)
+        self._blocks.append(turn)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -101,18 +93,20 @@ class Lock(BaseLock):
         Raises:
             LockLost: The lock was lost, and the block raised no exception of its own.
         """
-        self._release()
-        if self._reason and error is None:
-            raise LockLost(self.name, self._reason)
+        if (turn := self._end_block(threading.current_thread())) is None:
+            return
+        self._release(turn)
+        if turn.keeper.reason and error is None:
+            raise LockLost(self.name, turn.keeper.reason)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Wait for the lock; return False if other clients hold it until the timeout.
+        """Wait for the lock; return False if others hold it until the timeout.
 
         The wait outlasts restarts and elections. A waiter whose lease expires meanwhile queues
         again.
 
         Args:
-            blocking: False: return at once if another client holds the lock.
+            blocking: False: return at once if another client or thread holds the lock.
             timeout: Seconds; None: the lock's ``timeout``.
 
         Raises:
@@ -120,102 +114,64 @@ class Lock(BaseLock):
                 the cluster refused the claim, was never reached, or did not answer before the
                 timeout.
         """
-        seconds, client = self._wait_seconds(blocking, timeout), self._client
-        if not self._use.acquire(blocking=False):
-            raise self._in_use()
-        waits = self._waiting = Waits()
-        self._client_waits = client._waits
-        waits.attach(client._waits)
-        claim = Claim(self.name, self._value, self.ttl, client.timeout, self.renewals)
-        self._reason, self._pid, acquired = "", getpid(), False
-        self.lost.clear()
-        try:
-            if client._perform(claim.acquire(seconds, reached=client.last is not None), waits):
-                self._start_keeper(claim)
-                acquired = True
-        finally:
-            waits.detach()
-            if not acquired:
-                self._keeping.end()
-                self._held = None
-                self._finish(claim.withdraw())
-        return acquired
+        seconds = self._wait_seconds(blocking, timeout)
+        if seconds is None:
+            self._check_not_reentered()
+        return self._acquire(seconds) is not None
 
-    def cancel(self) -> None:
-        """End the wait of ``acquire`` from another thread or a signal handler."""
-        self._waiting.end()
+    def _check_not_reentered(self) -> None:
+        # The thread does not tell: in a pool, it may have left a block suspended in a generator,
+        # which another thread will end.
+        frame: FrameType | None = sys._getframe() if self._open_block() else None
+        while frame is not None:
+            if frame is self._block_frame:
+                raise self._reentered()
+            frame = frame.f_back
+
+    def _acquire(self, seconds: float | None) -> Turn[Keeper] | None:
+        client, acquired = self._client, False
+        claim = self._new_claim(client.timeout)
+        keeper = Keeper(client, claim, f"lock {self.name}", self.lost, self._on_lost)
+        turn = Turn(threading.current_thread(), seconds, claim, keeper, call)
+        turn.waits.attach(client._waits)
+        try:
+            if client._perform(self._wait_for(turn), turn.queued):
+                self.lost.clear()
+                if client._perform(turn.acquire(reached=client.last is not None), turn.waits):
+                    self._held = turn
+                    keeper.start()
+                    acquired = True
+        finally:
+            turn.waits.detach()
+            if not acquired:
+                self._end_hold(turn)
+                try:
+                    keeper.finish(claim.withdraw())
+                finally:
+                    self._give_up(turn)
+        return turn if acquired else None
 
     def release(self) -> None:
         """Release the lock, from any thread. If the cluster does not answer, the lease expires.
 
         Raises:
             LockLost: The lock was lost before.
-            RuntimeError: The lock is not acquired.
+            RuntimeError: The lock is not acquired, or this thread has just failed to acquire it
+                while another one had this object.
         """
-        if not self._release():
-            raise self._not_acquired()
-        if self._reason:
-            raise LockLost(self.name, self._reason)
+        turn = self._to_release(threading.current_thread())
+        self._release(turn)
+        if turn.keeper.reason:
+            raise LockLost(self.name, turn.keeper.reason)
 
-    def _release(self) -> bool:
-        with self._releasing:
-            claim, keeper = self._held, self._keeper
-            self._held = None
-        if claim is None:
-            return False
-        if self._pid != getpid():
-            self._use.release()  # A forked child leaves the lock to its parent.
-            return True
-        self._keeping.end()
-        try:
-            if keeper is not None and keeper is not threading.current_thread():
-                keeper.join()
-        finally:
-            if not self._finish(claim.release()):
-                self._reason = self._reason or DELETED
-                self.lost.set()
-        return True
-
-    def _finish(self, steps: Steps[T]) -> T:
-        """Revoke the lease, even if the client is closed meanwhile, and allow another acquire."""
-        try:
-            return self._client._perform(steps, Waits())
-        finally:
-            self._use.release()
-            if self._client_waits.ended:
-                self._client._drop_all_idle()
-
-    def _start_keeper(self, claim: Claim) -> None:
-        self._keeping = Waits()
-        self._keeper = threading.Thread(
-            target=self._keep,
-            args=(claim, self._keeping, threading.get_native_id()),
-            name=f"lock {self.name}",
-            daemon=True,
-        )
-        self._held = claim
-        self._keeper.start()
-
-    def _keep(self, claim: Claim, waits: Waits, holder_thread: int) -> None:
-        """Keep the lock until it is released or lost; notify the holder of any other end."""
-        # Only the main thread runs signal handlers, so it must be the one that is interrupted.
-        # A greenlet shares the signal mask of its thread, and must leave it alone.
-        is_thread = threading.get_native_id() != holder_thread
-        own = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if is_thread else ()
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, own)
-        try:
-            reason = self._client._perform(claim.keep(), waits)
-        except BaseException as error:
-            reason = f"the thread that renews its lease failed with {error!r}"
-        if waits.ended:
-            return
-        self._reason = reason
-        self.lost.set()
-        if is_thread:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # Child processes inherit it.
-        if self._on_lost is not None:
-            with suppress(LockLost):  # It may call release().
-                self._on_lost()
+    def _release(self, turn: Turn[Keeper]) -> None:
+        if self._end_hold(turn):
+            self._block_frame = None
+            try:
+                turn.keeper.release()
+            finally:
+                self._leave(turn)
+            turn.keeper.join()  # Last, because `on_lost` may wait for a turn of its own.
 
 
 def __getattr__(name: str) -> Any:

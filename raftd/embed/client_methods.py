@@ -1,8 +1,8 @@
-"""The keys and locks of the cluster, for the node classes whose methods block."""
+"""The keys, locks and leases of the cluster, for the node classes whose methods block."""
 
 from collections.abc import Callable
 
-from raftwire import Client, Kv, Lock
+from raftwire import Client, Kv, Lease, Lock
 
 
 class ClientMethods:
@@ -26,3 +26,13 @@ class ClientMethods:
     ) -> Lock:
         """Return a lock of the cluster, for ``with``; see `raftwire.Client.lock`."""
         return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
+
+    def lease(
+        self,
+        ttl: float = 10,
+        *,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> Lease:
+        """Return a lease that renews itself, for ``with``; see `raftwire.Lease`."""
+        return self.client.lease(ttl, timeout=timeout, on_lost=on_lost)

@@ -32,7 +32,7 @@ from raftd.telemetry.logger import new_log
 from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
-from raftwire import AsyncClient, AsyncKv, AsyncLock, InProcess
+from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess
 from raftwire.envelope import one_key
 from raftwire.errors import AdminError, Code
 
@@ -317,6 +317,16 @@ class Node:
     ) -> AsyncLock:
         """Return a lock of the cluster, for ``async with``; see `raftwire.AsyncClient.lock`."""
         return self.client.lock(name, value, ttl=ttl, timeout=timeout, on_lost=on_lost)
+
+    def lease(
+        self,
+        ttl: float = 10,
+        *,
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+    ) -> AsyncLease:
+        """Return a lease that renews itself, for ``async with``; see `raftwire.AsyncLease`."""
+        return self.client.lease(ttl, timeout=timeout, on_lost=on_lost)
 
     # --- commands and queries -----------------------------------------------------------------
 

@@ -1,1 +1,1 @@
-"""The protocol of locks and elections, shared by the blocking and the asyncio client."""
+"""Leases that a client renews, and the locks and elections on top of them, for both clients."""

@@ -12,34 +12,24 @@ and one for the revocation. Reading the queue needs no round; see `Claim._read_q
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import Final
 
 from raftwire import admin, kv
 from raftwire._kv_calls import read, write
 from raftwire._locks import _clock
-from raftwire._transport._attempts import GRACE_S, TRY_ANOTHER_MEMBER
+from raftwire._locks._lease import RETRY_S, Tenure
+from raftwire._transport._attempts import TRY_ANOTHER_MEMBER
 from raftwire.admin import Call, Pause, Poll, Steps
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvents
-from raftwire.kv_methods import new_lease_id
-
-RENEWALS: Final = 3
-"""Renewals per TTL."""
-
-_RETRY_S: Final = 0.2
-"""Pause after a request has failed despite the client's own retries."""
 
 _REQUEST_MIN_S: Final = 1.0
 """A request of ``acquire`` gets this time even if less is left of its timeout."""
 
-_RENEWAL_FIRST_S: Final = 1.5
-"""Timeout of a renewal before another node is tried; it doubles with each consecutive timeout."""
-
 _WATCH_DELAY_S: Final = 0.02
 """A holder starts its watch after this delay, so that a briefly held lock needs none."""
-
-_RELEASE_S: Final = 5.0
 
 _RESTARTS_MAX: Final = 2
 """How often a claim that vanishes is put again although the timeout has passed."""
@@ -47,45 +37,8 @@ _RESTARTS_MAX: Final = 2
 _NOT_SENT: Final = (Code.CANCELLED, Code.UNSUPPORTED_VERSION)
 """With the outcome NOT_APPLIED, these errors mean that the request did not reach the log."""
 
-DELETED: Final = "its key was deleted, or its lease has ended"
-NOT_RENEWED: Final = "its lease could not be renewed in time"
 
-
-class Lease:
-    """The time until which a lease is sure to last, by this client's clock.
-
-    The client counts from before it sends a renewal and the node from when it arrives, so the lease
-    never expires earlier.
-    """
-
-    def __init__(self, ttl: int, renewals: int = RENEWALS) -> None:
-        self.ttl = ttl
-        self.id = 0
-        self.good_until = _clock.now() + ttl
-        self._renewals = renewals
-
-    @property
-    def left(self) -> float:
-        """Seconds for which the lease is sure to last."""
-        return self.good_until - _clock.now()
-
-    @property
-    def due_in(self) -> float:
-        """Seconds until the next renewal; negative if it is overdue."""
-        return self.left - self.ttl * (1 - 1 / self._renewals)
-
-    @property
-    def pause(self) -> float:
-        """Seconds until the next attempt to renew: short after a failure, 0 once it has expired."""
-        return max(0.0, min(max(self.due_in, min(self.ttl / 30, _RETRY_S)), self.left))
-
-    @property
-    def patience(self) -> float:
-        """The longest timeout of a request that still ends within the lease; 0: too late."""
-        return max(0.0, self.left - GRACE_S)
-
-
-class Claim:
+class Claim(Tenure):
     """One client's claim to a lock: waiting for it, holding it and releasing it.
 
     Args:
@@ -94,18 +47,20 @@ class Claim:
         renewals: Renewals per TTL.
     """
 
+    GONE = "its key was deleted, or its lease has ended"
+    NOT_RENEWED = "its lease could not be renewed in time"
+
     def __init__(
         self, name: str, value: bytes | str, ttl: int, request_timeout: float, renewals: int
     ) -> None:
+        super().__init__(ttl, renewals)
         self.name = name
-        self.lease = Lease(ttl, renewals)
         #: The create revision of the key; 0 while there is none.
         self.token = 0
         #: Another client was seen to hold the lock.
         self.waited = False
         self._value = value
         self._request_timeout = request_timeout
-        self._renewals = renewals
         # The request that grants the lease; None while there is nothing to withdraw.
         self._grant: Call[KvResult] | None = None
         self._restarts = 0
@@ -147,7 +102,7 @@ class Claim:
                     raise
                 if self._time_left() <= 0 and not self.waited:
                     raise  # Reporting the lock as held would be a guess.
-                yield Pause(min(_RETRY_S, self._time_left()))
+                yield Pause(min(RETRY_S, self._time_left()))
             if self._time_left() > 0:
                 continue
             if self.waited:
@@ -170,19 +125,15 @@ class Claim:
 
     def _advance(self) -> Steps[bool]:
         """Check the queue once, and wait for it to change; return whether the lock is held."""
-        queued = yield from (self._renew_if_due() if self.token else self._enqueue())
+        queued = yield from (self._renew_if_due(self._timeout()) if self.token else self._enqueue())
         revision = (yield from self._find_predecessor()) if queued else 0
         # Those requests may have taken long, and a new holder should have most of its lease.
-        if not (revision and (yield from self._renew_if_due())):
+        if not (revision and (yield from self._renew_if_due(self._timeout()))):
             self._start_again()
             return False
         if self._predecessor is None:
             if self.lease.left <= 0:
-                raise AdminError(
-                    Code.TIMEOUT,
-                    f"renewing the lease takes longer than its ttl of {self.lease.ttl} s",
-                    hint="use a longer ttl",
-                )
+                raise self._too_slow()
             self._revision = revision
             return True
         self.waited = True
@@ -201,11 +152,7 @@ class Claim:
     def _enqueue(self) -> Steps[bool]:
         """Grant the lease and put the claim in one round; False if the lease has expired."""
         first = self._grant is None
-        if self._grant is None:
-            lease = self.lease = Lease(self.lease.ttl, self._renewals)
-            lease.id = new_lease_id()
-            self._grant = write(kv.lease_grant(lease.id, lease.ttl), admin.new_key())
-        grant = self._grant
+        grant = self._grant = self._grant or self._new_grant()
         try:
             result = yield self._put_claim()._replace(preceded_by=grant.request)
         except AdminError as error:
@@ -277,48 +224,19 @@ class Claim:
                     return found
         return (yield from _claims(self.name, self.token, 2, self._timeout()))
 
-    def _renew_if_due(self) -> Steps[bool]:
-        """Renew a waiter's lease when it is time; False if it has ended."""
-        return self.lease.due_in > 0 or (yield from self._renew(self._timeout()))
-
-    def _renew(self, timeout: float) -> Steps[bool]:
-        """Renew the lease; False if it has ended."""
-        lease, asked_at = self.lease, _clock.now()
-        reply = yield admin.leases([lease.id], renew=True, timeout=timeout).for_machine("kv")
-        if not any(each.left_ms for each in reply.leases):
-            return False
-        lease.good_until = asked_at + lease.ttl
-        return True
-
     # ---- holding ---------------------------------------------------------------------------------
 
     def keep(self) -> Steps[str]:
         """Renew the lease and watch the key; return why the lock is lost."""
-        lease, timeout = self.lease, _RENEWAL_FIRST_S
         yield Pause(_WATCH_DELAY_S)
-        while lease.left > 0:
-            try:
-                if lease.patience <= 0:
-                    yield Pause(lease.left)
-                elif not (yield from self._hold(timeout)):
-                    return DELETED
-                timeout = _RENEWAL_FIRST_S
-            except AdminError as error:
-                if error.code == Code.CANCELLED:
-                    raise
-                if error.code == Code.TIMEOUT:
-                    timeout = min(2 * timeout, lease.ttl)
-                yield Pause(min(lease.pause, _RETRY_S))
-        return NOT_RENEWED
+        return (yield from super().keep())
 
     def _hold(self, timeout: float) -> Steps[bool]:
-        """Hold the lock until the next renewal is due; False if it is gone."""
+        """Watch the key until the next renewal is due; False if it is gone."""
         lease = self.lease
-        if lease.due_in <= 0:
-            return (yield from self._renew(min(timeout, lease.patience)))
         revision, self._revision = self._revision, 0
         if not revision:
-            found = yield read(kv.get(self.key), timeout=min(timeout, lease.patience))
+            found = yield read(kv.get(self.key), timeout=timeout)
             if not _has(found, KeyValue(create_revision=self.token, lease=lease.id)):
                 return False
             revision = found.revision
@@ -326,28 +244,20 @@ class Claim:
         # This also detects a delete, whose event has no lease.
         return changes is None or all(event.kv.lease == lease.id for event in changes.events)
 
-    def release(self) -> Steps[bool]:
-        """Revoke the lease, and with it the key; return whether the lock was held until now."""
-        lease, held = self.lease, self.lease.left > 0
-        timeout = min(max(lease.left, 0.1), _RELEASE_S)
-        return (yield from self._revoke(timeout, otherwise=held))
-
     def withdraw(self) -> Steps[None]:
         """Leave the queue, if this claim may be in it."""
         if self._grant is not None:
-            yield from self._revoke(_REQUEST_MIN_S, otherwise=False)
+            with suppress(AdminError):  # The lease expires.
+                yield from self._revoke(_REQUEST_MIN_S)
 
-    def _revoke(self, timeout: float, *, otherwise: bool) -> Steps[bool]:
+    def _revoke(self, timeout: float) -> Steps[bool]:
+        """Revoke the lease; return whether the key was still there."""
         revoke = write(kv.lease_revoke(self.lease.id), admin.new_key(), timeout)
         if self._grant is not None and not self.token:
             # The grant and the claim may still be in flight. Once the grant's idempotency key is
             # used up here, they cannot create a claim after the revocation.
             revoke = revoke._replace(preceded_by=self._grant.request)
-        try:
-            result: KvResult = yield revoke
-        except AdminError as error:
-            # If the cluster does not answer, the lease expires.
-            return otherwise and error.code != Code.REFUSED
+        result: KvResult = yield revoke
         return result.deleted > 0
 
 

@@ -19,7 +19,6 @@ from raftwire._transport._attempts import (
 )
 from raftwire._transport._channel import Channel
 from raftwire._transport._route import Route, Scope, scope_of
-from raftwire._transport._waits import Waits
 from raftwire.admin import Call, Response, Stream
 from raftwire.endpoints import SocketPath, is_url, listed, parse_url
 from raftwire.errors import AdminError, Code, LocalError, Outcome, RemoteError
@@ -55,7 +54,6 @@ class BaseClient:
         files = [None if path is None else os.fspath(path) for path in (cacert, cert, key)]
         self._certificates = _certificates(self.sockets, files, ssl_context)
         self._route = Route(self.sockets, cluster_id, discover=discover)
-        self._waits = Waits()
         self._start()
 
     def _start(self) -> None:
@@ -72,14 +70,8 @@ class BaseClient:
         route = other._route
         cluster_id = route.cluster_id if route.checks_cluster else ""
         client._route = Route(client.sockets, cluster_id, discover=route.discovers)
-        client._waits = Waits()
         client._start()
         return client
-
-    def _end_waits(self) -> None:
-        """End the waits in progress; later ones are not affected."""
-        waits, self._waits = self._waits, Waits()
-        waits.end()
 
     # ---- attempts --------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from os import getpid, read
@@ -47,6 +48,19 @@ def settle(future: asyncio.Future[Any], result: object = None) -> None:
     """Give a future its result, unless it has one or its loop has ended."""
     if not future.done() and not future.get_loop().is_closed():
         future.set_result(result)
+
+
+def call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Call a function in a loop: at once from that loop, soon from elsewhere, never if it ended."""
+    try:
+        is_current = asyncio.get_running_loop() is loop
+    except RuntimeError:
+        is_current = False
+    if is_current:
+        function()
+    else:
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(function)
 
 
 async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> None:

@@ -9,6 +9,7 @@ import pytest
 from raftwire import AdminError, AsyncClient, admin, kv
 from raftwire._locks import _claim
 from raftwire._transport._channel import Channel
+from raftwire.lock import RENEWALS
 from raftwire.proto.admin_pb2 import QueryRequest
 from tests.harness.processes import DEADLINE, running_cluster, wait_for
 
@@ -105,7 +106,7 @@ def test_a_refused_claim_leaves_no_lease(cluster):
 
 
 def test_the_queue_of_a_lagging_node_is_not_believed():
-    claim = _claim.Claim("lock", b"", TTL, DEADLINE, _claim.RENEWALS)
+    claim = _claim.Claim("lock", b"", TTL, DEADLINE, RENEWALS)
     steps = claim.acquire(None, reached=True)
     next(steps)
     mine = kv.KeyValue(key=claim.key, create_revision=7, lease=claim.lease.id)
@@ -123,7 +124,7 @@ def test_the_queue_of_a_lagging_node_is_not_believed():
 
 def test_a_claim_that_arrives_after_its_withdrawal_has_no_effect(cluster, monkeypatch):
     monkeypatch.setattr(_claim, "_REQUEST_MIN_S", DEADLINE)
-    claim = _claim.Claim("withdrawn", b"", TTL, DEADLINE, _claim.RENEWALS)
+    claim = _claim.Claim("withdrawn", b"", TTL, DEADLINE, RENEWALS)
     delayed = next(claim.acquire(None, reached=True))
     with cluster.client() as client:
         client.call(claim.withdraw())

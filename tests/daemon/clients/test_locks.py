@@ -569,8 +569,10 @@ import json, signal, sys, gevent, raftwire
 client = raftwire.Client(sys.argv[1], timeout=30, **json.loads(sys.argv[2]))
 inside = []
 
+shared = client.lock("green-c")
+
 def use(name):
-    with client.lock(name, timeout=30):
+    with shared if name == "green-c" else client.lock(name, timeout=30):
         assert name not in inside
         inside.append(name)
         gevent.sleep(0.05)
@@ -578,7 +580,7 @@ def use(name):
         assert not any(each.error for each in client.propose_many([b"x"] * 9, state_machine="log"))
         inside.remove(name)
 
-gevent.joinall([gevent.spawn(use, f"green-{name}") for name in "abab"], raise_error=True)
+gevent.joinall([gevent.spawn(use, f"green-{name}") for name in "ababccc"], raise_error=True)
 lock = client.lock("green", ttl=3600)
 lock.acquire()
 client.kv.delete(lock.fence.key)

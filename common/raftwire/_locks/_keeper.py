@@ -1,0 +1,128 @@
+"""Renews a lease in the background, for locks and leases of the blocking client."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from os import getpid
+from typing import Protocol, TypeVar
+
+from raftwire._locks._lease import Tenure
+from raftwire._transport._waits import Waits
+from raftwire.admin import Response, Steps
+from raftwire.errors import LeaseLost, LockLost
+
+T = TypeVar("T")
+
+
+class BlockingClient(Protocol):
+    """The part of ``raftwire.Client`` that locks and leases use."""
+
+    timeout: float
+    last: Response | None
+    _waits: Waits
+
+    def _perform(self, work: Steps[T], waits: Waits) -> T: ...
+    def _drop_all_idle(self) -> None: ...
+
+
+class BaseKeeper:
+    """The holder's view of a lease; the keeper of the asyncio client shares it."""
+
+    def __init__(self, tenure: Tenure) -> None:
+        self.tenure = tenure
+        #: Why the lease was lost; empty if it was not.
+        self.reason = ""
+        self._pid = getpid()
+        self._once = threading.Lock()
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which the lease is sure to last."""
+        return 0.0 if self.reason or self.ended else max(0.0, self.tenure.lease.left)
+
+    @property
+    def ended(self) -> bool:
+        """Whether `end` was called."""
+        return self._once.locked()
+
+    def end(self) -> bool:
+        """Return True to the first caller only, which must then call ``release``."""
+        return self._once.acquire(blocking=False)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child, which leaves the lease to its parent."""
+        return self._pid != getpid()
+
+
+class Keeper(BaseKeeper):
+    """Keeps a lease in a thread. At a loss it sets ``lost``, and calls ``on_lost`` there."""
+
+    def __init__(
+        self,
+        client: BlockingClient,
+        tenure: Tenure,
+        name: str,
+        lost: threading.Event,
+        on_lost: Callable[[], object] | None,
+    ) -> None:
+        super().__init__(tenure)
+        self._client, self._client_waits = client, client._waits
+        self._lost, self._on_lost = lost, on_lost
+        self._keeping = Waits()
+        # After `release` has begun, the thread must not set `lost`: the next holder shares it.
+        self._reporting = threading.Lock()
+        self._thread = threading.Thread(
+            target=self._keep, args=(threading.get_native_id(),), name=name, daemon=True
+        )
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def release(self) -> None:
+        """Stop renewing, and revoke the lease."""
+        if not self.is_inherited and not self.finish(self.tenure.release()):
+            self._lose(self.tenure.GONE)
+
+    def finish(self, steps: Steps[T]) -> T:
+        """Stop renewing and run the last steps, even if the client is closed meanwhile."""
+        with self._reporting:
+            self._keeping.end()
+        try:
+            return self._client._perform(steps, Waits())
+        finally:
+            if self._client_waits.ended:
+                self._client._drop_all_idle()
+
+    def join(self) -> None:
+        """Wait for the thread, and so for ``on_lost``, unless that is the caller."""
+        if not self.is_inherited and self._thread is not threading.current_thread():
+            self._thread.join()
+
+    def _lose(self, reason: str) -> None:
+        self.reason = self.reason or reason
+        self._lost.set()
+
+    def _keep(self, holder_thread: int) -> None:
+        """Keep the lease until it is released or lost; notify the holder of any other end."""
+        # Only the main thread runs signal handlers, so it must be the one that is interrupted.
+        # A greenlet shares the signal mask of its thread, and must leave it alone.
+        is_thread = threading.get_native_id() != holder_thread
+        own = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if is_thread else ()
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, own)
+        try:
+            reason = self._client._perform(self.tenure.keep(), self._keeping)
+        except BaseException as error:
+            reason = f"the thread that renews the lease failed with {error!r}"
+        with self._reporting:
+            if self._keeping.ended:
+                return
+            self._lose(reason)
+        if is_thread:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # Child processes inherit it.
+        if self._on_lost is not None:
+            with suppress(LockLost, LeaseLost):  # It may call release() or revoke().
+                self._on_lost()

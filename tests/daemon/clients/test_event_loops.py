@@ -1,0 +1,53 @@
+"""One AsyncClient in the event loops of several threads."""
+
+import asyncio
+import gc
+from concurrent.futures import ThreadPoolExecutor
+
+import psutil
+import pytest
+import uvloop
+
+from raftwire import AsyncClient, Code
+from tests.harness.processes import DEADLINE, wait_for
+
+
+@pytest.fixture
+def no_collector():
+    gc.collect()
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_each_call_has_a_loop_of_its_own_as_under_asgiref(single, run):
+    client = AsyncClient(single, timeout=DEADLINE)
+
+    async def view(name):
+        await client.kv.put(name, name)
+        return (await client.kv.get(name)).value.decode()
+
+    run(view("first"))
+    before = psutil.Process().num_fds()
+    names = [f"loop/{number}" for number in range(100)]
+    with ThreadPoolExecutor(8) as threads:
+        assert list(threads.map(lambda name: run(view(name)), names)) == names
+    assert psutil.Process().num_fds() <= before
+
+
+def test_closing_ends_the_waits_of_every_loop(single):
+    client, watches = AsyncClient(single, timeout=DEADLINE), []
+
+    async def follow():
+        changes = client.kv.watch("never", start_revision=1)
+        watches.append(changes)
+        await anext(changes)
+
+    with ThreadPoolExecutor(3) as threads:
+        waits = [threads.submit(asyncio.run, follow()) for _ in range(3)]
+        wait_for("the watches", lambda: sum(each.revision > 0 for each in watches) == 3)
+        asyncio.run(client.aclose())
+        assert {wait.exception(DEADLINE).code for wait in waits} == {Code.CANCELLED}
+    assert asyncio.run(client.status()).id == 1
