@@ -134,10 +134,14 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
         Locks and leases that are held stay held. The client connects again if it is used again.
         """
-        for pool in self._pools.copy().values():
-            pool.close()
+        self._close_pools()
         # Transports close in the next turn of the loop.
         await asyncio.sleep(0)
+
+    def _close_pools(self) -> None:
+        """Close the client from any thread, with or without an event loop."""
+        for pool in self._pools.copy().values():
+            pool.close()
 
     def _pool(self) -> Pool:
         """Return the connections of this process and event loop."""
