@@ -26,6 +26,11 @@ EXIT_MEANINGS: Final[dict[ExitCode, str]] = {
     ExitCode.CHECK_FAILED: "A check failed, or the awaited condition did not hold in time.",
     ExitCode.OVERLOADED: "Overloaded or full; retry later.",
     ExitCode.CORRUPT: "Data is damaged.",
+    ExitCode.HOST_LIMIT: "Offline: a limit of open files, file size or memory is reached.",
+    ExitCode.READ_ONLY: "Offline: the file system is read-only.",
+    ExitCode.DISK: "Offline: the disk is full, or has failed.",
+    ExitCode.DATA_CHANGED: "Offline: a running node changed its files while they were read.",
+    ExitCode.FILE_PERMISSION: "Offline: permission to use a file is denied.",
     ExitCode.INTERRUPTED: "Interrupted with Ctrl-C.",
     ExitCode.BROKEN_PIPE: "The reader of standard output closed it.",
 }

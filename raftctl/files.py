@@ -39,7 +39,7 @@ def new_file(path: Path, mode: int = 0o600) -> Iterator[BufferedRandom]:
     the stream's ``name``.
     """
     if path.exists() and not path.is_file():
-        # Root could replace /dev/null.
+        # As root, the rename would replace a device such as /dev/null.
         raise CtlError("FILE", f"{path} is not a regular file.")
     temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
     try:

@@ -16,9 +16,10 @@ from raftctl.errors import CtlError, ExitCode
 
 Item = Callable[[Mapping[str, Any]], None]
 
-_LOCKED_HINT: Final = (
-    "stop that raftd first; some commands also work on a running node with --read-only"
-)
+_HINTS: Final = {
+    "LOCKED": "stop that raftd first; some commands also work on a running node with --read-only",
+    "READ_ONLY": "`offline info`, `check` and `log dump` work there with --read-only",
+}
 
 
 def command_line(module: str, *arguments: str) -> list[str]:
@@ -89,7 +90,6 @@ def run_tool(
             outcome="unknown",
         )
     code = found["error"]["code"]
-    hint = _LOCKED_HINT if code == "LOCKED" else ""
-    refused = CtlError(code, found["error"]["message"], hint=hint)
+    refused = CtlError(code, found["error"]["message"], hint=_HINTS.get(code, ""))
     refused.exit_code = ExitCode(status) if status in list(ExitCode) else ExitCode.FAILED
     raise refused

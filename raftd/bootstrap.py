@@ -21,7 +21,7 @@ from raftd.service.unix_socket import AdminServer
 from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
-from raftd.storage.data_dir import is_initialized
+from raftd.storage.data_dir import io_errors, is_initialized
 from raftd.storage.identity import Identity, KnownData, check_token, expect
 from raftd.storage.log_store import FIRST_APPLIED, SIDE_INITIALIZING, LogStore
 from raftd.storage.rocksdb import RocksStore
@@ -49,7 +49,7 @@ def cluster_id_of(peers: Mapping[int, str], token: str) -> bytes:
 
 def will_join(config: DaemonConfig) -> bool:
     """Return whether `open_member` will wait for a member to answer."""
-    return bool(config.join) and not is_initialized(_directory(config))
+    return bool(config.join) and not _has_data(_directory(config))
 
 
 async def _open_data(
@@ -60,7 +60,7 @@ async def _open_data(
     machine_named: Callable[[str], StateMachine],
 ) -> LogStore:
     directory = _directory(config)
-    if is_initialized(directory):
+    if _has_data(directory):
         kv = await open_store(directory, partial(_check_migration, config, machine_named), log)
         if (store := _reopen(config, kv, log)) is not None:
             return store
@@ -108,6 +108,11 @@ async def _open_data(
 
 def _directory(config: DaemonConfig) -> Path:
     return Path(os.path.abspath(config.data_dir))
+
+
+def _has_data(directory: Path) -> bool:
+    with io_errors(directory):
+        return is_initialized(directory)
 
 
 def _chosen_machine(config: DaemonConfig) -> str | None:

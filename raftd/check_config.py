@@ -20,7 +20,7 @@ from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
-from raftd.storage.data_dir import LOCK_FILE, check_data_dir, is_initialized
+from raftd.storage.data_dir import LOCK_FILE, cannot_open, check_data_dir, is_initialized
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
@@ -135,6 +135,8 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
                 yield from _check_new_data(config, directory)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
             yield str(error)
+        except OSError as error:
+            yield str(cannot_open(directory, error))
 
 
 def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:

@@ -250,7 +250,8 @@ main = GroupedCommand(
         "  raftd --id 1 --peers 1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003\n\n"
         "Exit status: 0 stopped as asked, 1 failed, 2 bad settings, 4 not this node's data, "
         "9 corrupt data, 70 an internal error or an entry that this node cannot apply, "
-        "74 the disk failed, 75 the data directory is in use."
+        "71 a limit of the host is reached, 73 the file system is read-only, 74 the disk is "
+        "full or has failed, 75 the data directory is in use, 77 permission to the data is denied."
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )

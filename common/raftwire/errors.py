@@ -105,6 +105,11 @@ class ExitCode(IntEnum):
     CHECK_FAILED = 7
     OVERLOADED = 8
     CORRUPT = 9
+    HOST_LIMIT = 71
+    READ_ONLY = 73
+    DISK = 74
+    DATA_CHANGED = 75
+    FILE_PERMISSION = 77
     INTERRUPTED = 130
     BROKEN_PIPE = 141
 

@@ -5,8 +5,10 @@ and ``recover`` it runs ``python -m raftd.offline VERB``; see `raftd.offline.pro
 status depends on the error.
 """
 
+import contextlib
 import json
 import os
+import resource
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -18,8 +20,15 @@ from raftd.offline.opening import WrongNode
 from raftd.offline.protocol import Arguments, Result, emit
 from raftd.offline.recover import RecoveryRefused
 from raftd.snapshot.format import SnapshotDamaged, SnapshotError, SnapshotRefused
+from raftd.storage.host_faults import host_fault
 from raftd.storage.identity import IdentityError, LaterFormat, NotInitialized, WrongStateMachine
-from raftd.storage.kvstore import CorruptionError, DataDirError, LockedError, StoreError
+from raftd.storage.kvstore import (
+    CorruptionError,
+    DataChanged,
+    DataDirError,
+    LockedError,
+    StoreError,
+)
 
 VERBS: Final[Mapping[str, Callable[[Arguments], Result]]] = {
     "info": show.info,
@@ -39,9 +48,11 @@ EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_PRECONDITION: Final = 4
 EXIT_CORRUPT: Final = 9
+EXIT_CHANGED: Final = 75
 
 _ERRORS: Final[tuple[tuple[tuple[type[Exception], ...], str, int], ...]] = (
     ((LockedError,), "LOCKED", EXIT_PRECONDITION),
+    ((DataChanged,), "DATA_CHANGED", EXIT_CHANGED),
     ((CorruptionError, SnapshotDamaged, InvariantViolation), "CORRUPT", EXIT_CORRUPT),
     ((NotInitialized, WrongStateMachine, LaterFormat), "PRECONDITION", EXIT_PRECONDITION),
     ((RecoveryRefused, WrongNode), "PRECONDITION", EXIT_PRECONDITION),
@@ -57,6 +68,7 @@ _ERRORS: Final[tuple[tuple[tuple[type[Exception], ...], str, int], ...]] = (
 def main(argv: list[str]) -> int:
     """Run one command and return the exit status."""
     os.umask(0o077)
+    _allow_more_files()
     try:
         arguments = json.load(sys.stdin)
         if "file" in arguments:
@@ -67,10 +79,29 @@ def main(argv: list[str]) -> int:
     except BrokenPipeError:
         return EXIT_FAILED
     except Exception as error:
-        _, code, status = next(each for each in _ERRORS if isinstance(error, each[0]))
-        emit("error", {"code": code, "message": str(error) or type(error).__name__})
+        code, message, status = _report(error)
+        emit("error", {"code": code, "message": message})
         return status
     return 0
+
+
+def _report(error: Exception) -> tuple[str, str, int]:
+    """Return the code, the message and the exit status for an error."""
+    message = str(error) or type(error).__name__
+    fault = None if isinstance(error, CorruptionError) else host_fault(error)
+    if fault is None:
+        _, code, status = next(each for each in _ERRORS if isinstance(error, each[0]))
+        return code, message, status
+    if isinstance(error, OSError | MemoryError):
+        message = f"{fault.text} ({message}); {fault.advice}"
+    return fault.name, message, fault.status
+
+
+def _allow_more_files() -> None:
+    """Raise the soft limit of open files: beside a running node, all its tables are kept open."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    with contextlib.suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _become_owner(data_dir: str | None) -> None:

@@ -83,6 +83,8 @@ def _check_snapshots(arguments: Arguments) -> int:
         try:
             with open(path, "rb") as stream:
                 verify_file(stream)
+        except FileNotFoundError:
+            continue  # A running node has replaced it by a newer one.
         except SnapshotRefused:
             continue  # Written by a later release; the node does not use it.
         except SnapshotDamaged as error:

@@ -14,6 +14,7 @@ from raftd.storage.identity import (
     Identity,
     stored_identity,
 )
+from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreWriteError
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
@@ -81,6 +82,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
     )
     save_bounds(kv, bounds)
     bar_earlier_releases(kv, new)
+    kv.side_delete(SIDE_INCOMPLETE)  # This log is all that the new cluster has.
     kv.side_delete(SIDE_RECOVERING)
     return Applied(_if_present(backup), plan.conf_unapplied, resumed=marker is not None)
 
@@ -99,8 +101,9 @@ def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
     try:
         partial.mkdir(mode=0o700)
         kv.checkpoint(str(partial / DB_DIR))
-        for name in (SIDE_BOUNDS, SIDE_IDENTITY):
-            write_file(partial, name, kv.side_read(name) or b"")
+        for name in (SIDE_BOUNDS, SIDE_IDENTITY, SIDE_INCOMPLETE):
+            if (data := kv.side_read(name)) is not None:
+                write_file(partial, name, data)
         partial.rename(target)
         sync_dir(target.parent)
     except (OSError, StoreWriteError) as error:

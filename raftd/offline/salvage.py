@@ -24,7 +24,7 @@ from raftd.snapshot.install import put_records
 from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.data_dir import DB_DIR, bytes_in
+from raftd.storage.data_dir import DB_DIR, bytes_in, exists
 from raftd.storage.identity import SIDE_IDENTITY, Identity
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, KeyValueStore
 from raftd.storage.records import AppliedState, decode_addresses, decode_entry
@@ -54,7 +54,7 @@ def run(arguments: Arguments) -> Result:
     with locked({**arguments, "read_only": read_only}) as source:
         if target.resolve().is_relative_to(source.resolve()):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
-        if not (source / DB_DIR).is_dir():
+        if not exists(source / DB_DIR):
             raise CorruptionError(f"{source / DB_DIR} is gone", "restore a backup")
         size = bytes_in(source / DB_DIR)
         with (

@@ -66,8 +66,8 @@ def _snapshots(arguments: Arguments) -> Iterator[SnapshotFile]:
     for path in snapshot_files(arguments):
         try:
             yield load(path)
-        except (SnapshotError, ValueError):
-            continue  # `check` reports damage.
+        except (SnapshotError, ValueError, FileNotFoundError):
+            continue  # `check` reports damage, and a running node deletes old snapshots.
 
 
 def _snapshot(file: SnapshotFile) -> Result:

@@ -8,6 +8,7 @@ import contextlib
 import errno
 import json
 import os
+import re
 import time
 from pathlib import Path
 from typing import Final
@@ -21,12 +22,17 @@ _SYSTEM_ERRORS: Final = tuple(
     os.strerror(number) for number in errno.errorcode if number != errno.ENOENT
 )
 
+_ROCKSDICT_ERROR: Final = re.compile(r"\(os error (\d+)\)")
+"""How rocksdict reports a failed call of its own, on the small file that it keeps in a database."""
+
 
 def is_io_error(message: str) -> bool:
     """Return whether a RocksDB error message reports a failed system call.
 
     RocksDB wraps some of these in "Corruption". A missing file is damage, not an I/O error.
     """
+    if own := _ROCKSDICT_ERROR.search(message):
+        return int(own[1]) != errno.ENOENT
     start = message.find("IO error")
     if start < 0:
         return False

@@ -6,10 +6,12 @@ import fcntl
 import os
 import stat
 import weakref
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from raftd.storage.kvstore import DataDirError, LockedError
+from raftd.storage.host_faults import explain
+from raftd.storage.kvstore import DataDirError, LockedError, StoreReadError
 
 DB_DIR: Final = "db"
 LOCK_FILE: Final = "LOCK"
@@ -86,7 +88,7 @@ def check_data_dir(data_dir: Path) -> None:
         raise DataDirError(
             f"data directory {data_dir} cannot be read: {error.strerror}; check the path and its"
             " permissions"
-        ) from None
+        ) from error
     if not stat.S_ISDIR(found.st_mode):
         raise DataDirError(f"{data_dir} is not a directory; give --data-dir one of this node's own")
     if found.st_mode & stat.S_ISVTX and any(data_dir.iterdir()):
@@ -104,10 +106,24 @@ def check_data_dir(data_dir: Path) -> None:
             f" systemctl, or: sudo -u '#{found.st_uid}' raftd ..."
         )
     if not os.access(data_dir, os.W_OK | os.X_OK):
+        number = errno.EROFS if os.statvfs(data_dir).f_flag & os.ST_RDONLY else errno.EACCES
+        cause = OSError(number, os.strerror(number))
         raise DataDirError(
-            f"data directory {data_dir} is not writable for user {os.geteuid()}: its mode is"
-            f" {stat.S_IMODE(found.st_mode):04o}, or its file system is mounted read-only"
-        )
+            f"data directory {data_dir} (mode {stat.S_IMODE(found.st_mode):04o}) is not writable"
+            f" for user {os.geteuid()}: {explain(cause).text}; {explain(cause).advice}"
+        ) from cause
+
+
+def exists(path: Path) -> bool:
+    """Return whether a file exists; OSError if that cannot be told.
+
+    From Python 3.14 on, `Path.exists` takes a file that may not be seen for a missing one.
+    """
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def is_initialized(data_dir: Path) -> bool:
@@ -116,9 +132,45 @@ def is_initialized(data_dir: Path) -> bool:
     An unfinished creation does not count. Any other trace of a store does, so that a damaged store
     is reported instead of being overwritten.
     """
-    if (data_dir / f"{INITIALIZING}.json").exists():
+    if exists(data_dir / f"{INITIALIZING}.json"):
         return False
-    return (data_dir / "identity.json").exists() or (data_dir / DB_DIR).exists()
+    return exists(data_dir / "identity.json") or exists(data_dir / DB_DIR)
+
+
+def is_open(data_dir: Path) -> bool:
+    """Return whether another process has the database open for writing. Takes no lock.
+
+    Never call it in such a process: closing the file would release RocksDB's lock.
+    """
+    try:
+        fd = os.open(data_dir / DB_DIR / "LOCK", os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return False
+    try:
+        os.lockf(fd, os.F_TEST, 0)
+    except OSError:
+        return True
+    finally:
+        os.close(fd)
+    return False
+
+
+@contextlib.contextmanager
+def io_errors(data_dir: Path) -> Iterator[None]:
+    """Raise StoreReadError if a system call fails while a data directory is opened."""
+    try:
+        yield
+    except OSError as error:
+        raise cannot_open(data_dir, error) from error
+
+
+def cannot_open(path: Path, error: BaseException) -> StoreReadError:
+    """Return the error for data that cannot be opened because a system call failed."""
+    fault = explain(error)
+    return StoreReadError(
+        f"the data in {path} cannot be opened: {fault.text} ({error}); the data may well be"
+        f" intact; {fault.advice}, then start the node again or repeat the command"
+    )
 
 
 def bytes_in(directory: Path) -> int:

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from raftd.storage.host_faults import HostFault, host_fault
+
 UNREADABLE: Final = (
     ValueError,
     KeyError,
@@ -31,6 +33,11 @@ ADD_AGAIN: Final = (
 class StoreError(Exception):
     """Base of all errors of the daemon's stores."""
 
+    @property
+    def fault(self) -> HostFault | None:
+        """The condition of the host that caused it, such as a full disk; None if none did."""
+        return host_fault(self)
+
 
 class CorruptionError(StoreError):
     """Data on disk differs from what was written.
@@ -45,7 +52,7 @@ class CorruptionError(StoreError):
 
 
 class StoreReadError(StoreError):
-    """A read failed (EIO, or no descriptors left). The data may be intact."""
+    """Opening or reading failed in a system call; see ``fault``. The data may be intact."""
 
 
 class StoreWriteError(StoreError):
@@ -71,6 +78,10 @@ class LockedError(StoreError):
         )
         self.path = path
         self.pid = pid
+
+
+class DataChanged(StoreError):
+    """A running node changed its files while another process read them."""
 
 
 class DataDirError(StoreError):

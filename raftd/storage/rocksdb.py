@@ -1,6 +1,6 @@
 """The key-value store on RocksDB. Only this module and ``rocksdb_*`` know rocksdict.
 
-Six properties of rocksdict 0.3.29, each measured, shape this module:
+Seven properties of rocksdict 0.3.29, each measured, shape this module:
 
 * Its default mode unpickles what it reads. Every Options and WriteBatch here is in raw mode: bytes
   only.
@@ -13,11 +13,14 @@ Six properties of rocksdict 0.3.29, each measured, shape this module:
 * ``ReadOptions.set_iterate_lower_bound`` sets the *upper* bound. Scans seek to their start instead.
 * An upper bound is freed with its ReadOptions while the iterator still reads it: scans then end
   early, without an error. Scans compare keys with their end themselves.
+* Each opening rewrites a small file in the database, also one for reading. Where that fails, a
+  reader opens a temporary folder with links to the other files.
 """
 
 import contextlib
 import os
 import shutil
+import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
@@ -33,11 +36,16 @@ from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
     DirectoryLock,
+    cannot_open,
     check_data_dir,
+    exists,
+    io_errors,
     is_initialized,
     sync_dir,
     write_file,
 )
+from raftd.storage.host_faults import HostFault, explain, host_fault
+from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftd.storage.kvstore import (
     Batch,
     ColumnFamily,
@@ -56,6 +64,9 @@ from raftd.storage.sync_mark import SyncMark, read_sync_mark
 _KEYS: Final = "rocksdb.estimate-num-keys"
 _DELETES_MIN: Final = 100
 """Fewer deletions than this are not worth rewriting the tables."""
+
+_ROCKSDICT_FILE: Final = "rocksdict-config.json"
+_NOT_WRITABLE: Final = (HostFault.DISK_FULL, HostFault.READ_ONLY, HostFault.FILE_PERMISSION)
 
 
 class _RocksBatch:
@@ -122,6 +133,7 @@ class RocksStore:
         *,
         create: bool = False,
         torn: wal.Tail | None = None,
+        hold_tables: bool = False,
     ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
         self.data_dir = data_dir
@@ -134,23 +146,30 @@ class RocksStore:
         # Since the last `reclaim`.
         self._deletes = 0
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
-        #: Size of the unacknowledged tail of the WAL that was left out at the opening.
+        #: Size of the unreadable tail of the WAL that was left out at the opening.
         self.torn_bytes = 0 if torn is None else torn.size
         wal_found = _newest_wal(self._db_path)
         options = options_for(None, create=create)
         if torn is not None and read_only:
             options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
         elif torn is not None:
+            # The mark first: after the drop, nothing shows that there was a tail.
+            if not torn.never_synced:
+                write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)
             torn.drop()
+        if hold_tables:
+            options.set_max_open_files(-1)
         self._budget = MemoryBudget()
-        self._db = _open_database(
-            self._db_path, options, self._budget, read_only=read_only, create=create
-        )
-        try:
-            self._mark = None if read_only else SyncMark(data_dir)
-        except OSError:
-            self._db.close()
-            raise
+        with contextlib.ExitStack() as cleanup:
+            self._db = _open_database(
+                self._db_path, options, self._budget, cleanup, read_only=read_only, create=create
+            )
+            try:
+                self._mark = None if read_only else SyncMark(data_dir)
+            except OSError:
+                self._db.close()
+                raise
+            self._cleanup = cleanup.pop_all()
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
@@ -169,10 +188,12 @@ class RocksStore:
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
+            fault = host_fault(error)
+            advice = "check the path" if fault is None else f"{fault.text}; {fault.advice}"
             raise DataDirError(
                 f"data directory {path} cannot be created ({error.strerror}); the node has"
-                " nowhere to keep its log; check the path and its parent's permissions"
-            ) from None
+                f" nowhere to keep its log; {advice}"
+            ) from error
         with _locked(path) as lock:
             if is_initialized(path):
                 raise DataDirError(
@@ -181,7 +202,8 @@ class RocksStore:
                     " --data-dir"
                 )
             write_file(path, INITIALIZING, b"{}\n")
-            (path / "identity.json").unlink(missing_ok=True)
+            for name in ("identity", SIDE_INCOMPLETE):
+                (path / f"{name}.json").unlink(missing_ok=True)
             clear_damage(path)
             shutil.rmtree(path / DB_DIR, ignore_errors=True)
             (path / DB_DIR).mkdir(mode=0o700)
@@ -190,6 +212,8 @@ class RocksStore:
     @classmethod
     def open(cls, data_dir: str | Path) -> "RocksStore":
         """Open the store of ``data_dir``, and drop a torn tail of its WAL; never creates a store.
+
+        If the tail may have been synced, the store is marked; see `raftd.storage.incomplete`.
 
         Raises:
             CorruptionError: The store is damaged, or was found damaged and not checked since.
@@ -203,16 +227,20 @@ class RocksStore:
             return cls(path, lock, torn=_torn_tail(path))
 
     @classmethod
-    def open_read_only(cls, data_dir: str | Path, *, stopped: bool = False) -> "RocksStore":
+    def open_read_only(
+        cls, data_dir: str | Path, *, stopped: bool = False, hold_tables: bool = False
+    ) -> "RocksStore":
         """Open the store read-only. Beside a running node, it shows the state at this moment.
 
         Args:
             stopped: No node runs on it, so its WAL can be checked as ``open`` does.
+            hold_tables: Open all tables at once, so that a running node may delete them.
         """
         path = Path(data_dir)
-        with _io_errors(path):
+        with io_errors(path):
             cls._require_database(path)
-            store = cls(path, None, torn=_torn_tail(path) if stopped else None)
+            torn = _torn_tail(path) if stopped else None
+            store = cls(path, None, torn=torn, hold_tables=hold_tables)
             # The recovery mode that skips a torn tail also stops silently at earlier damage.
             if store.torn_bytes and store.recovered.sequence < synced_sequence(path):
                 store.close()
@@ -221,12 +249,12 @@ class RocksStore:
 
     @staticmethod
     def _require_database(path: Path) -> None:
-        if (path / f"{INITIALIZING}.json").exists():
+        if exists(path / f"{INITIALIZING}.json"):
             raise DataDirError(
                 f"the creation of the store in {path} did not finish; nothing was promised from"
                 " it yet; run the same bootstrap or join again"
             )
-        if (path / DB_DIR / "CURRENT").exists():
+        if exists(path / DB_DIR / "CURRENT"):
             return
         if is_initialized(path):
             raise CorruptionError(
@@ -434,6 +462,7 @@ class RocksStore:
                 if self.failure is None:
                     self._latch("close", error)
             finally:
+                self._cleanup.close()
                 if self._mark is not None:
                     self._mark.close()
                 if self._lock is not None:
@@ -442,9 +471,10 @@ class RocksStore:
     def _read_failed(self, error: Exception) -> NoReturn:
         if is_damage(str(error)):
             self._damaged(f"the store returned damaged data ({error})", error)
+        fault = explain(error)
         raise StoreReadError(
-            f"a read from the store failed ({error}); the node cannot continue; check the disk and"
-            " the limit of open files, then start it again"
+            f"a read from the store failed: {fault.text} ({error}); the node cannot continue;"
+            f" {fault.advice}, then start it again"
         ) from error
 
     def _damaged(self, what: str, error: Exception) -> NoReturn:
@@ -453,9 +483,10 @@ class RocksStore:
         raise CorruptionError(what) from error
 
     def _latch(self, what: str, error: Exception) -> NoReturn:
+        fault = explain(error)
         self.failure = StoreWriteError(
-            f"a {what} failed ({error}); whether it took effect is unknown, so the node must stop;"
-            " repair the disk or free space on it (df -h, df -i), then start the node again"
+            f"a {what} failed: {fault.text} ({error}); whether it took effect is unknown, so the"
+            f" node must stop; {fault.advice}, then start the node again"
         )
         if str(error).startswith("Corruption") and is_damage(str(error)):
             # A compaction in the background has read a damaged table; writes fail from then on.
@@ -523,7 +554,7 @@ def _walk(
 @contextlib.contextmanager
 def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
     """Lock a data directory, and release the lock only if the block raises."""
-    with _io_errors(data_dir):
+    with io_errors(data_dir):
         check_data_dir(data_dir)
         lock = DirectoryLock(data_dir)
         try:
@@ -533,51 +564,54 @@ def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
             raise
 
 
-@contextlib.contextmanager
-def _io_errors(data_dir: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise _cannot_open(data_dir, error) from error
-
-
-def _cannot_open(path: Path, error: Exception) -> StoreReadError:
-    return StoreReadError(
-        f"the data in {path} cannot be opened ({error}); the system refused a call, and the data"
-        " may well be intact; check the disk, its free space and quota, the mount, the permissions"
-        " and the limit of open files, then start the node again"
-    )
-
-
 def _open_database(
     db_path: Path,
     options: rocksdict.Options,
     budget: MemoryBudget,
+    cleanup: contextlib.ExitStack,
     *,
     read_only: bool,
     create: bool = False,
 ) -> rocksdict.Rdict:
+    """Open a database; close ``cleanup`` after it, or if this fails."""
     families = {
         family.name.lower(): options_for(family, create=create, cache=cache)
         for family, cache in budget.caches.items()
     }
-    access = rocksdict.AccessType
+
+    def open_at(path: Path) -> rocksdict.Rdict:
+        access = rocksdict.AccessType
+        try:
+            return rocksdict.Rdict(
+                str(path),
+                options,
+                column_families=families,
+                access_type=access.read_only(False) if read_only else access.read_write(),
+            )
+        except Exception as error:
+            text = str(error).replace(str(path), "")
+            if "/LOCK: Resource temporarily unavailable" in text or "lock hold by" in text:
+                raise LockedError(str(db_path), None) from error
+            if isinstance(error, OSError | MemoryError) or is_io_error(text):
+                raise cannot_open(db_path, error) from error
+            raise CorruptionError(
+                f"the database in {db_path} cannot be opened ({error}): files are missing or"
+                " damaged"
+            ) from error
+
     try:
-        return rocksdict.Rdict(
-            str(db_path),
-            options,
-            column_families=families,
-            access_type=access.read_only(False) if read_only else access.read_write(),
-        )
-    except Exception as error:
-        text = str(error).replace(str(db_path), "")
-        if "/LOCK: Resource temporarily unavailable" in text or "lock hold by" in text:
-            raise LockedError(str(db_path), None) from error
-        if isinstance(error, OSError) or is_io_error(text):
-            raise _cannot_open(db_path, error) from error
-        raise CorruptionError(
-            f"the database in {db_path} cannot be opened ({error}): files are missing or damaged"
-        ) from error
+        return open_at(db_path)
+    except StoreReadError as error:
+        if not read_only or error.fault not in _NOT_WRITABLE:
+            raise
+        try:
+            links = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="raftd-")))
+            for file in db_path.absolute().iterdir():
+                if file.name != _ROCKSDICT_FILE:
+                    (links / file.name).symlink_to(file)
+            return open_at(links)
+        except (OSError, StoreReadError):
+            raise error from error.__cause__
 
 
 def _newest_wal(db_path: Path) -> int:
@@ -589,16 +623,16 @@ def read_manifest(data_dir: Path) -> wal.Manifest:
     """Read the WAL information in RocksDB's manifest, without reading the WAL."""
     options = options_for(None)
     options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
-    database = _open_database(data_dir / DB_DIR, options, MemoryBudget(), read_only=True)
-    try:
+    with contextlib.ExitStack() as cleanup:
+        db_path = data_dir / DB_DIR
+        database = _open_database(db_path, options, MemoryBudget(), cleanup, read_only=True)
+        cleanup.callback(database.close)
         flushed = (Path(table["name"]) for table in database.live_files() if table["level"] == 0)
         return wal.Manifest(
             first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
             sequence=database.latest_sequence_number(),
             newest_flush=max((int(table.stem) for table in flushed), default=0),
         )
-    finally:
-        database.close()
 
 
 def synced_sequence(data_dir: Path) -> int:
@@ -608,11 +642,11 @@ def synced_sequence(data_dir: Path) -> int:
 
 def _recorded(data_dir: Path) -> Position:
     file = data_dir / f"{SIDE_BOUNDS}.json"
-    return recorded_position(file.read_bytes() if file.exists() else b"")
+    return recorded_position(file.read_bytes() if exists(file) else b"")
 
 
 def _torn_tail(data_dir: Path) -> wal.Tail | None:
-    """Return the unacknowledged tail of the WAL, if there is one; raise if writes are lost.
+    """Return the torn tail of the WAL, if there is one; raise if synced writes are lost.
 
     This comes before RocksDB opens the database for writing. That deletes the WAL, and with it the
     evidence, and the records that could still be salvaged.

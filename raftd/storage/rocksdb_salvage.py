@@ -12,7 +12,8 @@ from typing import Final
 import rocksdict
 
 from raftd.storage import wal
-from raftd.storage.data_dir import DB_DIR
+from raftd.storage.data_dir import DB_DIR, cannot_open
+from raftd.storage.host_faults import host_fault
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore, read_manifest, synced_sequence
 from raftd.storage.rocksdb_options import options_for
@@ -185,6 +186,8 @@ def _rebuild(data_dir: Path) -> RocksStore:
         families = {family.name.lower(): options_for(family) for family in ColumnFamily}
         rocksdict.Rdict(db_path, options_for(None, create=True), column_families=families).close()
     except Exception as error:
+        if host_fault(error) is not None:
+            raise cannot_open(data_dir, error) from error
         raise CorruptionError(
             f"RocksDB cannot read the remaining files ({error})", "restore a backup"
         ) from error

@@ -53,6 +53,9 @@ class Tail:
     size: int  # In bytes, including the later files.
     damage: str  # Why this cannot be a torn write; empty if it can be one.
     flipped: Bit | None = None  # The bit that makes the batch readable again, if there is one.
+    # The file ends within the first batch after the last sync, as when a process dies in a write
+    # or its disk is full. Any other tail could also be synced batches with a lost sector.
+    never_synced: bool = False
 
     def drop(self) -> None:
         """Remove the tail, durably. Later files go first, so that a crash leaves no gap."""
@@ -89,7 +92,7 @@ class _Unreadable(Exception):
 
 def wal_files(db_path: Path) -> list[Path]:
     """Return the WAL files of a database, the oldest first."""
-    found = (file for file in db_path.glob("*.log") if file.stem.isdigit())
+    found = (file for file in db_path.iterdir() if file.suffix == ".log" and file.stem.isdigit())
     return sorted(found, key=lambda file: int(file.stem))
 
 
@@ -129,7 +132,9 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
                 damage = FLUSHED_LATER
             later_files = tuple(files[position + 1 :])
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)
-            return Contents(complete, Tail(file, offset, later_files, size, damage, flipped))
+            never_synced = complete == synced and not later_files and _is_cut(data, error.offset)
+            tail = Tail(file, offset, later_files, size, damage, flipped, never_synced)
+            return Contents(complete, tail)
     return Contents(manifest.sequence if sequence is None else sequence, None)
 
 
@@ -155,6 +160,15 @@ def _read_batch(data: bytes, offset: int, *, verify: bool) -> tuple[int, int, in
             first, count = _BATCH.unpack(head)
             return first, count, start + length
         offset, expected = start + length, (_MIDDLE, _LAST)
+
+
+def _is_cut(data: bytes, offset: int) -> bool:
+    """Return whether the file ends before the fragment at ``offset`` does."""
+    if offset + _FRAGMENT.size > len(data):
+        return True
+    _, length, kind = _FRAGMENT.unpack_from(data, offset)
+    size = _FRAGMENT.size + length
+    return _FULL <= kind <= _LAST and offset % _BLOCK + size <= _BLOCK and offset + size > len(data)
 
 
 def _diagnose(

@@ -219,7 +219,7 @@ def test_the_unit_and_the_daemon_agree() -> None:
     assert unit["Type"] == ["notify"]
     assert unit["ExecReload"] == ["/bin/kill -HUP $MAINPID"]
     # A restart does not help against wrong settings, another node's data, and corruption.
-    assert unit["RestartPreventExitStatus"] == ["2 4 9"]
+    assert unit["RestartPreventExitStatus"] == ["2 4 9 77"]
     # The rest of the file system is read-only, and --log-file would be refused.
     assert unit["LogsDirectory"] == ["raftd"]
     assert int(unit["TimeoutStopSec"][0].removesuffix("s")) > 10
