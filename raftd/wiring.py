@@ -77,6 +77,8 @@ class Wiring(ABC):
             clock=environment.clock,
             flusher=environment.flusher,
         )
+        node.lost_entries.load(store.kv)
+        node.read_lease.load(store.kv)
         self.planned = environment.planned(node, applier, store.identity.cluster_id)
         self.duties = environment.duties(node, applier)
         self.compaction, storage_steps = self._wire_storage()

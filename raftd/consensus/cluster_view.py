@@ -98,6 +98,7 @@ class ClusterView:
         # On the first start of a cluster, the members that have not accepted this node yet. Until
         # all have, it takes no part: if its disk was lost, one of them knows.
         self.unmet: set[int] = set()
+        self.incomplete: set[int] = set()  # Members whose log may lack acknowledged entries.
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
         self.sync = Sync(context)
         self.reports: Reports | None = None
@@ -301,6 +302,7 @@ class ClusterView:
             changing=not pending <= {"FINALIZE", "ROLLBACK"},
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             unmet=tuple(sorted(self.unmet)),
+            incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
         )
 
     def best_successor(self, among: Container[int] | None = None) -> int:

@@ -42,6 +42,8 @@ class State(StrEnum):
 
 _ORDER = tuple(State)
 
+_INCOMPLETE = "may have lost acknowledged entries from the end of its log"
+
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
@@ -99,6 +101,8 @@ class Facts:
     remedies: Mapping[int, str] = field(default_factory=dict)
     # The first members that a new cluster waits for; empty if it has started.
     unmet: tuple[int, ...] = ()
+    # The connected members whose log may lack acknowledged entries; their votes are restricted.
+    incomplete: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Refusal] = field(default_factory=dict)
     # The members whose data differs from this node's.
@@ -134,6 +138,7 @@ def in_sync(facts: Facts) -> set[int]:
 def out_of_sync(facts: Facts) -> dict[int, str]:
     """Return the members that a majority cannot rely on, each with the reason."""
     found = {member: f"takes no writes: {why.text}" for member, why in facts.refusals.items()}
+    found |= dict.fromkeys(facts.incomplete, _INCOMPLETE)
     found |= {member: lag.text for member, lag in facts.lagging.items()}
     found |= {member: f"is not reachable: {why}" for member, why in facts.missing.items()}
     # Voters that cannot reach each other may be unable to elect the next leader.
@@ -270,6 +275,9 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield from _refusal_reasons(facts, leader)
         yield from _lag_reasons(facts)
         yield from _link_reasons(facts)
+        for member in facts.incomplete:
+            advice = "stop no other member until it has received them again from the leader"
+            yield Reason("log_incomplete", State.DEGRADED, f"node {member} {_INCOMPLETE}", advice)
     for member in facts.differing:
         yield Reason(
             "data_differs",
@@ -340,6 +348,27 @@ def _remedy(facts: Facts, members: Iterable[int]) -> str:
     return next((facts.remedies[member] for member in members if member in facts.remedies), "")
 
 
+def _waits_for_all_voters(facts: Facts) -> Reason | None:
+    """Return a reason if every connected majority needs a member whose log is incomplete."""
+    incomplete = set(facts.incomplete)
+    for voters, up in _majorities(facts):
+        absent = [voter for voter in voters if voter not in up]
+        if absent and len({*up} - incomplete) < majority(len(voters)):
+            restricted = [voter for voter in up if voter in incomplete]
+            return Reason(
+                "log_incomplete",
+                State.UNHEALTHY,
+                "no leader is elected: "
+                + ", ".join(f"node {voter} {_INCOMPLETE}" for voter in restricted)
+                + "; the only copy may be on "
+                + ", ".join(f"node {voter}" for voter in absent),
+                "start all voters; only if one is lost permanently, accept the possible loss: stop "
+                "the nodes with such a log, remove incomplete.json from their data directories, "
+                "and start them again",
+            )
+    return None
+
+
 def why_no_leader(facts: Facts) -> Reason:
     """Return why this node has no leader that commits entries."""
     if facts.status is not MemberStatus.MEMBER:
@@ -361,6 +390,8 @@ def why_no_leader(facts: Facts) -> Reason:
         blocker = _commit_blocker(facts)
         if blocker is not None:
             return blocker
+    if not without_quorum and (waiting := _waits_for_all_voters(facts)) is not None:
+        return waiting
     if not without_quorum:
         text = f"there is no leader in term {facts.term}"
         if facts.leader in facts.missing:

@@ -30,7 +30,9 @@ from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
 from raftd.consensus.flush import INLINE_SECONDS_MAX, Flusher, FlushTimes
+from raftd.consensus.lost_entries import LostEntries
 from raftd.consensus.proposals import Proposals
+from raftd.consensus.read_lease import ReadLease
 from raftd.consensus.reads import Reads
 from raftd.consensus.ready import Driver
 from raftd.consensus.validate import NOT_ON_LINKS, RELAYED, Reason
@@ -70,6 +72,8 @@ class RaftLoop(NodeContext):
         self.cluster = ClusterView(self)
         self.proposals = Proposals(self, self.cluster)
         self.reads = Reads(self, self.cluster)
+        self.read_lease = ReadLease(self)
+        self.lost_entries = LostEntries(self, self.cluster)
         # Bound here, as nearly every request is one of these.
         self.propose = self.proposals.propose
         self.read = self.reads.read
@@ -143,9 +147,11 @@ class RaftLoop(NodeContext):
                 self.refused(peer_id, Reason.WRONG_SENDER)
             else:
                 try:
-                    self.raw.step(message)
+                    lost = self.lost_entries
+                    if message.term == lost.settled_term or lost.admits(message):
+                        self.raw.step(message)
                 except BaseException as error:
-                    self._not_stepped(peer_id, error)
+                    self._not_stepped(peer_id, message.term, error)
                     if self.failed:
                         return
         self.schedule()
@@ -154,12 +160,13 @@ class RaftLoop(NodeContext):
         """Step the message of a snapshot that is received and staged."""
         self.receive(peer_id, [message], misplaced={MsgPropose})
 
-    def _not_stepped(self, peer_id: int, error: BaseException) -> None:
+    def _not_stepped(self, peer_id: int, term: int, error: BaseException) -> None:
         if isinstance(error, MessageRefused) and error.data_lost:
             words = (
                 "entries that this node has acknowledged are gone: its data is an old "
                 f"copy, or its disk has lost writes; leader {peer_id}: {error.reason}"
             )
+            self._guard(lambda: self.lost_entries.proven_lost(term))
             self.fail(HelloRefused(Code.DATA_LOST, words, Code.DATA_LOST.facts.hint))
         elif isinstance(error, MessageRefused | StepLocalMsg):
             self.refused(peer_id, Reason.PROTOCOL, str(error))
@@ -313,6 +320,8 @@ class RaftLoop(NodeContext):
         self.proposals.times.fold()
         self.flush_times.fold()
         self._guard(self._note_election)
+        self._guard(self.read_lease.tick)
+        self._guard(self.lost_entries.tick)
         self._guard(self.owner.ticked)
         self.schedule()
 
@@ -320,8 +329,11 @@ class RaftLoop(NodeContext):
         if self.cluster.unmet or self.held:
             return
         for _ in range(count):
-            if self.cluster.outside and not self.is_leader:
-                self.raft.tick_without_campaign()  # Its configuration is out of date.
+            # The core expects that no lease it has granted outlasts its election timeout.
+            promised = self.raft.ticks + 1 < self.raft.lease_granted_until
+            # The configuration of a node that is outside is out of date.
+            if (self.cluster.outside or promised) and not self.is_leader:
+                self.raft.tick_without_campaign()
             else:
                 self.raw.tick()
 

@@ -326,11 +326,15 @@ class Peers:
         self.node.links_changed()
 
     def _send_reports(self) -> None:
-        """Send every peer this node's status report and supported versions."""
-        support = self.versions.own()
+        """Send every peer this node's status report, versions, log position and lease promise."""
+        frame = PeerFrame(
+            support=self.versions.own(),
+            log_report=self.node.lost_entries.report(),
+            lease_promise=self.node.read_lease.own(),
+        )
         for link in self.outbound.links():
-            condition = self.conditions.own(link.peer_id)
-            self.send_frame(link.peer_id, PeerFrame(condition=condition, support=support))
+            frame.condition.CopyFrom(self.conditions.own(link.peer_id))
+            self.send_frame(link.peer_id, frame)
 
     def is_vetted(self, peer_id: int, incarnation: int) -> bool:
         """Return whether a process with protocol 1 is known to be compatible."""
@@ -473,8 +477,7 @@ class Peers:
             self._replaced[peer_id] = present
         self.connections[peer_id], self._incarnations[peer_id] = connection, hello.incarnation
         if previous is None or not known:
-            self.versions.lost(peer_id)
-            self._end_requests(peer_id)
+            self._forget_process(peer_id)
             self.requests[peer_id] = self._request_server.for_member(peer_id)
         if previous is None:
             return
@@ -496,7 +499,10 @@ class Peers:
             del self._draining[peer_id]
             connection.hang_up()
 
-    def _end_requests(self, peer_id: int) -> None:
+    def _forget_process(self, peer_id: int) -> None:
+        """Drop what a peer has announced, and end its requests."""
+        self.versions.lost(peer_id)
+        self.node.read_lease.lost(peer_id)
         requests = self.requests.pop(peer_id, None)
         if requests is not None:
             requests.lost()
@@ -515,8 +521,7 @@ class Peers:
             self.connections[peer_id] = self._draining.pop(peer_id)
         if peer_id not in self.connections:
             self._duplicates.pop(peer_id, None)
-            self.versions.lost(peer_id)
-            self._end_requests(peer_id)
+            self._forget_process(peer_id)
             self.update_links()  # Drop the link if it only served this connection.
 
     def _disconnect_removed(self, gone: set[int]) -> None:

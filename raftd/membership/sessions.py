@@ -12,7 +12,7 @@ from raftd.membership.peer_requests import Relays
 from raftd.transport.inbound import Connection, Session
 from raftd.transport.links import LinkState, Outbound
 from raftwire.peer import Hello, PeerFrame, Relay
-from raftwire.proto.peer_pb2 import Announce, ForwardRefused, RelayReply, Support
+from raftwire.proto.peer_pb2 import Announce, ForwardRefused, LeasePromise, RelayReply, Support
 
 
 class RelayedRequests(Protocol):
@@ -71,6 +71,8 @@ class PeerSession(Session):
             "announce": self._announce,
             "condition": partial(peers.conditions.heard, peer_id),
             "support": self._support,
+            "log_report": partial(peers.node.lost_entries.heard, peer_id),
+            "lease_promise": self._lease_promise,
         }
 
     def frame(self, frame: PeerFrame) -> bool:
@@ -108,6 +110,10 @@ class PeerSession(Session):
     def _support(self, support: Support) -> None:
         if self._peer_id in self._peers.connections:
             self._peers.versions.heard(self._peer_id, support)
+
+    def _lease_promise(self, promise: LeasePromise) -> None:
+        if self._peer_id in self._peers.connections:
+            self._peers.node.read_lease.heard(self._peer_id, promise)
 
     def lost(self) -> None:
         """Handle the end of the connection."""

@@ -100,7 +100,7 @@ class HelloReply(_message.Message):
     def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "offer", "resume", "chunk", "done")
+    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
@@ -109,6 +109,8 @@ class PeerFrame(_message.Message):
     ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     SUPPORT_FIELD_NUMBER: _ClassVar[int]
+    LOG_REPORT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_PROMISE_FIELD_NUMBER: _ClassVar[int]
     OFFER_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
     CHUNK_FIELD_NUMBER: _ClassVar[int]
@@ -121,11 +123,13 @@ class PeerFrame(_message.Message):
     announce: Announce
     condition: Condition
     support: Support
+    log_report: LogReport
+    lease_promise: LeasePromise
     offer: SnapshotOffer
     resume: SnapshotResume
     chunk: SnapshotChunk
     done: SnapshotDone
-    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ...) -> None: ...
+    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., log_report: _Optional[_Union[LogReport, _Mapping]] = ..., lease_promise: _Optional[_Union[LeasePromise, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ...) -> None: ...
 
 class FrameParts(_message.Message):
     __slots__ = ("messages", "forward", "refused")
@@ -252,6 +256,26 @@ class Support(_message.Message):
     cluster_version_allowed: int
     machines: _containers.RepeatedCompositeFieldContainer[MachineSupport]
     def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ...) -> None: ...
+
+class LogReport(_message.Message):
+    __slots__ = ("term", "index", "voters", "incomplete")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    index: int
+    voters: _containers.RepeatedScalarFieldContainer[int]
+    incomplete: bool
+    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., incomplete: _Optional[bool] = ...) -> None: ...
+
+class LeasePromise(_message.Message):
+    __slots__ = ("timeout_us", "tick_us")
+    TIMEOUT_US_FIELD_NUMBER: _ClassVar[int]
+    TICK_US_FIELD_NUMBER: _ClassVar[int]
+    timeout_us: int
+    tick_us: int
+    def __init__(self, timeout_us: _Optional[int] = ..., tick_us: _Optional[int] = ...) -> None: ...
 
 class MachineSupport(_message.Message):
     __slots__ = ("name", "features")

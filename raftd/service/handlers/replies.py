@@ -9,6 +9,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from raft import ProgressState, majority
+from raftd.config.options import BY_KEY
 from raftd.consensus import health
 from raftd.consensus.health import MemberStatus
 from raftd.member import Member
@@ -23,6 +24,17 @@ _STATES: Final = {
     ProgressState.Replicate: "replicate",
     ProgressState.Snapshot: "snapshot",
 }
+
+_SHARED_SETTINGS: Final = (
+    "raft.read_mode",
+    "raft.election_timeout",
+    "raft.heartbeat",
+    "raft.check_quorum",
+    "raft.pre_vote",
+    "storage.fsync",
+    "limits.max_entry_bytes",
+)
+"""Settings of one member that change what the whole cluster promises; `doctor` compares them."""
 
 
 def status_reply(member: Member) -> pb.StatusReply:
@@ -75,6 +87,9 @@ def status_reply(member: Member) -> pb.StatusReply:
     reply.apply.p50_ms, reply.apply.p99_ms = (1000 * times.percentile(f) for f in (0.5, 0.99))
     reply.apply.count = times.count
     reply.versions.CopyFrom(_versions(member))
+    for key in _SHARED_SETTINGS:
+        value = BY_KEY[key].shown(getattr(config, BY_KEY[key].name))
+        reply.shared_settings[key] = str(value).lower() if isinstance(value, bool) else str(value)
     limits = reply.limits
     limits.pending, limits.pending_max = len(node.proposals), config.max_pending
     limits.apply_lag = max(0, log.committed - log.applied)

@@ -1,0 +1,230 @@
+"""Keeps the loss of acknowledged entries on one disk from spreading to the cluster.
+
+Raft assumes that a voter still has every entry that it acknowledged. A node that has dropped the
+unreadable end of its WAL cannot know that: a lost sector looks like a torn write. Its log is
+*incomplete* until it has caught up with a leader. Until then it follows as usual, but helps to
+elect a candidate, itself included, only if
+
+* the candidate's log ends after all that can have been dropped, or
+* all the candidate's voters have reported where their logs end, and none ends after the
+  candidate's. Then every entry that any of them still has is kept, so a cluster whose members
+  are all incomplete after a power cut elects a leader.
+
+A loss that nothing reveals can still elect a leader without committed entries. A member that has
+them stops, instead of acknowledging that leader's log or answering reads by its indexes.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raft import Compacted
+from raft.eraftpb import (
+    Message,
+    MsgAppend,
+    MsgReadIndexResp,
+    MsgRequestPreVote,
+    MsgRequestPreVoteResponse,
+    MsgRequestVote,
+    MsgRequestVoteResponse,
+    MsgSnapshot,
+)
+from raftd.consensus.cluster_view import ClusterView
+from raftd.consensus.context import NodeContext
+from raftd.storage.identity import IdentityError
+from raftd.storage.incomplete import SIDE_INCOMPLETE, load_incomplete, mark_incomplete
+from raftd.storage.kvstore import KeyValueStore
+from raftwire.limits import MEMBERS_MAX
+from raftwire.proto.peer_pb2 import LogReport
+
+_REQUESTS: Final = frozenset({MsgRequestVote, MsgRequestPreVote})
+_VOTES: Final = frozenset({MsgRequestVoteResponse, MsgRequestPreVoteResponse})
+_FROM_LEADER: Final = frozenset({MsgAppend, MsgSnapshot, MsgReadIndexResp})
+
+_NO_TERM: Final = -1
+
+
+class LogsDiverged(IdentityError):
+    """The leader has committed other entries than this node has."""
+
+
+class _Place(NamedTuple):
+    """A place in a log. The greater of two ends is the more up to date (Raft 5.4.1)."""
+
+    term: int
+    number: int
+
+
+class LostEntries:
+    """Examines messages before the core steps them; see the module."""
+
+    def __init__(self, context: NodeContext, cluster: ClusterView) -> None:
+        self._context = context
+        self._cluster = cluster
+        self._raft = context.raft
+        self._kv: KeyValueStore
+        self.settled_term = _NO_TERM
+        """Messages of this term need no `admits`: the log is complete, and is that leader's."""
+        self._lost_term = 0  # The last term of which entries may be missing.
+        # A log that reaches this place has all that may be missing; None if this log is complete.
+        self._enough: _Place | None = None
+        self._reports: dict[int, LogReport] = {}
+        # Earlier releases send no reports, but their vote requests say where their logs end.
+        self._requested: dict[int, _Place] = {}
+
+    def load(self, kv: KeyValueStore) -> None:
+        """Read whether the stored log is incomplete, before the node starts. Blocks."""
+        self._kv = kv
+        term = load_incomplete(kv, self._raft.term)
+        if term is not None:
+            self._lost_term, self._enough = term, _Place(term + 1, 0)
+            self._cluster.incomplete.add(self._context.id)
+            self._context.log.warning("log may be incomplete", term=term)
+
+    def proven_lost(self, term: int) -> None:
+        """The leader of ``term`` has shown that entries are missing: remember it for a restart."""
+        mark_incomplete(self._kv, term)
+
+    def tick(self) -> None:
+        """End the restriction once the durable log has all that may have been missing."""
+        raft, log = self._raft, self._raft.raft_log
+        if self._enough is not None:
+            installing = log.persisted < log.first_index() - 1
+            if installing or self._place(log.persisted) < self._enough:
+                return
+            self._kv.side_delete(SIDE_INCOMPLETE)
+            self._enough = None
+            self._cluster.incomplete.discard(self._context.id)
+            self._context.log.info("log is complete", index=log.persisted)
+            if self._cluster.reports is not None:
+                self._cluster.reports.report_soon()
+        if self.settled_term != raft.term and raft.committed_in_own_term():
+            self.settled_term = raft.term
+
+    # --- reports ------------------------------------------------------------------------------
+
+    def report(self) -> LogReport:
+        """Build this node's report."""
+        log = self._raft.raft_log
+        # Uncommitted entries of a node that cannot be elected must not block all candidates.
+        electable = self._raft.promotable() and not self._cluster.outside
+        end = self._place(log.last_index() if electable else log.committed)
+        return LogReport(
+            term=end.term,
+            index=end.number,
+            voters=sorted(self._voters()),
+            incomplete=self._enough is not None,
+        )
+
+    def heard(self, peer_id: int, report: LogReport) -> None:
+        """Record a peer's report."""
+        if self._has_space_for(peer_id):
+            self._reports[peer_id] = report
+        if report.incomplete and peer_id in self._raft.prs.progress:
+            self._cluster.incomplete.add(peer_id)
+        else:
+            self._cluster.incomplete.discard(peer_id)
+
+    def _has_space_for(self, peer_id: int) -> bool:
+        """Return whether to remember a peer's log. A peer can claim any id."""
+        if self._enough is None:
+            return False
+        known = self._reports.keys() | self._requested.keys()
+        return peer_id in known or peer_id in self._raft.prs.progress or len(known) < MEMBERS_MAX
+
+    def _voters(self) -> set[int]:
+        """Return the nodes whose acknowledgements can have committed entries of this log."""
+        raft = self._raft
+        return set(raft.prs.voter_ids()).union(*(change.ids for change in raft.membership_log))
+
+    def _place(self, index: int) -> _Place:
+        return _Place(self._raft.raft_log.term(index), index)
+
+    # --- messages -----------------------------------------------------------------------------
+
+    def admits(self, message: Message) -> bool:
+        """Return whether the core may step a message.
+
+        Raises:
+            LogsDiverged: The node must stop.
+        """
+        kind, raft = message.msg_type, self._raft
+        if kind in _FROM_LEADER:
+            is_current = message.term > raft.term or (
+                message.term == raft.term and raft.leader_id in (0, message.from_)
+            )
+            return not is_current or self._admits_from_leader(message)
+        if self._enough is None:
+            return True
+        own = self._place(raft.raft_log.last_index())
+        if kind in _VOTES:
+            return message.reject or self._may_lead(self._context.id, own, self._enough)
+        if kind in _REQUESTS:
+            end = _Place(message.log_term, message.index)
+            if self._has_space_for(message.from_):
+                self._requested[message.from_] = end
+            # The core rejects a log that ends before its own, and the candidate learns from that.
+            return end < own or self._may_lead(message.from_, end, self._enough)
+        return True
+
+    def _may_lead(self, candidate: int, end: _Place, enough: _Place) -> bool:
+        if end >= enough:
+            return True
+        # The dropped entries may have changed the voters, so those of the candidate count.
+        reported = self._reports.get(candidate)
+        voters = self._voters() if reported is None else set(reported.voters)
+        for voter in voters - {candidate, self._context.id}:
+            report = self._reports.get(voter)
+            other = _Place(report.term, report.index) if report else self._requested.get(voter)
+            if other is None or other > end:
+                return False
+        return True
+
+    def _admits_from_leader(self, message: Message) -> bool:
+        places = list(_places(message))
+        if not all(each.number and 0 < each.term <= message.term for each in places):
+            return True  # It names the start of the log, or the core refuses it.
+        if (place := next(filter(self._contradicts, places), None)) is not None:
+            if message.msg_type != MsgAppend or place.number <= message.commit:
+                raise self._diverged(message.from_, place)
+            # A deposed leader may send this too, so it proves nothing. But the core would
+            # acknowledge it without comparing.
+            return False
+        same_leader = message.term == self._lost_term and message.msg_type != MsgReadIndexResp
+        if self._enough is not None and same_leader:
+            # It continues after all that it counts as acknowledged by this node.
+            self._enough = min(self._enough, _Place(message.term, places[-1].number))
+        return True
+
+    def _contradicts(self, place: _Place) -> bool:
+        """Return whether a log with this entry cannot contain this node's committed entries."""
+        log = self._raft.raft_log
+        if place.number > log.committed:
+            return place.term < log.term(log.committed)
+        try:
+            return place.term != log.term(place.number)
+        except Compacted:
+            return place.term > log.term(log.first_index() - 1)
+
+    def _diverged(self, leader: int, place: _Place) -> LogsDiverged:
+        committed = self._place(self._raft.raft_log.committed)
+        return LogsDiverged(
+            f"leader {leader} has committed entry {place.number} in term {place.term}, which"
+            f" contradicts this node's log, committed up to entry {committed.number} of term"
+            f" {committed.term}: other members have lost acknowledged writes, and this node may"
+            " have the only copy; keep its data directory; to continue with this node's data,"
+            " follow raftctl-recover(1); to continue with the leader's, run this on the leader:"
+            f" raftctl member replace {self._context.id} NEW_ID=HOST:PORT"
+        )
+
+
+def _places(message: Message) -> Iterator[_Place]:
+    """Yield the entries of a leader's log that one of its messages reveals, in order."""
+    if message.msg_type == MsgSnapshot:
+        yield _Place(message.snapshot.metadata.term, message.snapshot.metadata.index)
+    elif message.msg_type == MsgReadIndexResp:
+        # A leader confirms reads only once its commit index is in its own term.
+        yield _Place(message.term, message.index)
+    else:
+        yield _Place(message.log_term, message.index)
+        for entry in message.entries:
+            yield _Place(entry.term, entry.index)

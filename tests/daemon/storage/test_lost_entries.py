@@ -1,0 +1,145 @@
+"""Acknowledged entries that one disk loses in a power cut do not vanish from the cluster.
+
+`tests/simulation/test_lost_sectors.py` searches the orders of events; these are real WAL files.
+"""
+
+import os
+
+import pytest
+
+from raftd.storage.wal import wal_files
+from tests.harness.processes import running_cluster, wait_for
+
+OPTIONS = ("--state-machine", "kv", "--election-timeout", "500ms", "--heartbeat", "50ms")
+ELECTION_TICKS = 40
+KEYS = 40
+NOT_THIS_NODES_DATA = 4
+SECTOR = 512
+
+
+def mark_of(node):
+    return node.data_dir / "incomplete.json"
+
+
+def zero_a_sector(wal, start):
+    with wal.open("r+b") as stream:
+        os.pwrite(stream.fileno(), bytes(SECTOR), (start // SECTOR + 2) * SECTOR)
+
+
+def shorten(wal, start):
+    os.truncate(wal, wal.stat().st_size - 3)
+
+
+def write_and_lose(cluster, damage, *, leader_survives=False):
+    """Commit keys on two nodes, cut their power, and damage the follower's WAL.
+
+    Returns the leader, that follower, and the node that never had the keys.
+    """
+    leader = cluster[cluster.settle()]
+    damaged, lagging = (node for node in cluster.nodes.values() if node is not leader)
+    with leader.client(30.0) as client:
+        client.kv.put("first", "v")
+        cluster.catch_up()
+        lagging.kill()
+        mark, wal = (damaged.data_dir / "synced").read_bytes(), wal_files(damaged.data_dir / "db")
+        start = wal[-1].stat().st_size
+        for number in range(KEYS):
+            client.kv.put(f"k{number}", "v")
+        if leader_survives:
+            cluster.start(lagging.id)
+            client.transfer_leader(leader.id)
+        else:
+            leader.kill()
+    damaged.kill()
+    (damaged.data_dir / "synced").write_bytes(mark)  # As old as the kernel's last writeback.
+    damage(wal[-1], start)
+    return leader, damaged, lagging
+
+
+def stays_without_leader(*nodes):
+    """Let the nodes run, connected, for several election timeouts."""
+
+    def waits(node):
+        status = node.status()
+        assert status is None or not status.leader, f"node {status.leader} was elected"
+        return status is not None and status.health.reasons[0].cause == "log_incomplete"
+
+    for node in nodes:
+        wait_for("the reason", lambda node=node: waits(node))
+    end = nodes[0].status().counters["ticks"] + 3 * ELECTION_TICKS
+    wait_for(
+        "some election timeouts",
+        lambda: [waits(node) for node in nodes] and nodes[0].status().counters["ticks"] > end,
+    )
+
+
+def count(cluster):
+    with cluster.client(timeout=30.0) as client:
+        return client.kv.count("k")
+
+
+@pytest.mark.parametrize("damage", [zero_a_sector, pytest.param(shorten, marks=pytest.mark.long)])
+def test_a_node_that_dropped_its_tail_waits_for_the_other_copy(damage):
+    with running_cluster(3, *OPTIONS) as cluster:
+        leader, damaged, lagging = write_and_lose(cluster, damage)
+        lagging.start()
+        for _ in range(2):  # At the second start, the WAL shows nothing any more.
+            damaged.kill()
+            damaged.start()
+            stays_without_leader(damaged, lagging)
+        assert f"may be on node {leader.id}" in lagging.status().health.reasons[0].text
+
+        cluster.start()
+        assert count(cluster) == KEYS
+        wait_for("the log to be complete", lambda: not mark_of(damaged).exists())
+        leader.kill()
+        cluster.settle()
+        assert count(cluster) == KEYS
+
+
+def test_torn_tails_on_all_nodes_need_no_operator():
+    with running_cluster(3, *OPTIONS) as cluster:
+        with cluster.client(timeout=30.0) as client:
+            for number in range(KEYS):
+                client.kv.put(f"k{number}", "v")
+        for node in cluster.nodes.values():
+            node.kill()
+        for node in cluster.nodes.values():
+            with wal_files(node.data_dir / "db")[-1].open("ab") as wal:
+                wal.write(bytes(SECTOR))
+            node.start()
+        cluster.settle()
+        assert count(cluster) == KEYS
+        for node in cluster.nodes.values():
+            assert "log may be incomplete" in node.log_path.read_text()
+            wait_for("the log to be complete", lambda node=node: not mark_of(node).exists())
+
+
+def test_a_member_with_other_committed_entries_than_the_leader_stops():
+    with running_cluster(3, *OPTIONS) as cluster:
+        intact, damaged, lagging = write_and_lose(cluster, zero_a_sector)
+        damaged.start()
+        lagging.start()
+        wait_for("the mark", lambda: damaged.status() is not None)
+        # The advice for a member that is lost permanently.
+        assert damaged.terminate() == 0
+        mark_of(damaged).unlink()
+        cluster.start(damaged.id)
+        assert count(cluster) < KEYS
+
+        for _ in range(2):
+            intact.start()
+            assert intact.wait() == NOT_THIS_NODES_DATA
+            assert "may have the only copy" in intact.last_lines(3)
+        assert not (intact.data_dir / "damaged.json").exists()
+
+
+@pytest.mark.long
+def test_a_loss_that_the_leader_has_proven_is_remembered():
+    with running_cluster(3, "--state-machine", "kv", "--election-timeout", "10s") as cluster:
+        # A WAL that ends between two records shows nothing.
+        leader, damaged, _ = write_and_lose(cluster, os.truncate, leader_survives=True)
+        damaged.start()
+        assert damaged.wait() == NOT_THIS_NODES_DATA
+        assert mark_of(damaged).exists()
+        assert leader.running
