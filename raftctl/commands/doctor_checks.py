@@ -82,6 +82,7 @@ def check_running(facts: RunningNode) -> list[Finding]:
         _files,
         _load,
         _tls,
+        _plaintext_clients,
         _safety,
         _refused,
     )
@@ -338,6 +339,18 @@ def _tls(facts: RunningNode) -> Iterator[Finding]:
             WARN if due else OK,
             f"the {what} {when}",
             f"{advice}, copy the files to this host, then raftctl reload",
+        )
+
+
+def _plaintext_clients(facts: RunningNode) -> Iterator[Finding]:
+    networks = facts.settings.get("client.plaintext_networks")
+    if networks and facts.settings.get("client.listen"):
+        yield Finding(
+            "clients",
+            WARN,
+            f"every host in {networks} may read and write all data, unencrypted",
+            "keep these networks private, or give the clients certificates (raftctl tls "
+            "issue-client) and drop --plaintext-clients",
         )
 
 

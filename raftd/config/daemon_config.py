@@ -273,13 +273,16 @@ def _check_schemes(values: dict[str, Any], schemes: Mapping[str, str]) -> None:
     """Reject a URL whose scheme does not match how its port is served."""
     if schemes.get("metrics_listen") == "https":
         raise ConfigError("--metrics-listen is served without TLS: write http://, or no scheme")
-    served = "http" if values["insecure_clients"] else "https"
+    if values["plaintext_clients"] and values["client_ca"] is not None:
+        return  # The port is served in both ways.
+    served = "http" if values["insecure_clients"] or values["plaintext_clients"] else "https"
     advertised = (values["client_advertise"] or "").partition(":")[0]
     for flag, scheme in (("listen", schemes.get("client_listen")), ("advertise", advertised)):
         if scheme and scheme != served:
             raise ConfigError(
                 f"--client-{flag} has {scheme}://, but the port is served as {served}://: "
-                "it uses TLS unless --insecure-clients is given"
+                "it uses TLS unless --insecure-clients is given, or --plaintext-clients without "
+                "--client-ca"
             )
 
 
@@ -290,16 +293,24 @@ def _check_client_port(values: dict[str, Any]) -> None:
     if values["insecure_clients"]:
         if values["client_ca"] is not None:
             raise ConfigError("--insecure-clients and --client-ca contradict each other: drop one")
+        if values["plaintext_clients"]:
+            raise ConfigError(
+                "--insecure-clients and --plaintext-clients exclude each other: drop the first, "
+                "and list 127.0.0.1 to admit this host"
+            )
         if not _is_loopback(address):
             raise ConfigError(
                 f"--client-listen {address} is not on the loopback interface, and "
-                "--insecure-clients lets everyone write who reaches it: use TLS there"
+                "--insecure-clients lets everyone write who reaches it: use TLS there, or list "
+                "the trusted networks with --plaintext-clients"
             )
+    elif values["plaintext_clients"] and values["client_ca"] is None:
+        return
     elif values["tls_cert"] is None or values["client_ca"] is None:
         raise ConfigError(
             "--client-listen needs --tls-cert, --tls-key and --tls-ca, and the CA of its clients "
             "in --client-ca (`raftctl tls issue-client` makes it); on the loopback interface "
-            "--insecure-clients does without"
+            "--insecure-clients does without, and on a trusted network --plaintext-clients"
         )
 
 

@@ -5,6 +5,7 @@ the completions are all derived from it. Durations are in seconds, sizes in byte
 ``host:port``.
 """
 
+import ipaddress
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -252,7 +253,7 @@ class DaemonConfig:
         _LISTEN_HTTP,
         None,
         "Address for clients on other hosts: raftctl, raftwire and clients of etcd. It uses mutual "
-        "TLS, with --tls-cert and --client-ca. Default: none.",
+        "TLS, with --tls-cert and --client-ca, or serves --plaintext-clients. Default: none.",
     )
     client_advertise: str | None = _option(
         "client.advertise",
@@ -267,6 +268,20 @@ class DaemonConfig:
         None,
         "Certificate (PEM) of the CA of clients' certificates. `raftctl tls issue-client` makes "
         "both.",
+    )
+    client_tls_min_version: str = _option(
+        "client.tls_min_version",
+        Kind(values.tls_version, str, "VERSION"),
+        "1.3",
+        "The oldest version of TLS that clients may use: 1.3 or 1.2. Members always use 1.3.",
+    )
+    plaintext_clients: tuple[values.Network, ...] = _option(
+        "client.plaintext_networks",
+        Kind(values.networks, values.networks_text, "NETWORK,..."),
+        (),
+        "Networks, such as 10.0.0.0/24, whose hosts may use --client-listen without TLS. They may "
+        "read and write all data, but never administer. Default: none.",
+        repeatable=True,
     )
     insecure_clients: bool = _option(
         "client.insecure",
@@ -567,8 +582,17 @@ class DaemonConfig:
         host, port = split_address(self.client_listen)
         if host in values.ALL_INTERFACES:
             host, _ = split_address(self.advertise)
-        scheme = "http" if self.insecure_clients else "https"
+        scheme = "http" if self.client_ca is None else "https"
         return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+
+    def admits_plaintext(self, host: str) -> bool:
+        """Return whether a client at this IP address may use the client port without TLS."""
+        if self.insecure_clients:
+            return True  # The port is on the loopback interface.
+        if not (self.plaintext_clients and host):
+            return False
+        address = ipaddress.ip_address(host)
+        return any(address in network for network in self.plaintext_clients)
 
     def shown(self) -> dict[str, dict[str, Any]]:
         """Return {section: {key: value as it would be written in the file}}."""

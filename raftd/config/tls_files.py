@@ -39,6 +39,8 @@ on_handshake_error: Final = ContextVar[Callable[[ssl.SSLError], None] | None](
 
 _TRUST: Final = slice(2, 5)
 """Positions of the CA certificates and the revocation list in `stamps_of`."""
+_TLS_1_2_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""Forward secrecy and AEAD, as in TLS 1.3; HTTP/2 demands both (RFC 9113, 9.2.2)."""
 _CRL: Final = re.compile(b"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 
@@ -202,6 +204,11 @@ def _context(
         context.num_tickets = 0
     if client_ca is not None:
         context.sslobject_class = _AlertingHandshake
+        if config.client_tls_min_version == "1.2":
+            context.minimum_version = ssl.TLSVersion.TLSv1_2
+            context.set_ciphers(_TLS_1_2_CIPHERS)
+            # A client's rights are those of the certificate in its first handshake.
+            context.options |= ssl.OP_NO_RENEGOTIATION
     try:
         context.load_verify_locations(cafile=str(client_ca or config.tls_ca))
     except (ssl.SSLError, OSError) as error:

@@ -15,6 +15,8 @@ from raftwire.values import parse_address, parse_duration, parse_id, parse_size
 
 ALL_INTERFACES: Final = ("0.0.0.0", "::")  # noqa: S104
 
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
 
 def peers(raw: Any) -> dict[int, str]:
     """Read {id: address}: a TOML table, ``1=host:port,2=host:port``, or ``@file`` with that."""
@@ -103,13 +105,47 @@ def url(raw: Any) -> str:
     return f"{scheme or 'https'}://{parse_address(address.removesuffix('/'))}"
 
 
-def addresses(raw: Any) -> tuple[str, ...]:
-    """Read a list of addresses, each once: a flag repeated, a text with commas, or a TOML array."""
+def _items(raw: Any) -> list[str]:
+    """Read a list: a flag repeated, a text with commas, or a TOML array."""
     parts = raw if isinstance(raw, (list, tuple)) else [raw]
     if not all(isinstance(part, str) for part in parts):
         raise ValueError(f"{raw!r}: expected text, or a list of texts")
-    found = re.split(r"[,\s]+", ",".join(parts))
-    return tuple(dict.fromkeys(parse_address(each) for each in found if each))
+    return [each for each in re.split(r"[,\s]+", ",".join(parts)) if each]
+
+
+def addresses(raw: Any) -> tuple[str, ...]:
+    """Read a list of addresses, each once."""
+    return tuple(dict.fromkeys(map(parse_address, _items(raw))))
+
+
+def networks(raw: Any) -> tuple[Network, ...]:
+    """Read a list of IP networks and single addresses, each once."""
+    return tuple(dict.fromkeys(map(_network, _items(raw))))
+
+
+def _network(item: str) -> Network:
+    try:
+        found = ipaddress.ip_interface(item)
+    except ValueError:
+        raise ValueError(
+            f"{item!r} is not a network: write 10.0.0.0/24, fd00::/64, or one IP address"
+        ) from None
+    if int(found.ip) != int(found.network.network_address):
+        # Guessing could admit far more hosts than were meant.
+        raise ValueError(f"{item!r} is ambiguous: write {found.network}, or {found.ip} alone")
+    return found.network
+
+
+def networks_text(found: tuple[Network, ...]) -> str:
+    return ",".join(map(str, found))
+
+
+def tls_version(raw: Any) -> str:
+    """Read ``1.2`` or ``1.3``, also as a TOML number and as etcd and OpenSSL spell them."""
+    found = re.fullmatch(r"\s*(?:tls ?v?)?(1\.[23])\s*", str(raw), re.IGNORECASE)
+    if found is None:
+        raise ValueError(f"{raw!r} is neither 1.2 nor 1.3")
+    return found[1]
 
 
 def duration(raw: Any) -> float:

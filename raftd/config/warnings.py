@@ -1,5 +1,6 @@
 """Warns about settings that are valid but have no effect, or a surprising one."""
 
+import ipaddress
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -13,11 +14,22 @@ _NEEDS: Final = {
     "client_ca": "client_listen",
     "client_advertise": "client_listen",
     "insecure_clients": "client_listen",
+    "plaintext_clients": "client_listen",
+    "client_tls_min_version": "client_ca",
     "tls_reload": "tls_cert",
 }
 """Options that have no effect unless another one is set."""
 
 _ELECTION_SECONDS_USUAL_MAX: Final = 60
+
+_PRIVATE: Final = tuple(
+    ipaddress.ip_network(network)
+    for network in (
+        *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"),
+        *("127.0.0.0/8", "169.254.0.0/16", "::1", "fe80::/10"),
+    )
+)
+"""Not ``is_private``: before Python 3.11.4 it is true of 0.0.0.0/0."""
 
 
 def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterator[str]:
@@ -35,6 +47,12 @@ def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterat
             f"the election timeout is {seconds_text(values['election_timeout'])}: the cluster is "
             "without a leader for as long after each failure; a number without a unit is in seconds"
         )
+    for network in values["plaintext_clients"]:
+        if not any(network.subnet_of(one) for one in _PRIVATE if one.version == network.version):
+            yield (
+                f"--plaintext-clients has {network}, which is not a private network: every host "
+                "in it may read and write all data"
+            )
     if split_address(values["advertise"])[0] in ALL_INTERFACES:
         yield (
             f"peers are told to reach this node at {values['advertise']}, which is not a host's "

@@ -79,7 +79,7 @@ class Gateway:
     def _identify(self, request: Request) -> tuple[User, Account]:
         """Return the user of a connection and its budget, and keep both for later requests."""
         gate = self._backend.service.gate
-        user = gate.client(request.certificate)
+        user = gate.client(request.certificate, request.host)
         client = request.session["client"] = user, gate.account(user)
         return client
 

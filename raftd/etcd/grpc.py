@@ -69,7 +69,7 @@ class GrpcConnection(Http2Server):
         self.refusal: EtcdError | None = None
         account = Account(limited=True)
         try:
-            self.user = backend.service.gate.client(connection.certificate)
+            self.user = backend.service.gate.client(connection.certificate, connection.host)
             account = backend.service.gate.account(self.user)
         except AdminError as error:
             self.refusal = errors.from_admin(error)

@@ -26,6 +26,7 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
 
         return GrpcConnection(backend, connection)
 
-    server = HttpServer(Gateway(backend).answer, LIMITS, log, service.member.security)
+    member, answer = service.member, Gateway(backend).answer
+    server = HttpServer(answer, LIMITS, log, member.security, member.config.admits_plaintext)
     server.protocols[HTTP2] = grpc_protocol
     return server

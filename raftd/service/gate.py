@@ -58,11 +58,12 @@ class Gate:
         )
         member.security.is_denied = lambda client: self._is_denied(client.name, client.serial)
 
-    def client(self, certificate: Certificate | None) -> User:
+    def client(self, certificate: Certificate | None, host: str) -> User:
         """Return the user of a connection to the client port; AdminError if it is not accepted."""
-        material = self._member.security.material
-        if self._member.config.insecure_clients:
-            return User(0, 0, Role.WRITER, "insecure")
+        material, config = self._member.security.material, self._member.config
+        if certificate is None and config.admits_plaintext(host):
+            name = "insecure" if config.insecure_clients else f"plaintext:{host}"
+            return User(0, 0, Role.WRITER, name)
         if not certificate or material is None:
             raise _unauthenticated("a certificate is needed")
         try:

@@ -29,6 +29,7 @@ _FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
 class PortConnection(Protocol):
     """The part of `raftd.web.connection.Connection` that is used here."""
 
+    host: str
     busy: bool
     on_shutdown: Callable[[], None] | None
 
@@ -58,7 +59,7 @@ class RemoteConnection(AdminConnection):
 
     def _identify(self, transport: asyncio.Transport) -> tuple[User, Account]:
         gate = self._service.gate
-        user = gate.client(self._port.certificate)
+        user = gate.client(self._port.certificate, self._port.host)
         self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)
         return user, gate.account(user)
 

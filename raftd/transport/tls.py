@@ -21,7 +21,6 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -92,6 +91,7 @@ class Security:
         self.is_denied: Callable[[ClientName], bool] = lambda _: False
         """Returns whether a client is on the cluster's deny list."""
         self._denied_since: dict[Admission, float] = {}
+        self._resumable: dict[object, int] = {}  # When each chain expires, by its certificate.
         self.refused_clients = 0
         """Connections to the client port that failed in the handshake."""
         self._refusal_logged_at: dict[str, float] = {}
@@ -152,11 +152,19 @@ class Security:
         """Check and register a new TLS connection of a client, or of ``member``; see `admit`."""
         connection = transport.get_extra_info("ssl_object")
         chain = verified_chain(connection)
+        certificate = chain[0] if chain else connection.getpeercert()
         client = None
         if member is None and self.material is not None:
             with contextlib.suppress(SecurityError):  # Its requests are refused later.
-                client = client_in(chain[0], self.material.name.cluster)
-        until_ms = min(validity_of(each).not_after_ms for each in chain)
+                client = client_in(certificate, self.material.name.cluster)
+        # A resumed session of TLS 1.2 has no chain; that of its first handshake still counts.
+        key = certificate["issuer"], certificate["serialNumber"]
+        ends = (validity_of(each).not_after_ms for each in chain)
+        until_ms = min(ends, default=self._resumable.get(key, 0))
+        if connection.version() == "TLSv1.2" and self._resumable.get(key) != until_ms:
+            now = self._now_ms()
+            self._resumable = {one: end for one, end in self._resumable.items() if end > now}
+            self._resumable[key] = until_ms
         admission = Admission(member, connection.context.generation, until_ms, client)
         if reason := self._rejection(admission):
             raise SecurityError(reason)
@@ -164,15 +172,20 @@ class Security:
         return admission
 
     async def accept_client(
-        self, sock: socket.socket, protocol: Callable[[], asyncio.Protocol], seconds: float
+        self,
+        sock: socket.socket,
+        protocol: Callable[[], asyncio.Protocol],
+        seconds: float,
+        *,
+        plaintext: bool = False,
     ) -> None:
         """Serve a connection accepted on the client port, after the TLS handshake if any.
 
         Raises:
             OSError: The handshake failed, or took more than ``seconds``.
         """
-        context = self.clients
-        token = on_handshake_error.set(partial(self._refused_client, sock.getpeername()[0]))
+        context, host = None if plaintext else self.clients, sock.getpeername()[0]
+        token = on_handshake_error.set(lambda error: self.refused_client(host, in_words(error)))
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 protocol, sock, ssl=context, ssl_handshake_timeout=seconds if context else None
@@ -180,10 +193,10 @@ class Security:
         finally:
             on_handshake_error.reset(token)
 
-    def _refused_client(self, host: str, error: ssl.SSLError) -> None:
-        """Count a failed handshake, and log each reason once a minute."""
+    def refused_client(self, host: str, reason: str) -> None:
+        """Count a connection that was refused, and log each reason once a minute."""
         self.refused_clients += 1
-        reason, now = in_words(error), time.monotonic()
+        now = time.monotonic()
         if now - self._refusal_logged_at.get(reason, -math.inf) >= _REFUSAL_LOG_SECONDS:
             self._refusal_logged_at[reason] = now
             self._log.warning(

@@ -55,6 +55,7 @@ class Request:
     keep_alive: bool = False
     version: str = "1.1"
     session: dict[str, Any] = field(default_factory=dict)
+    host: str = ""  # The client's IP address.
 
 
 @dataclass(slots=True)
@@ -157,6 +158,7 @@ class Http1(asyncio.Protocol):
                 True,
                 "1.1",
                 self._session,
+                connection.host,
             )
         )
         connection.hold(size)
@@ -254,6 +256,7 @@ class Http1(asyncio.Protocol):
             parser.should_keep_alive(),
             parser.get_http_version(),
             self._session,
+            self._connection.host,
         )
         if "expect" in request.headers and not self._waiting and request.version != "1.0":
             # Before it sends a body, such a client waits for this, or for a second.

@@ -6,8 +6,10 @@ the first bytes do.
 
 import asyncio
 import socket
+from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
+from typing import Any, Final
 
 from raftd.telemetry.logger import Log
 from raftd.transport.listen import listen
@@ -26,18 +28,31 @@ __all__ = [
     "Request",
 ]
 
+_TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte that a client of TLS sends. None of the port's protocols begins with it."""
+
 
 class HttpServer:
     """Listens, and has ``handle`` answer every request; over TLS if ``security`` has a client CA.
+
+    Args:
+        admits_plaintext: Whether a client at an IP address may do without TLS. By default all may
+            on a port without TLS, and none on one with it.
 
     Attributes:
         protocols: The factory of each protocol, by its name in ALPN. Add to it before `listen`.
     """
 
     def __init__(
-        self, handle: Handler, limits: Limits, log: Log, security: Security = PLAINTEXT
+        self,
+        handle: Handler,
+        limits: Limits,
+        log: Log,
+        security: Security = PLAINTEXT,
+        admits_plaintext: Callable[[str], bool] | None = None,
     ) -> None:
         self._limits, self._security = limits, security
+        self._admits_plaintext = admits_plaintext or (lambda host: security.clients is None)
         full = last_answer(HTTPStatus.SERVICE_UNAVAILABLE, "too many connections")
         self._pool = ConnectionPool(limits, security, full)
         self.protocols = self._pool.protocols
@@ -49,22 +64,30 @@ class HttpServer:
         """Listen on ``host:port``; raises OSError if the address cannot be bound."""
         self._accepting = await listen(address, self._accepted)
 
-    def _accepted(self, sock: socket.socket, _: object) -> None:
+    def _accepted(self, sock: socket.socket, address: Any) -> None:
+        host = address[0]
+        if self._security.clients is None and not self._admits_plaintext(host):
+            # Before it takes a place, or any of its bytes are parsed.
+            self._security.refused_client(host, "its address is not in --plaintext-clients")
+            sock.close()
+            return
         if len(self._handshakes) >= self._limits.connections:
             next(iter(self._handshakes)).cancel()  # The oldest has most likely stalled.
-        task = asyncio.get_running_loop().create_task(self._handshake(sock), name="handshake")
+        task = asyncio.get_running_loop().create_task(self._handshake(sock, host), name="handshake")
         self._handshakes[task] = None
         task.add_done_callback(self._handshakes.pop)
 
-    async def _handshake(self, sock: socket.socket) -> None:
-        """Do the TLS handshake, if the port has TLS, and start the connection."""
-        context = self._security.clients
-        if context is not None:
-            context.set_alpn_protocols(list(self.protocols))  # A reload makes a new context.
+    async def _handshake(self, sock: socket.socket, host: str) -> None:
+        """Do the TLS handshake, unless the client does without, and start the connection."""
+        security, seconds = self._security, self._limits.request
         try:
-            await self._security.accept_client(
-                sock, partial(Connection, self._pool), self._limits.request
+            plaintext = security.clients is None or (
+                self._admits_plaintext(host) and await _peek(sock, seconds) != _TLS_HANDSHAKE
             )
+            if (context := security.clients) is not None:
+                context.set_alpn_protocols(list(self.protocols))  # A reload makes a new context.
+            connection = partial(Connection, self._pool, host)
+            await security.accept_client(sock, connection, seconds, plaintext=plaintext)
         except OSError:
             sock.close()
         except asyncio.CancelledError:
@@ -80,3 +103,15 @@ class HttpServer:
         for task in (*self._accepting, *self._handshakes):
             task.cancel()
         self._pool.close()
+
+
+async def _peek(sock: socket.socket, seconds: float) -> bytes:
+    """Return the first byte of a connection, and leave it there; TimeoutError if none arrives."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(sock.fileno(), readable.set)
+    try:
+        async with asyncio.timeout(seconds):
+            await readable.wait()
+    finally:
+        loop.remove_reader(sock.fileno())
+    return sock.recv(1, socket.MSG_PEEK)

@@ -48,7 +48,7 @@ class Wire:
     """A connection and its transport."""
 
     limits = Limits(head_bytes=200, body_bytes=10)
-    certificate = None
+    certificate, host = None, "127.0.0.1"
     mark_busy = mark_idle = abort_after = extend_deadline = Mock()
 
     def __init__(self):

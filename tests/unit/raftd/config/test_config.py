@@ -94,6 +94,8 @@ OTHER: dict[str, str] = {
     "slow_fsync": "250ms",
     "slow_apply": "1s",
     "loop": "asyncio",
+    "client_tls_min_version": "1.2",
+    "plaintext_clients": "10.0.0.0/24",
 }
 NEEDS: dict[str, dict[str, str]] = {
     "node_id": {},
