@@ -17,7 +17,6 @@ import httptools
 
 from raftd.telemetry.logger import Log
 from raftd.web.connection import Connection
-from raftd.web.heads import HEAD_BYTES_MAX, ordinary_head, path_of
 from raftwire.limits import KIB
 
 _FRAMING: Final = ("content-length", "transfer-encoding")
@@ -56,6 +55,7 @@ class Request:
     version: str = "1.1"
     session: dict[str, Any] = field(default_factory=dict)
     host: str = ""  # The client's IP address.
+    query: str = ""  # What follows the ``?`` of its target.
 
 
 @dataclass(slots=True)
@@ -92,7 +92,6 @@ class Http1(asyncio.Protocol):
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
         self._parser = httptools.HttpRequestParser(self)
-        self._known_head_bytes = min(HEAD_BYTES_MAX, self._limits.head_bytes)
         self._session: dict[str, Any] = {}
         self._waiting: deque[Request] = deque()  # The first one is being answered.
         self._pending: Pending | None = None  # It may still be making the body of its answer.
@@ -118,8 +117,6 @@ class Http1(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._refusal:
             return
-        if not (self._waiting or self._incomplete) and self._took_whole(data):
-            return
         self._unreported += len(data)
         try:
             try:
@@ -138,32 +135,6 @@ class Http1(asyncio.Protocol):
             self._answer_next()
         elif self._incomplete:
             self._await_rest()
-
-    def _took_whole(self, data: bytes) -> bool:
-        """Begin to answer ``data`` if it is exactly one ordinary request, as it usually is."""
-        end = data.find(b"\r\n\r\n", 0, self._known_head_bytes) + 4
-        if end < 4 or (head := ordinary_head(data[:end])) is None:
-            return False
-        size, connection = head.body_bytes, self._connection
-        if len(data) != end + size or size > self._limits.body_bytes:
-            return False
-        certificate = connection.certificate
-        self._waiting.append(
-            Request(
-                head.method,
-                head.path,
-                head.headers,
-                data[end:],
-                certificate,
-                True,
-                "1.1",
-                self._session,
-                connection.host,
-            )
-        )
-        connection.hold(size)
-        self._answer_next()
-        return True
 
     def _ignore_upgrades(self, rest: bytes) -> None:
         """Parse on after an offer to change the protocol, which Java's and Apache's clients make.
@@ -247,9 +218,10 @@ class Http1(asyncio.Protocol):
             self._upgrading = None  # These headers were only repeated.
             return
         parser = self._parser
+        path, _, query = self._url.decode("latin-1").partition("?")
         self._request = request = Request(
             parser.get_method().decode("latin-1"),
-            path_of(self._url),
+            path,
             self._headers,
             bytearray(),
             self._connection.certificate,
@@ -257,6 +229,7 @@ class Http1(asyncio.Protocol):
             parser.get_http_version(),
             self._session,
             self._connection.host,
+            query,
         )
         if "expect" in request.headers and not self._waiting and request.version != "1.0":
             # Before it sends a body, such a client waits for this, or for a second.
