@@ -7,6 +7,7 @@ commands.py  etcd's requests as commands of ``kv``
 keys.py, leases.py, watches.py, locks.py, cluster.py  the services
 api.py       the table of all methods and their paths
 codec.py     the messages in JSON
+pages.py     version, probes and metrics
 gateway.py   JSON over HTTP/1.1
 http2.py     a connection of HTTP/2: its limits, its turns and its end
 grpc.py      gRPC on its streams

@@ -43,6 +43,7 @@ _KV: Final = "/etcdserverpb.KV/"
 _LEASE: Final = "/etcdserverpb.Lease/"
 _MAINTENANCE: Final = "/etcdserverpb.Maintenance/"
 _AUTH: Final = "/etcdserverpb.Auth/"
+_HEALTH: Final = "/grpc.health.v1.Health/"
 _LOCK: Final = "/v3lockpb.Lock/"
 _ELECTION: Final = "/v3electionpb.Election/"
 
@@ -87,12 +88,18 @@ METHODS: Final = (
         _ELECTION + "Observe", "election/observe", pb.LeaderRequest, locks.observe, endless=True
     ),
     Method(_ELECTION + "Resign", "election/resign", pb.ResignRequest, locks.resign),
-    Method("/etcdserverpb.Cluster/MemberList", "cluster/member/list", pb.Empty, cluster.members),
+    Method(
+        "/etcdserverpb.Cluster/MemberList",
+        "cluster/member/list",
+        pb.MemberListRequest,
+        cluster.members,
+    ),
     Method(_MAINTENANCE + "Status", "maintenance/status", pb.Empty, cluster.status),
     Method(_MAINTENANCE + "Alarm", "maintenance/alarm", pb.AlarmRequest, cluster.alarms),
     Method(_AUTH + "Authenticate", "auth/authenticate", pb.Empty, cluster.authenticate),
     Method(_AUTH + "AuthStatus", "auth/status", pb.Empty, cluster.auth_status),
-    Method("/grpc.health.v1.Health/Check", "", pb.Empty, cluster.health),
+    Method(_HEALTH + "Check", "", pb.HealthCheckRequest, cluster.health),
+    Method(_HEALTH + "Watch", "", pb.HealthCheckRequest, cluster.watch_health, endless=True),
 )
 
 _INSTEAD: Final[Mapping[str, str]] = {

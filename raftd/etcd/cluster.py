@@ -1,26 +1,39 @@
 """The cluster as etcd's clients see it: members, status, alarms and health."""
 
+import asyncio
+from functools import partial
 from typing import Final
 
 from raft.eraftpb import member_ids
 from raftd.etcd.call import Backend, EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.etcd.watches import check_task_limit
+from raftwire.admin import Request
 
 ETCD_VERSION: Final = "3.5.13"
 ETCD_CLUSTER_VERSION: Final = "3.5.0"
 """The version whose API this is. Clients choose their paths by it, and Kubernetes relies on
 progress requests from 3.5.13 on."""
 
+_HEALTH_POLL_SECONDS: Final = 0.5
 
-def _authorize(call: EtcdCall, kind: str) -> None:
+
+def _request(call: EtcdCall, kind: str) -> Request:
     request = call.request()
     getattr(request, kind).SetInParent()
-    call.authorize(request)
+    return request
 
 
-def members(call: EtcdCall, request: pb.Empty) -> None:
-    _authorize(call, "member_list")
+def members(call: EtcdCall, request: pb.MemberListRequest) -> None:
+    if request.linearizable:
+        call.read([_request(call, "member_list")], partial(_answer_members, call))
+    else:
+        call.authorize(_request(call, "member_list"))
+        _answer_members(call)
+
+
+def _answer_members(call: EtcdCall) -> None:
     member, response = call.backend.member, pb.MemberListResponse()
     view, now = member.consensus.cluster, member.loop.time()
     configuration = view.configuration()
@@ -41,13 +54,13 @@ def members(call: EtcdCall, request: pb.Empty) -> None:
 
 
 def status(call: EtcdCall, request: pb.Empty) -> None:
-    _authorize(call, "status")
+    call.authorize(_request(call, "status"))
     backend, member = call.backend, call.backend.member
     view, size = member.consensus.cluster, member.store.kv.disk_usage()
     position = view.position()
     errors = [
         f"memberID:{each.memberID} alarm:{pb.AlarmType.Name(each.alarm)}"
-        for each in _alarms(backend)
+        for each in active_alarms(backend)
     ]
     response = pb.StatusResponse(
         version=ETCD_VERSION,
@@ -71,15 +84,18 @@ def alarms(call: EtcdCall, request: pb.AlarmRequest) -> None:
             "setting alarms is not supported: they begin and end with their cause, which"
             " `raftctl doctor` shows",
         )
-    _authorize(call, "health")
+    call.authorize(_request(call, "health"))
     response = pb.AlarmResponse(
-        alarms=[each for each in _alarms(call.backend) if request.alarm in (pb.NONE, each.alarm)]
+        alarms=[
+            each for each in active_alarms(call.backend) if request.alarm in (pb.NONE, each.alarm)
+        ]
     )
     call.backend.stamp(response.header)
     call.answer(response)
 
 
-def _alarms(backend: Backend) -> list[pb.AlarmMember]:
+def active_alarms(backend: Backend) -> list[pb.AlarmMember]:
+    """Return the alarms of all members."""
     conditions = backend.member.conditions
     causes = ((pb.NOSPACE, conditions.refusals()), (pb.CORRUPT, conditions.differing()))
     return [
@@ -89,16 +105,41 @@ def _alarms(backend: Backend) -> list[pb.AlarmMember]:
     ]
 
 
-def health(call: EtcdCall, request: pb.Empty) -> None:
-    _authorize(call, "health")
-    reply = pb.HealthCheckResponse
-    ready = call.backend.member.health().ready
-    call.answer(reply(status=reply.SERVING if ready else reply.NOT_SERVING))
+def health(call: EtcdCall, request: pb.HealthCheckRequest) -> None:
+    call.authorize(_request(call, "health"))
+    if request.service:
+        raise EtcdError(Status.NOT_FOUND, "unknown service")
+    call.answer(_health_of(call.backend, request.service))
+
+
+def watch_health(call: EtcdCall, request: pb.HealthCheckRequest) -> None:
+    call.authorize(_request(call, "health"))
+    check_task_limit(call)
+    call.spawn(_report_health, call, request.service)
+
+
+async def _report_health(call: EtcdCall, service: str) -> None:
+    """Send the status, and then each change of it."""
+    reported = None
+    while True:
+        if (response := _health_of(call.backend, service)) != reported:
+            await call.emit(reported := response)
+            await call.responder.drain()
+        await asyncio.sleep(_HEALTH_POLL_SECONDS)
+
+
+def _health_of(backend: Backend, service: str) -> pb.HealthCheckResponse:
+    """Return the status of a service; as in etcd, the only one is the whole server."""
+    reply, member = pb.HealthCheckResponse, backend.member
+    if service:
+        return reply(status=reply.SERVICE_UNKNOWN)
+    serving = member.health().ready and not member.consensus.closing
+    return reply(status=reply.SERVING if serving else reply.NOT_SERVING)
 
 
 def auth_status(call: EtcdCall, request: pb.Empty) -> None:
-    _authorize(call, "hello")
-    response = pb.AuthStatusResponse(enabled=False)
+    call.authorize(_request(call, "hello"))
+    response = pb.AuthStatusResponse(enabled=False, authRevision=1)
     call.backend.stamp(response.header)
     call.answer(response)
 

@@ -1,26 +1,23 @@
 """etcd's API as JSON over HTTP/1.1, in the form of etcd's own gateway."""
 
 import asyncio
-import json
 from collections import deque
-from collections.abc import AsyncGenerator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Iterator
 from http import HTTPStatus
 from typing import Final
 
 from google.protobuf.message import Message
 
-from raftd.etcd import codec, errors
+from raftd.etcd import codec, errors, pages
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, EtcdCall, Header, header_response
-from raftd.etcd.cluster import ETCD_CLUSTER_VERSION, ETCD_VERSION
+from raftd.etcd.call import Backend, EtcdCall
 from raftd.etcd.errors import EtcdError, Status, invalid
+from raftd.etcd.pages import JSON_KIND, json_line
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.web.server import Answer, Pending, Request
 from raftwire.errors import AdminError
 from raftwire.limits import KIB
-
-_KIND: Final = "application/json"
 
 _SHORT_BYTES: Final = 8 * KIB
 """Requests and responses up to this size are converted in one step, which is not timed."""
@@ -58,7 +55,7 @@ class Gateway:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    def answer(self, request: Request) -> Answer | Pending:
+    def answer(self, request: Request) -> Answer | Pending | Awaitable[Answer]:
         """Begin the call that a request makes; the answer is never sent before this returns."""
         try:
             if "origin" in request.headers:
@@ -66,7 +63,7 @@ class Gateway:
             user, account = request.session.get("client") or self._identify(request)
             method = _PATHS.get(request.path.rstrip("/"))
             if method is None or request.method != "POST":
-                return self._page(request, user, method)
+                return self._page(EtcdCall(self._backend, user, account), request, method)
             if len(request.body) > _SHORT_BYTES:
                 self._check_size(len(request.body))
         except AdminError as error:
@@ -84,24 +81,34 @@ class Gateway:
         return client
 
     def _check_size(self, size: int) -> None:
-        most = self._backend.member.config.max_entry_bytes
-        if size > most * 4 // 3 + 64 * KIB:
-            raise EtcdError(*errors.TOO_LARGE, f"the limit is {most} bytes: --max-entry-bytes")
+        if size > self._backend.member.config.max_entry_bytes * 4 // 3 + 64 * KIB:
+            raise self._too_large()
 
-    def _page(self, request: Request, user: User, method: Method | None) -> Answer:
-        if (refused := self._backend.service.gate.revoked(user)) is not None:
-            raise refused
+    def _too_large(self) -> EtcdError:
+        most = self._backend.member.config.max_entry_bytes
+        return EtcdError(*errors.TOO_LARGE, f"the limit is {most} bytes: --max-entry-bytes")
+
+    def too_large(self) -> Answer:
+        """Return the answer to a body that is too large to be read."""
+        return _refusal(self._too_large())
+
+    def _page(
+        self, call: EtcdCall, request: Request, method: Method | None
+    ) -> Answer | Awaitable[Answer]:
+        call.admit()
         if method is not None:
             raise EtcdError(Status.UNIMPLEMENTED, f"{request.method} is not supported: use POST")
-        if request.method not in ("GET", "HEAD") or request.path not in ("/version", "/health"):
+        if request.method not in ("GET", "HEAD") or request.path not in pages.PATHS:
             raise unimplemented(request.path)
-        if request.path == "/version":
-            versions = {"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER_VERSION}
-            return Answer(200, _line(versions), _KIND)
-        health = self._backend.member.health()
-        reason = "; ".join(each.text for each in health.reasons)
-        found = {"health": "true" if health.ready else "false", "reason": reason}
-        return Answer(200 if health.ready else 503, _line(found), _KIND)
+        page = pages.answer(call, request)
+        return page if isinstance(page, Answer) else _or_refusal(page)
+
+
+async def _or_refusal(page: Awaitable[Answer]) -> Answer:
+    try:
+        return await page
+    except EtcdError as error:
+        return _refusal(error)
 
 
 class _Exchange(Pending):
@@ -154,15 +161,12 @@ class _Exchange(Pending):
             return self._write_in_steps(message)
         return None
 
-    def send_header(self, header: Header) -> None:
-        self._body += b'{"header":%b}\n' % codec.encode_header(header)
-
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         yield from codec.encode_in_steps(message, self._body)
         self._body += b"\n"
 
     def end(self, error: EtcdError | None) -> None:
-        self.reply(Answer(200, self._body, _KIND) if error is None else _refusal(error))
+        self.reply(Answer(200, self._body, JSON_KIND) if error is None else _refusal(error))
 
     async def drain(self) -> None:
         return
@@ -186,9 +190,6 @@ class _Stream(_Exchange):
         self._queue(b'{"result":%b}\n' % codec.encode(message))
         return None
 
-    def send_header(self, header: Header) -> None:
-        self.send(header_response(header))
-
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         line = bytearray(b'{"result":')
         yield from codec.encode_in_steps(message, line)
@@ -201,7 +202,7 @@ class _Stream(_Exchange):
         self._has_lines.set()
         if not self._begun:
             self._begun = True
-            self.reply(Answer(200, self._chunks(), _KIND))
+            self.reply(Answer(200, self._chunks(), JSON_KIND))
 
     def end(self, error: EtcdError | None) -> None:
         self._ended = True
@@ -210,7 +211,7 @@ class _Stream(_Exchange):
         elif self._begun:
             status = _HTTP_STATUS[error.status]
             fields = {"grpc_code": error.status, "http_code": status, "http_status": status.phrase}
-            self._queue(_line({"error": fields | {"message": error.text}}))
+            self._queue(json_line({"error": fields | {"message": error.text}}))
         else:
             self.reply(_refusal(error))
 
@@ -234,11 +235,7 @@ class _Stream(_Exchange):
             self._call.cancel()
 
 
-def _line(found: Mapping[str, object]) -> bytes:
-    return json.dumps(found, separators=(",", ":")).encode() + b"\n"
-
-
 def _refusal(error: EtcdError) -> Answer:
     fields = {"error": error.text, "code": error.status, "message": error.text}
     reason = {"reason": error.reason} if error.reason else {}
-    return Answer(_HTTP_STATUS[error.status], _line(fields | reason), _KIND)
+    return Answer(_HTTP_STATUS[error.status], json_line(fields | reason), JSON_KIND)

@@ -1,6 +1,7 @@
 """The client port: one server for the protocols in which etcd's API is offered."""
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from raftd.etcd.call import Backend
@@ -8,7 +9,7 @@ from raftd.etcd.gateway import Gateway
 from raftd.service.service import Service
 from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.logger import Log
-from raftd.web.server import HTTP2, Connection, HttpServer, Limits
+from raftd.web.server import HTTP1, HTTP2, Connection, Http1, HttpServer, Limits
 from raftwire.limits import MIB
 
 LIMITS: Final = Limits(connections=1024, body_bytes=6 * MIB, idle=300.0)
@@ -26,7 +27,10 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
 
         return GrpcConnection(backend, connection)
 
-    member, answer = service.member, Gateway(backend).answer
-    server = HttpServer(answer, LIMITS, log, member.security, member.config.admits_plaintext)
+    member, gateway = service.member, Gateway(backend)
+    server = HttpServer(
+        gateway.answer, LIMITS, log, member.security, member.config.admits_plaintext
+    )
+    server.protocols[HTTP1] = partial(Http1, gateway.answer, log, too_large=gateway.too_large)
     server.protocols[HTTP2] = grpc_protocol
     return server

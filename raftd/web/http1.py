@@ -85,10 +85,20 @@ Handler = Callable[[Request], Answer | Pending | Awaitable[Answer]]
 
 
 class Http1(asyncio.Protocol):
-    """Reads the requests of a connection, and has ``handle`` answer one after the other."""
+    """Reads the requests of a connection, and has ``handle`` answer one after the other.
 
-    def __init__(self, handle: Handler, log: Log, connection: Connection) -> None:
-        self._handle, self._log = handle, log
+    Args:
+        too_large: Returns the answer to a body beyond the limit, in place of status 413.
+    """
+
+    def __init__(
+        self,
+        handle: Handler,
+        log: Log,
+        connection: Connection,
+        too_large: Callable[[], Answer] | None = None,
+    ) -> None:
+        self._handle, self._log, self._too_large = handle, log, too_large
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
         self._parser = httptools.HttpRequestParser(self)
@@ -391,8 +401,12 @@ class Http1(asyncio.Protocol):
         self._connection.hold(-len(body))
 
     def _send_refusal(self) -> None:
-        self._transport.write(last_answer(self._refusal, HTTPStatus(self._refusal).phrase))
-        if self._refusal == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        too_large = self._refusal == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+        if too_large and self._too_large is not None:
+            self._transport.write(_encode_last(self._too_large()))
+        else:
+            self._transport.write(last_answer(self._refusal, HTTPStatus(self._refusal).phrase))
+        if too_large:
             # The client still sends, and would get a reset instead of the answer: drop the rest.
             self._connection.abort_after(self._limits.request)
         else:
@@ -401,8 +415,12 @@ class Http1(asyncio.Protocol):
 
 def last_answer(status: int, text: str) -> bytes:
     """Return a whole answer of one line, after which the connection is closed."""
-    body = f"{text}\n".encode()
-    first = _encode_first_lines(status, _TEXT)
+    return _encode_last(Answer(status, f"{text}\n".encode()))
+
+
+def _encode_last(answer: Answer) -> bytes:
+    first, body = _first_lines(answer), answer.body
+    assert isinstance(body, bytes)
     return b"%bContent-Length: %d\r\n%b\r\n%b" % (first, len(body), _CLOSE, body)
 
 

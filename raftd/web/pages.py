@@ -17,10 +17,9 @@ from typing import Final
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
 from raftd.web.overview import Overview as Overview
-from raftd.web.server import Answer, Request
+from raftd.web.server import METRICS_KIND, Answer, Request
 
 _PATHS: Final = ("/", "/livez", "/metrics", "/readyz", "/status", "/status.json")
-_METRICS_KIND: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Pages:
@@ -53,7 +52,7 @@ class Pages:
                     503, b"the node has stalled: no ticks, or a disk that does not answer\n"
                 )
             case "/metrics":
-                return Answer(200, self._metrics().encode(), _METRICS_KIND)
+                return Answer(200, self._metrics().encode(), METRICS_KIND)
             case "/readyz":
                 return self._ready()
             case "/status" | "/status.json":

@@ -18,15 +18,21 @@ from raftd.web.connection import HTTP1, HTTP2, RAFTWIRE, Connection, ConnectionP
 from raftd.web.http1 import Answer, Handler, Http1, Pending, Request, last_answer
 
 __all__ = [
+    "HTTP1",
     "HTTP2",
+    "METRICS_KIND",
     "RAFTWIRE",
     "Answer",
     "Connection",
+    "Http1",
     "HttpServer",
     "Limits",
     "Pending",
     "Request",
 ]
+
+METRICS_KIND: Final = "text/plain; version=0.0.4; charset=utf-8"
+"""The content type of Prometheus' text format."""
 
 _TLS_HANDSHAKE: Final = b"\x16"
 """The first byte that a client of TLS sends. None of the port's protocols begins with it."""

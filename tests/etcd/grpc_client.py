@@ -9,15 +9,22 @@ from raftd.etcd.api import METHODS
 from raftd.etcd.proto import etcd_pb2 as pb
 from tests.harness.etcd import answered, asked
 
-BY_PATH = {method.json_paths.split(" ")[0] or "health": method for method in METHODS}
+_WITHOUT_JSON = {
+    "/grpc.health.v1.Health/Check": "health",
+    "/grpc.health.v1.Health/Watch": "health/watch",
+}
+BY_PATH = {
+    method.json_paths.split(" ")[0] or _WITHOUT_JSON[method.grpc_path]: method for method in METHODS
+}
 _RESPONSES = {
     "MemberList": pb.MemberListResponse,
     "Observe": pb.LeaderResponse,
-    "Check": pb.HealthCheckResponse,
 }
 
 
 def _response_of(method):
+    if method.grpc_path in _WITHOUT_JSON:
+        return pb.HealthCheckResponse
     name = method.grpc_path.rpartition("/")[2]
     return _RESPONSES.get(name) or getattr(pb, f"{name}Response", pb.HeaderResponse)
 

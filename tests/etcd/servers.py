@@ -31,6 +31,13 @@ class Port:
     def connect(self):
         return contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.number, timeout=60))
 
+    def get(self, target):
+        """Return the status and the text of a page."""
+        with self.connect() as connection:
+            connection.request("GET", target)
+            answer = connection.getresponse()
+            return answer.status, answer.read().decode()
+
     def post(self, path, body, **headers):
         """Return the answer to a request in JSON, which may be an error."""
         with self.connect() as connection:

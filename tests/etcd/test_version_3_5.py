@@ -1,0 +1,104 @@
+"""What etcd 3.5, the version that raftd reports, has beside keys: probes, metrics and members."""
+
+import subprocess
+
+import grpc
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftd.etcd.port import LIMITS
+from raftd.etcd.proto import etcd_pb2 as pb
+from tests.etcd.grpc_client import GrpcClient
+from tests.etcd.servers import b64, running_raftd
+from tests.harness.needs import needs
+from tests.harness.processes import wait_for
+
+HEALTH = pb.HealthCheckResponse
+
+
+@pytest.fixture(scope="module")
+def port():
+    with running_raftd() as cluster:
+        yield cluster.ports[1]
+
+
+def statuses(port, *targets):
+    return [port.get(target)[0] for target in targets]
+
+
+def test_the_probes_name_their_checks(port):
+    assert port.get("/livez") == port.get("/readyz") == (200, "ok\n")
+    assert port.get("/livez?verbose") == (200, "[+]serializable_read ok\nok\n")
+    found = port.get("/readyz?verbose&exclude=data_corruption&exclude=serializable_read")
+    assert found == port.get("/readyz/linearizable_read?verbose=1")
+    assert found == (200, "[+]linearizable_read ok\nok\n")
+
+
+def test_a_node_without_a_quorum_is_alive_but_not_ready():
+    with (
+        running_raftd(2, "--election-timeout", "500ms") as cluster,
+        GrpcClient((port := cluster.ports[1]).address) as client,
+        client.stream("health/watch") as health,
+    ):
+        wait_for("the node to be ready", lambda: statuses(port, "/readyz", "/health") == [200] * 2)
+        assert len(client.call("cluster/member/list", linearizable=True).members) == 2
+        health.send()
+        assert health.next().status == HEALTH.SERVING
+        cluster[2].kill()
+        status, text = port.get("/readyz")  # Whether or not the node has noticed yet.
+        assert (status, "[-]linearizable_read failed" in text) == (503, True)
+        assert health.next().status == HEALTH.NOT_SERVING
+        alive = "/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read"
+        assert statuses(port, *alive) == [200] * 3
+        assert statuses(port, "/health", "/health?exclude=NOSPACE") == [503] * 2
+        assert len(client.call("cluster/member/list").members) == 2
+        with pytest.raises(grpc.RpcError):
+            client.call("cluster/member/list", 0.5, linearizable=True)
+        cluster[2].start()
+        assert health.next().status == HEALTH.SERVING
+
+
+def test_a_full_node_is_ready_and_its_alarm_can_be_excluded():
+    with running_raftd(1, "--min-free-disk", "1000TiB") as cluster:
+        port = cluster.ports[1]
+        wait_for("the alarm", lambda: "alarms" in port.post("maintenance/alarm", {}))
+        assert statuses(port, "/health", "/health?serializable=true") == [503] * 2
+        excluded = "/health?exclude=NOSPACE", "/health?exclude=NOSPACE&serializable=true"
+        assert statuses(port, "/livez", "/readyz", *excluded) == [200] * 4
+
+
+def test_the_only_service_with_a_health_is_the_server(port):
+    with GrpcClient(port.address) as client, client.stream("health/watch") as health:
+        health.send(service="other")
+        assert health.next().status == HEALTH.SERVICE_UNKNOWN
+        with pytest.raises(grpc.RpcError) as raised:
+            client.call("health", service="other")
+        assert raised.value.code() == grpc.StatusCode.NOT_FOUND
+
+
+def test_the_client_port_has_the_metrics(port):
+    status, text = port.get("/metrics")
+    names = {family.name for family in text_string_to_metric_families(text)}
+    assert status == 200
+    assert {"process_resident_memory_bytes", "raftd_has_leader"} <= names
+
+
+def test_a_client_may_compress_its_requests(port):
+    value = b"compressible " * 100_000
+    with GrpcClient(port.address, default_compression_algorithm=grpc.Compression.Gzip) as client:
+        client.call("kv/put", key=b"gzip", value=value)
+        assert client.call("kv/range", key=b"gzip").kvs[0].value == value
+
+
+def test_a_body_that_is_too_large_to_be_read_gets_the_error_of_etcd(port):
+    found = port.post("kv/put", {"key": b64("k"), "value": "A" * LIMITS.body_bytes})
+    assert (found["code"], found["message"]) == (3, "etcdserver: request is too large")
+    assert "--max-entry-bytes" in found["reason"]
+
+
+@pytest.mark.long
+@needs("etcdctl")
+def test_etcdctl_check_datascale(port):
+    command = port.etcdctl_command("check", "datascale")
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
+    assert "PASS" in done.stdout, done.stdout + done.stderr
