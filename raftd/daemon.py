@@ -1,7 +1,8 @@
 """The daemon: a member with an admin socket, signals, systemd and web pages around it.
 
 Exit status: a signal (0), an unexpected error (1), bad settings (2), another node's data (4),
-corrupt data (9), a broken invariant (70), a failed disk (74), data in use (75).
+corrupt data (9), a broken invariant (70), data in use (75), and those of `HostFault`: a limit (71),
+a read-only file system (73), a full or failed disk (74), a denied permission (77).
 """
 
 import asyncio
@@ -151,6 +152,8 @@ def exit_status(error: BaseException) -> int | None:
     """Return the exit status for ``error``; None if it must propagate, as a cancellation does."""
     if isinstance(error, (asyncio.CancelledError, KeyboardInterrupt, SystemExit)):
         return None
+    if isinstance(error, StoreError) and not isinstance(error, CorruptionError) and error.fault:
+        return error.fault.status
     return next((status for kinds, status in _STATUS if isinstance(error, kinds)), EXIT_RUNTIME)
 
 

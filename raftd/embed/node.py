@@ -133,7 +133,8 @@ class Node:
         Raises:
             raftd.storage.identity.IdentityError: The data is another node's, another cluster's, or
                 another state machine's.
-            raftd.storage.kvstore.StoreError: The data is damaged, or another process uses it.
+            raftd.storage.kvstore.StoreError: The data is damaged (``CorruptionError``), another
+                process uses it, or the host refuses a call; then ``fault`` says why.
             OSError: An address cannot be bound.
             RuntimeError: The node runs already, or this process was forked from one that had
                 started a node.

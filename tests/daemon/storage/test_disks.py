@@ -33,6 +33,7 @@ from tests.harness.strace import DELAYED, INJECTED, Strace, may_trace
 
 DISK = 74
 """Exit status of a node whose disk fails."""
+LIMIT = 71
 
 traced = pytest.mark.skipif(bool(may_trace()), reason=may_trace())
 
@@ -102,10 +103,10 @@ def kept_full(node: Node, leave: int) -> Iterator[None]:
         filler.unlink()
 
 
-def stopped_by_its_disk(node: Node, *words: str) -> None:
+def stopped_by_its_disk(node: Node, *words: str, status: int = DISK) -> None:
     """Wait until a node has stopped; fail unless it names one of these reasons, and the advice."""
     wait_for(f"node {node.id} to stop", lambda: not node.running)
-    assert node.wait() == DISK, node.last_lines()
+    assert node.wait() == status, node.last_lines()
     last = node.last_lines(40)
     assert any(word in last for word in words), last
     assert "start the node again" in last or "start it again" in last, "the advice is missing"
@@ -402,7 +403,7 @@ def test_a_store_without_descriptors_stops_its_node() -> None:
         with contextlib.suppress(AdminError):
             for _ in range(100):
                 acknowledged = client.propose(os.urandom(900_000)).index
-        stopped_by_its_disk(node, "Too many open files")
+        stopped_by_its_disk(node, "Too many open files", status=LIMIT)
         cluster.start()
         assert client.status().commit >= acknowledged
         assert client.log_stat().last_index >= acknowledged
