@@ -142,6 +142,7 @@ $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(co
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
+$(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (5 min)))
 $(eval $(call long,search,tests.search,take a membership change through every order of events (15 min)))
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and check that the search notices))
