@@ -60,6 +60,33 @@ def _prctl(option: int, value: int) -> None:
         ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
 
 
+def _execute(argv: list[str]) -> None:
+    """Become another program as ``flock`` and ``timeout`` do, or raise OSError.
+
+    Unlike Python's ``execvp``, that of the C library gives a script without ``#!`` to the shell.
+    """
+    import ctypes
+
+    words = (ctypes.c_char_p * (len(argv) + 1))(*map(os.fsencode, argv), None)
+    ctypes.CDLL(None, use_errno=True).execvp(words[0], words)
+    raise OSError(ctypes.get_errno(), argv[0])
+
+
+def restore_locale_variable() -> None:
+    """Give ``LC_CTYPE`` the value with which this process was started. Linux only.
+
+    In the C locale Python sets it to C.UTF-8 (PEP 538), which would change how a command sorts,
+    counts and matches characters.
+    """
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        pairs = (entry.partition(b"=") for entry in file.read().split(b"\0"))
+        given = next((value for name, _, value in pairs if name == b"LC_CTYPE"), None)
+        if given is None:
+            os.environb.pop(b"LC_CTYPE", None)
+        else:
+            os.environb[b"LC_CTYPE"] = given
+
+
 def adopt_orphans(adopt: bool) -> None:
     """Start or stop acting as the subreaper of orphaned descendants. Linux only."""
     _prctl(_PR_SET_CHILD_SUBREAPER, adopt)
@@ -117,6 +144,7 @@ class Guard:
     def run(self, argv: list[str], group: int) -> None:
         """Run the command in a process group; return when it and all its descendants have ended."""
         os.set_inheritable(self._control, False)
+        restore_locale_variable()
         woken, wake = os.pipe()
         os.set_blocking(wake, False)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
@@ -140,19 +168,20 @@ class Guard:
 
     def _start(self, argv: list[str], group: int, ignored: list[signal.Signals]) -> None:
         # Blocked, so that a signal between fork and exec does not end up in the guard's handler.
-        signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
+        inherited_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
         self._command = os.fork()
         if self._command:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, (*_HANDLED, signal.SIGCHLD))
             return
         try:
+            # Python ignores the last two from its start, and forgets whether its caller did.
             for number in (*_HANDLED, signal.SIGPIPE, signal.SIGXFSZ):
                 signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
             os.setpgid(0, group)
             self._report("started")
             _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANDLED)
-            os.execvp(argv[0], argv)  # noqa: S606  (the user's own)
+            signal.pthread_sigmask(signal.SIG_SETMASK, inherited_mask)
+            _execute(argv)
         except OSError as error:
             self._report(f"failed {error.errno}")
         finally:

@@ -117,18 +117,22 @@ class GuardedCommand:
         kill_at = guard.now() + lock.remaining - self._timing.margin
         return kill_at - self._timing.last_grace, kill_at
 
-    def run(self, lock: Lock, argv: Sequence[str], environment: Mapping[str, str]) -> int:
+    def run(self, lock: Lock, argv: Sequence[str], variables: Mapping[str, str]) -> int:
         """Return the command's exit status, negative for a signal, once all processes have ended.
+
+        The command inherits what raftctl has inherited, and gets these ``variables`` besides.
 
         Raises:
             OSError: It could not be started.
         """
         self._waiting = False
+        guard.restore_locale_variable()
         others = guard.descendants()
         guard.adopt_orphans(True)  # In case the guard is killed.
         ours, theirs = socket.socketpair()
         try:
             with theirs:
+                theirs.set_inheritable(True)
                 numbers = (
                     theirs.fileno(),
                     self._timing.grace,
@@ -137,9 +141,9 @@ class GuardedCommand:
                 )
                 process = subprocess.Popen(  # noqa: S603  (our own module)
                     command_line(guard.__name__, *map(str, numbers), *argv),
-                    env=environment,
+                    env={**os.environ, **variables},
                     process_group=0,
-                    pass_fds=[theirs.fileno()],
+                    close_fds=False,  # Those of raftctl itself are closed on exec.
                 )
             reports: dict[str, list[str]] = {}
             try:

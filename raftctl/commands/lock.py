@@ -10,7 +10,7 @@ import click
 
 from raftctl.command import argument, command, option
 from raftctl.commands.lease import whole_seconds
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ExitCode
 from raftctl.options import DURATION
 from raftctl.output import printable
 from raftctl.session import Session
@@ -45,6 +45,8 @@ def lock(
     grace: float | None = _grace,
 ) -> int:
     """Run COMMAND while holding the lock NAME; exit with its status.
+
+    COMMAND is found and started as by flock(1), and inherits the environment and all open files.
 
     Clients get the lock in the order in which they ask. Signals to raftctl are forwarded to
     COMMAND. The lock is released only after COMMAND and all processes that it has started have
@@ -121,7 +123,7 @@ def _run(
                     KEY_VARIABLE: os.fsdecode(held.fence.key),
                 }
                 try:
-                    status = job.run(held, argv, os.environ | variables)
+                    status = job.run(held, argv, variables)
                 except OSError as error:
                     message = f"{argv[0]} cannot be started: {error.strerror}."
                     raise CtlError("COMMAND", message) from None
@@ -136,5 +138,7 @@ def _run(
     except LockLost as error:
         message = f"{error}. The command was stopped."
         raise CtlError("CHECK_FAILED", message, retryable=True) from None
+    if status == ExitCode.INTERRUPTED:
+        raise SystemExit(status)  # Returned, it would mean that raftctl should die of SIGINT.
     # As a shell reports a command that a signal ended.
     return status if status >= 0 else 128 - status
