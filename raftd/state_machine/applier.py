@@ -6,7 +6,8 @@ few hundred entries can share one write.
 **The rolling digest.** Members that applied the same entries to the same effect have the same
 ``AppliedState.digest``: for each entry, BLAKE2b with 16 bytes over the digest before it, its index,
 term, kind, outcome, context, data and result. The result is included to detect a state machine that
-answers differently on one member.
+answers differently on one member. A replicated object leaves out the parts that may differ, such as
+the text of an exception.
 """
 
 import enum
@@ -171,17 +172,18 @@ class Applier(ReplicatedState):
             origin = entry.context
             if len(origin) >= ORIGIN_BYTES and origin[0] in _COMMANDS and not entry.entry_type:
                 kind = _PROPOSAL
-                outcome, result, first = self._apply_command(origin, data)
+                outcome, result, first, digested = self._apply_command(origin, data)
             else:
                 first = None
                 kind, origin, outcome, result = self._apply_other(batch, entry, origin, data)
+                digested = result
             if self.lease_holder.changed_leases:
                 self.lease_deadlines.note_changes(index, self.settings.cluster_version)
             size = len(data)
             self.unsaved_bytes += size
             link = _pack_link(self.digest, index, term, kind, outcome, len(origin), size)
             hasher = _new_hasher()
-            hasher.update(b"".join((link, origin, data, result)))
+            hasher.update(b"".join((link, origin, data, digested)))
             self.digest = hasher.digest()
             self.index = index
             self.term = term
@@ -195,8 +197,11 @@ class Applier(ReplicatedState):
             self.due = True
         return results
 
-    def _apply_command(self, origin: bytes, command: bytes) -> _Result:
-        """Apply a client's command to the state machine that its origin names."""
+    def _apply_command(self, origin: bytes, command: bytes) -> tuple[*_Result, bytes]:
+        """Apply a client's command to the state machine that its origin names.
+
+        The last element is the part of the result that enters the digest.
+        """
         if origin[0] == PROPOSAL:
             hosted, key = self.default, origin[ORIGIN_BYTES:]
         else:
@@ -208,7 +213,9 @@ class Applier(ReplicatedState):
             outcome, result = hosted.run(hosted.apply, command)
         if hosted.context.deletes > SAVE_DELETES:
             self.due = True
-        return outcome, result, first
+        if hosted.digested is not None and outcome is _APPLIED:
+            return outcome, result, first, hosted.digested(hosted.context, result)
+        return outcome, result, first, result
 
     def _machine_named_in(self, origin: bytes) -> tuple[HostedMachine, bytes]:
         """Return the state machine of a named command, at its position, and the idempotency key."""

@@ -14,7 +14,7 @@ from raftd.state_machine.interface import (
     Reader,
     StateMachine,
 )
-from raftd.state_machine.stack import deep_stack
+from raftd.state_machine.stack import run_deep
 from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.kvstore import StoreError
 
@@ -58,6 +58,7 @@ class HostedMachine:
         buffered: Whether it is a `BufferedStateMachine`.
         apply: The `Step` for its commands, to be passed to `run`.
         has_hooks: Whether the machine may write at entries that are not its own commands.
+        digested: Returns the part of a result that members must agree on; None: all of it.
 
     Args:
         on_failure: Called with the index of a command that it failed at, and the exception.
@@ -77,6 +78,8 @@ class HostedMachine:
         # of one command, which reopens the machine, would lose the writes of earlier ones.
         self._finish_command = None if self.buffered else _finish_of(machine)
         self.apply: Step = machine.apply if self.buffered else self._apply_plug_in
+        self.digested: Callable[[ApplyContext, bytes], bytes] | None
+        self.digested = getattr(machine, "_raftd_digested", None)
         self.has_hooks = any(
             getattr(type(machine), hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS
         )
@@ -138,8 +141,7 @@ class HostedMachine:
             context.undo()
             if isinstance(error, RecursionError) and not (deep or self.buffered):
                 self.machine.open(context)
-                with deep_stack():
-                    return self.run(step, command, deep=True)
+                return self.run(lambda *both: run_deep(lambda: step(*both)), command, deep=True)
             self._on_failure(context.index, error)
             outcome = ApplyOutcome.REFUSED, _failed(error)
         if self.buffered:

@@ -1,32 +1,73 @@
 """Gives a command the same depth of stack on every member."""
 
+import contextvars
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
-from threading import RLock
-from typing import Final
+import threading
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 
-_STACK_FRAMES: Final = 10_000
+T = TypeVar("T")
+
+STACK_FRAMES: Final = 10_000
 """Stack frames for the second attempt at a command that raised RecursionError."""
 
-_DEEP_STACK_LOCK: Final = RLock()
-"""The nodes of one process share the recursion limit."""
+_STACK_BYTES: Final = 256 * 1024 * 1024
+"""Address space for these frames. One that is called through a built-in function, such as
+``sorted``, takes several kilobytes; only the part that is used costs memory."""
+
+_LOCK: Final = threading.Lock()
+"""The nodes of one process share the recursion limit, and the stack size of new threads."""
 
 
-@contextmanager
-def deep_stack() -> Iterator[None]:
-    """Give the second attempt at a command that ran out of stack a fixed, large number of frames.
+class _DeepThread(threading.Thread):
+    def __init__(self, function: Callable[[], Any]) -> None:
+        super().__init__(name="raftd deep stack", daemon=True)
+        self.result: Any = None
+        self.error: BaseException | None = None
+        self.ended = threading.Event()
+        self._function = function
+        self._variables = contextvars.copy_context()
 
-    How much stack was left depends on the caller. Now it is the same on every member, so all come
-    to the same result.
-    """
-    with _DEEP_STACK_LOCK:
-        more = _stack_depth() + _STACK_FRAMES - sys.getrecursionlimit()
+    def run(self) -> None:
+        more = _stack_depth() + STACK_FRAMES - sys.getrecursionlimit()
         _add_frames(more)
         try:
-            yield
+            self.result = self._variables.run(self._function)
+        except BaseException as error:
+            self.error = error
         finally:
             _add_frames(-more)
+            self.ended.set()
+
+
+def run_deep(function: Callable[[], T]) -> T:
+    """Call a function that ran out of stack again, with a fixed, large number of frames.
+
+    How much stack was left depends on the caller, and its size on the host. So the function runs in
+    a thread of its own while this one waits, and all members come to the same result.
+
+    Raises:
+        OSError: The thread cannot be started.
+    """
+    if isinstance(threading.current_thread(), _DeepThread):
+        return function()
+    thread = _DeepThread(function)
+    with _LOCK:
+        before = threading.stack_size(_STACK_BYTES)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            raise OSError(f"a thread with a deep stack cannot be started: {error}") from None
+        finally:
+            threading.stack_size(before)
+        try:
+            thread.ended.wait()
+        finally:
+            thread.join()  # Also after a signal: the caller's state is in use until then.
+    if thread.error is not None:
+        raise thread.error
+    result: T = thread.result
+    return result
 
 
 def _add_frames(count: int) -> None:

@@ -33,7 +33,7 @@ from raftd.objects.state.runner import LOCAL_FAULTS, run_call
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CommandRefused
-from raftd.state_machine.stack import deep_stack
+from raftd.state_machine.stack import run_deep
 
 
 class AppliedCommand(NamedTuple):
@@ -128,8 +128,7 @@ class Executor:
         """Run a call with the stack that a single command gets at its second attempt."""
         self.rolled_back = False
         try:
-            with deep_stack():
-                return self._run(context, call, limit)
+            return run_deep(lambda: self._run(context, call, limit))
         except RecursionError:
             if not self.rolled_back:
                 raise
