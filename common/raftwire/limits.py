@@ -20,8 +20,10 @@ HELLO_BYTES_MAX: Final = 1 * KIB
 HELLO_REPLY_BYTES_MAX: Final = 64 * KIB
 #: Time for the hello to arrive, milliseconds.
 HELLO_TIMEOUT_MS: Final = 5_000
-#: Time for the rest of a frame to arrive after its first byte, milliseconds.
+#: Time for which a frame that has begun may make no progress, milliseconds.
 FRAME_TIMEOUT_MS: Final = 10_000
+#: Part of a peer's frame that counts as progress, bytes.
+FRAME_PROGRESS_BYTES: Final = 1 * KIB
 #: Peer connections of a node that have not sent a valid hello yet.
 UNAUTHENTICATED_CONNECTIONS_MAX: Final = 64
 #: Accepted connections from peers.

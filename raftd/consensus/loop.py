@@ -88,6 +88,7 @@ class RaftLoop(NodeContext):
         self._next_tick = 0.0
         self.leader_heard = self.loop.time()
         """When a message of the leader last arrived, in loop time; up to a tick too early."""
+        self._no_campaign_until = 0  # In ticks of the core.
         self._led = False
         self._led_term = 0
         self._change: asyncio.Event | None = None  # None while nobody waits for a change.
@@ -189,6 +190,31 @@ class RaftLoop(NodeContext):
     def unreachable(self, peer_id: int) -> None:
         """Tell the core that a message to a peer was dropped."""
         self._guard(lambda: self.raw.report_unreachable(peer_id))
+
+    def frame_arriving(self, peer_id: int) -> None:
+        """A peer's frame makes slow progress, and its heartbeats or responses wait behind it.
+
+        A follower does not campaign meanwhile. It still votes: a dead leader's bytes may keep
+        arriving from buffers, and must not hold up the election of another node.
+        """
+        raft = self.raft
+        self.peer_active(peer_id)
+        if raft.leader_id in (0, peer_id) and peer_id in raft.prs.progress:
+            self._no_campaign_until = raft.ticks + raft.config.election_tick
+
+    def peer_active(self, peer_id: int) -> None:
+        """A peer counts for the leader's check of the quorum; this confirms no read or lease."""
+        if self.is_leader and (progress := self.raft.prs.get(peer_id)) is not None:
+            progress.recent_active = True
+
+    def limit_in_flight(self, peer_id: int, size: int | None) -> None:
+        """Have about ``size`` bytes in flight to a peer, but a message at least; None: as usual."""
+        if (progress := self.raft.prs.get(peer_id)) is not None:
+            config = self.raft.config
+            most = config.max_inflight_bytes
+            if size is not None:
+                most = min(most, max(size, config.max_size_per_msg, 1))
+            progress.ins.set_cap(progress.ins.cap, most)
 
     def snapshot_sent(self, peer_id: int, ok: bool) -> None:
         """Tell the core how the transfer of a snapshot has ended."""
@@ -331,8 +357,9 @@ class RaftLoop(NodeContext):
         for _ in range(count):
             # The core expects that no lease it has granted outlasts its election timeout.
             promised = self.raft.ticks + 1 < self.raft.lease_granted_until
+            receiving = self.raft.ticks < self._no_campaign_until
             # The configuration of a node that is outside is out of date.
-            if (self.cluster.outside or promised) and not self.is_leader:
+            if (self.cluster.outside or receiving or promised) and not self.is_leader:
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()

@@ -26,7 +26,7 @@ from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import Dialer, OnFrame, Timeouts, dial, dial_first
-from raftd.transport.inbound import Connection, Inbound, Session
+from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
 from raftd.transport.links import Outbound
 from raftd.transport.tls import Security
 from raftd.version import __version__
@@ -107,7 +107,9 @@ class Peers:
         self.outbound = outbound(
             self, log, security=security, timeouts=Timeouts.between_members(config.election_timeout)
         )
-        self.inbound = Inbound(self, log, security)
+        self.inbound = Inbound(
+            self, log, security, receipt_seconds=min(config.heartbeat, RECEIPT_SECONDS)
+        )
         # Bound directly, because every message passes through them.
         self.send = self.outbound.send
         self.send_frame = self.outbound.send_frame
@@ -336,6 +338,14 @@ class Peers:
             frame.condition.CopyFrom(self.conditions.own(link.peer_id))
             self.send_frame(link.peer_id, frame)
 
+    def peer_reads(self, peer_id: int) -> None:
+        """Handle a receipt: the peer is alive, although it has no whole message to answer."""
+        self.node.peer_active(peer_id)
+
+    def window_changed(self, peer_id: int, window: int | None) -> None:
+        """Fit the entries in flight to a slow link, so that other messages do not wait for long."""
+        self.node.limit_in_flight(peer_id, window)
+
     def is_vetted(self, peer_id: int, incarnation: int) -> bool:
         """Return whether a process with protocol 1 is known to be compatible."""
         return self.vetted.get(peer_id) == incarnation
@@ -348,6 +358,7 @@ class Peers:
         self._send_reports()
         for link in self.outbound.links():
             link.check_silence(self.heard.get(link.peer_id, 0.0))
+            link.discard_stale(self.node.leading_term)
         lost_by_leader = self.conditions.unreached().get(self.node.raft.leader_id, ())
         propose_new_addresses(self.node, self.book, self.outbound, lost_by_leader)
 
@@ -417,6 +428,13 @@ class Peers:
         dialer, _ = await dial(
             link.dialed, self.mine(), Hello.SNAPSHOT, peer_id, on_frame, security=self._security
         )
+
+        def progressed() -> None:
+            self.peer_reads(peer_id)
+            if dialer.flow.is_slow:
+                link.be_patient()
+
+        dialer.flow.on_progress = progressed
         return dialer
 
     # --- accepted connections: see `raftd.transport.inbound.Receiver` ---------------------------
@@ -506,6 +524,12 @@ class Peers:
         requests = self.requests.pop(peer_id, None)
         if requests is not None:
             requests.lost()
+
+    def arriving(self, peer_id: int) -> None:
+        """Handle the progress of a slow frame, on any connection of a peer."""
+        if peer_id in self.heard:
+            self.heard[peer_id] = self.loop.time()
+        self.node.frame_arriving(peer_id)
 
     def process_queued(self) -> None:
         """Step the messages that wait for the next turn."""

@@ -16,7 +16,7 @@ from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
-from raftd.transport.dial import Dialer
+from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
 from raftwire.limits import SNAPSHOT_CHUNK_BYTES_MAX
 from raftwire.peer import PeerFrame
@@ -27,7 +27,7 @@ SENDS_MAX: Final = 2
 """Maximum number of concurrent transfers. Other peers wait for their next attempt."""
 
 ANSWER_SECONDS: Final = 30.0
-"""Timeout for a silent receiver. It sends keepalives while it installs."""
+"""Timeout for a silent receiver. It sends receipts while it reads, keepalives while it installs."""
 
 BUFFERED_BYTES_MAX: Final = 1024 * 1024
 """High-water mark of a connection's write buffer."""
@@ -35,7 +35,7 @@ BUFFERED_BYTES_MAX: Final = 1024 * 1024
 _FAILURES_MAX: Final = 6
 """The retry delay doubles with each consecutive failure, up to this many."""
 
-Dial = Callable[[int, Callable[[bytes], None]], Awaitable[Dialer]]
+Dial = Callable[[int, OnFrame], Awaitable[Dialer]]
 _Answers = asyncio.Queue[PeerFrame | None]
 """The receiver's replies; None marks the end of the connection."""
 
@@ -134,15 +134,13 @@ class Sender:
             return "the file has been replaced by a newer one"
         self._unfinished[message.to] = file.id
         answers: _Answers = asyncio.Queue()
-        dialer = await self._dial(
-            message.to, lambda frame: answers.put_nowait(PeerFrame.FromString(frame))
-        )
+        dialer = await self._dial(message.to, answers.put_nowait)
         dialer.closed.add_done_callback(lambda _: answers.put_nowait(None))
         transport = dialer.transport
         assert transport is not None
         transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
         with contextlib.ExitStack() as opened:
-            opened.callback(dialer.abort)
+            opened.callback(dialer.reset)  # Chunks that are still queued would only load the link.
             source = opened.enter_context(open_file(file.path))
             offer = SnapshotOffer(
                 id=file.id,
@@ -153,7 +151,7 @@ class Sender:
                 message=message.SerializeToString(),
             )
             dialer.write(PeerFrame(offer=offer))
-            answer = await self._answer(answers)
+            answer = await self._answer(dialer, answers)
             if answer.HasField("resume"):
                 transfer = Transfer(
                     file, self._loop.time(), answer.resume.offset, answer.resume.offset
@@ -162,10 +160,10 @@ class Sender:
                 self._sync.snapshot_accepted(message.to)
                 await self._send_chunks(dialer, source, transfer, answers)
                 self._failures.pop(message.to, None)
-                answer = await self._answer(answers)
+                answer = await self._answer(dialer, answers)
                 while answer.HasField("resume"):
                     # A keepalive: the receiver is verifying and installing the file.
-                    answer = await self._answer(answers)
+                    answer = await self._answer(dialer, answers)
             if answer.done.ok:
                 return ""
             if answer.done.code == Code.CORRUPT:
@@ -201,15 +199,19 @@ class Sender:
                 # Let heartbeats and proposals run between chunks.
                 await asyncio.sleep(0)
 
-    async def _answer(self, answers: _Answers) -> PeerFrame:
-        try:
-            async with asyncio.timeout(ANSWER_SECONDS):
-                answer = await answers.get()
-        except TimeoutError:
-            raise TimeoutError("it did not answer in time") from None
-        if answer is None:
-            raise ConnectionResetError("the peer closed the connection")
-        return answer
+    async def _answer(self, dialer: Dialer, answers: _Answers) -> PeerFrame:
+        """Wait for the receiver's next reply. Buffers may still hold minutes of a thin link."""
+        while True:
+            try:
+                async with asyncio.timeout(ANSWER_SECONDS):
+                    answer = await answers.get()
+            except TimeoutError:
+                if dialer.flow.progressed_within(ANSWER_SECONDS):
+                    continue
+                raise TimeoutError("it did not answer in time") from None
+            if answer is None:
+                raise ConnectionResetError("the peer closed the connection")
+            return answer
 
     async def _remove_if_damaged(self, file: SnapshotFile) -> None:
         """After a receiver has reported damage, delete the local file if it is damaged too."""

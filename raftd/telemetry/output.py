@@ -11,7 +11,7 @@ import os
 import stat
 from functools import partial
 from pathlib import Path
-from typing import Self
+from typing import BinaryIO, Self, cast
 
 from raftd.telemetry.backlog import DRAIN_SECONDS, Backlog, wait_until_writable
 
@@ -92,7 +92,9 @@ class Output(io.RawIOBase):
 
     def as_text(self) -> io.TextIOWrapper:
         """Return a replacement for ``sys.stderr`` or ``sys.stdout``."""
-        return io.TextIOWrapper(self, "utf-8", "backslashreplace", line_buffering=True)  # type: ignore[type-var]
+        return io.TextIOWrapper(
+            cast(BinaryIO, self), "utf-8", "backslashreplace", line_buffering=True
+        )
 
 
 def device_of(directory: Path) -> int:

@@ -1,13 +1,16 @@
 """Outgoing peer connections: the handshake (hello and reply), and its timeouts."""
 
 import asyncio
+import contextlib
 import random
 import socket
 import ssl
+import struct
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, cast
 
+from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, Admission, Security, SecurityError, why_not
 from raftwire.errors import Code, HelloRefused, RemoteError
 from raftwire.frame import FrameDecoder, encode_frame
@@ -20,6 +23,7 @@ from raftwire.peer import (
     RefusedByPeer,
     check_hello_reply,
     make_hello,
+    parse_frame,
     parse_hello_reply,
 )
 from raftwire.values import split_address
@@ -47,7 +51,7 @@ class Timeouts:
 
     connect: float = 3.0  # For the TCP connection and the TLS handshake.
     hello: float = HELLO_TIMEOUT_MS / 1000  # For the reply to the hello.
-    # For sent data to be acknowledged, or a zero window to open.
+    # For sent data to be acknowledged, or a zero window to open; not while receipts arrive.
     unanswered: float = 10.0
     pause_max: float = 2.0  # The longest average delay between attempts.
 
@@ -88,11 +92,16 @@ def tune(transport: asyncio.BaseTransport, unanswered: float = ONCE.unanswered) 
         ("TCP_KEEPIDLE", 5),
         ("TCP_KEEPINTVL", 2),
         ("TCP_KEEPCNT", 3),
-        # Also limits how long a peer may advertise a zero window.
-        ("TCP_USER_TIMEOUT", round(unanswered * 1000)),
     ):
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    _set_user_timeout(sock, unanswered)
+
+
+def _set_user_timeout(sock: socket.socket, seconds: float) -> None:
+    """Limit how long data may be unacknowledged, or the peer's window closed; 0: no limit."""
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(seconds * 1000))
 
 
 def in_words(error: BaseException) -> str:
@@ -102,8 +111,8 @@ def in_words(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-OnFrame = Callable[[bytes], None]
-"""Receives each encoded frame after the handshake."""
+OnFrame = Callable[[PeerFrame], None]
+"""Receives each frame after the handshake, except receipts."""
 
 
 class Dialer(asyncio.Protocol):
@@ -119,7 +128,7 @@ class Dialer(asyncio.Protocol):
         mine: Expectations,
         kind: Hello.Kind,
         to: int,
-        on_frame: Callable[[bytes], None] | None = None,
+        on_frame: OnFrame | None = None,
         security: Security = PLAINTEXT,
         timeouts: Timeouts = ONCE,
     ) -> None:
@@ -138,6 +147,8 @@ class Dialer(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self._writable = asyncio.Event()
         self._writable.set()
+        self.flow = Flow(min(timeouts.unanswered, 1.0) / 4, self._set_patient)
+        self.flow.written = len(self._hello)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check the peer's certificate and send the hello."""
@@ -171,12 +182,21 @@ class Dialer(asyncio.Protocol):
                         self._refuse(f"node {reply.node_id} shows {certified}")
                         return
                     self.accepted.set_result(reply)
+                elif (parsed := parse_frame(frame)).received:
+                    self.flow.take_receipt(parsed.received)
                 elif self._on_frame is not None:
-                    self._on_frame(frame)
+                    self._on_frame(parsed)
         except RemoteError as error:
             if not self.accepted.done():
                 self.accepted.set_exception(error)
             self.abort()
+
+    def _set_patient(self, patient: bool) -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            sock = self.transport.get_extra_info("socket")  # None once TLS has ended.
+            if sock is not None:
+                with contextlib.suppress(OSError):
+                    _set_user_timeout(sock, 0.0 if patient else self._timeouts.unanswered)
 
     def pause_writing(self) -> None:
         """The send buffer is full."""
@@ -191,7 +211,9 @@ class Dialer(asyncio.Protocol):
         # A closed uvloop handle raises on any call, before connection_lost is delivered.
         if self.transport is None or self.transport.is_closing():
             raise ConnectionResetError("the peer closed the connection")
-        self.transport.write(encode_frame(frame.SerializeToString()))
+        encoded = encode_frame(frame.SerializeToString())
+        self.flow.written += len(encoded)
+        self.transport.write(encoded)
 
     async def drain(self) -> None:
         """Wait for space in the send buffer; ConnectionError if the connection is closed."""
@@ -204,6 +226,7 @@ class Dialer(asyncio.Protocol):
         if self._admission is not None:
             self._security.forget(self._admission)
         self._writable.set()
+        self.flow.close()
         if not self.accepted.done():
             reason = "closed before it answered the hello"
             if self._security.client is None:
@@ -219,13 +242,21 @@ class Dialer(asyncio.Protocol):
         if self.transport is not None:
             self.transport.abort()
 
+    def reset(self) -> None:
+        """Close at once, and have the kernel discard what it has not sent yet."""
+        if self.transport is not None and not self.transport.is_closing():
+            with contextlib.suppress(OSError):
+                sock = self.transport.get_extra_info("socket")
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.abort()
+
 
 async def dial(
     address: str,
     mine: Expectations,
     kind: Hello.Kind,
     to: int = 0,
-    on_frame: Callable[[bytes], None] | None = None,
+    on_frame: OnFrame | None = None,
     security: Security = PLAINTEXT,
     timeouts: Timeouts = ONCE,
 ) -> tuple[Dialer, HelloReply]:

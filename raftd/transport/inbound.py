@@ -3,6 +3,9 @@
 Connections are cheap until their hello is accepted: the first frame is limited to 1 KiB and a few
 seconds, and their number is bounded. A protocol violation closes only that connection, with a
 reason that is counted and logged.
+
+Later frames may take any time, as long as they make progress. The sender is told of it by receipts
+(`raftd.transport.flow`), and the receiver's owner by `Receiver.arriving`.
 """
 
 import asyncio
@@ -36,6 +39,11 @@ from raftwire.peer import (
 )
 
 _SWEEP_INTERVAL: Final = 1.0
+_STALLED_SWEEPS: Final = round(limits.FRAME_TIMEOUT_MS / 1000 / _SWEEP_INTERVAL)
+"""Sweeps are counted instead of seconds: time in which this node was stopped is not its peer's."""
+RECEIPT_SECONDS: Final = 0.1
+"""The longest interval between receipts, while a frame arrives."""
+_RECEIPTS_PROTOCOL: Final = 3
 _BAN_SECONDS_MIN: Final = 0.1
 _BAN_SECONDS_MAX: Final = 60.0
 """First and longest ban, in seconds, for a node that has violated the protocol."""
@@ -75,6 +83,9 @@ class Receiver(Protocol):
     def process_queued(self) -> None:
         """Process all frames that the sessions have queued."""
 
+    def arriving(self, peer_id: int) -> None:
+        """Note that a peer's frame is slow to arrive, but makes progress."""
+
 
 class Connection(asyncio.Protocol):
     """One accepted connection."""
@@ -87,6 +98,11 @@ class Connection(asyncio.Protocol):
         self._strikes = self.node_id = 0
         self.unfinished_since = 0.0
         self.held = 0  # Buffered bytes of a partial frame.
+        self._received = 0  # All bytes that were read.
+        # `_received` when progress was last seen, and the sweeps since.
+        self._progress_mark = self._stalled_sweeps = 0
+        self._receipt_due = 0.0
+        self._takes_receipts = self._paused = False
         self._admission: Admission | None = None
         self.handshake: asyncio.Task[None] | None = None
         self.peer = "?"
@@ -115,6 +131,7 @@ class Connection(asyncio.Protocol):
         """Split the bytes into frames and deliver them."""
         if self._session is None and not self._may_read_hello(data):
             return
+        self._received += len(data)
         try:
             frames = self._decoder.feed(data)
             for frame in frames:
@@ -145,7 +162,7 @@ class Connection(asyncio.Protocol):
         """Enforce the memory and fairness limits after reading ``frames``."""
         inbound = self._inbound
         if frames:
-            self.unfinished_since = 0.0
+            self.unfinished_since, self._stalled_sweeps = 0.0, 0
         if len(frames) > _FRAMES_PER_READ:
             self.pause()
             asyncio.get_running_loop().call_soon(self.resume)
@@ -156,13 +173,31 @@ class Connection(asyncio.Protocol):
         self._count_unfinished()
 
     def _count_unfinished(self) -> None:
-        """Account for a partial frame: its size, and when it began."""
-        pending = self._decoder.pending_bytes
-        self._inbound.held += pending - self.held
+        """Account for a partial frame: its size, when it began, and its progress."""
+        inbound, pending, before = self._inbound, self._decoder.pending_bytes, self.held
+        inbound.held += pending - before
         self.held = pending
-        if pending:
-            self.unfinished_since = self.unfinished_since or asyncio.get_running_loop().time()
-            self._inbound.enforce_budget()
+        if not pending:
+            return
+        now = asyncio.get_running_loop().time()
+        self.unfinished_since = self.unfinished_since or now
+        if not before:
+            self._receipt_due = now + inbound.receipt_seconds
+        elif now >= self._receipt_due and self._session is not None:
+            self._receipt_due = now + inbound.receipt_seconds
+            if self._takes_receipts:
+                self.send(PeerFrame(received=self._received))
+            inbound.receiver.arriving(self.node_id)
+        inbound.enforce_budget()
+
+    def has_stalled(self) -> bool:
+        """Return whether a partial frame has made too little progress. Call it once a sweep."""
+        moved = self._received - self._progress_mark >= limits.FRAME_PROGRESS_BYTES
+        if moved or self._paused or not self.held:
+            self._progress_mark, self._stalled_sweeps = self._received, 0
+        else:
+            self._stalled_sweeps += 1
+        return self._stalled_sweeps > _STALLED_SWEEPS
 
     def _hello(self, frame: bytes) -> None:
         hello = parse_hello(frame)
@@ -191,6 +226,7 @@ class Connection(asyncio.Protocol):
         self._decoder.bytes_max = limits.PEER_FRAME_BYTES_MAX
         self.peer = f"node {hello.node_id}"
         self.node_id = hello.node_id
+        self._takes_receipts = reply.protocol >= _RECEIPTS_PROTOCOL
         inbound.accept(self)
         self._session = inbound.receiver.session(hello, self)
 
@@ -208,11 +244,13 @@ class Connection(asyncio.Protocol):
 
     def pause(self) -> None:
         """Read no more until `resume`."""
+        self._paused = True
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume(self) -> None:
         """Resume reading after `pause`."""
+        self._paused = False
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
@@ -258,7 +296,12 @@ def _other_protocol(data: bytes) -> str:
 
 
 class Inbound:
-    """The peer port. ``held_max`` limits the total bytes of partial frames."""
+    """The peer port.
+
+    Args:
+        held_max: Limits the total bytes of partial frames.
+        receipt_seconds: The interval between receipts.
+    """
 
     def __init__(
         self,
@@ -266,7 +309,9 @@ class Inbound:
         log: Log,
         security: Security = PLAINTEXT,
         held_max: int = limits.INBOUND_BYTES_MAX,
+        receipt_seconds: float = RECEIPT_SECONDS,
     ) -> None:
+        self.receipt_seconds = receipt_seconds
         self.receiver = receiver
         self.security = security
         self.held = 0  # Total bytes of partial frames.
@@ -419,9 +464,8 @@ class Inbound:
             if now - opened > limits.HELLO_TIMEOUT_MS / 1000:
                 connection.close("timeout", "no hello in time")
         for connection in [*self._before_hello, *self._accepted]:
-            since = connection.unfinished_since
-            if since and now - since > limits.FRAME_TIMEOUT_MS / 1000:
-                connection.close("timeout", "a frame was begun and not finished in time")
+            if connection.has_stalled():
+                connection.close("timeout", "a frame was begun and has stalled")
 
     def close(self) -> None:
         """Listen no more and close all connections."""

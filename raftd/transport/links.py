@@ -3,6 +3,9 @@
 A message that cannot be written to a live connection immediately is dropped, and the peer is
 reported to the core as unreachable. Raft resends what matters, whereas a queue that outlived its
 connection would deliver stale messages.
+
+Raft also repeats messages that are merely slow to arrive. A connection loses nothing, so a link
+leaves out a repetition while the first copy is in flight.
 """
 
 import asyncio
@@ -11,11 +14,12 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from raft.eraftpb import ConfState, Message, MsgSnapshot
+from raft.eraftpb import ConfState, Message, MsgAppend, MsgHeartbeat, MsgSnapshot
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import ONCE, Dialer, Timeouts, dial, dial_first, in_words
+from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, Security
 from raftwire import limits
 from raftwire.encoding import varint
@@ -47,6 +51,9 @@ _JOINED_MAX: Final = 64 * limits.KIB
 separate buffers, to avoid copying large values.
 """
 
+
+_BULK_BYTES: Final = 4 * limits.KIB
+"""A smaller write is not worth checking for repeated messages."""
 
 _SMALL_BYTES: Final = 2 * limits.ENTRIES_PER_FRAME_MAX
 """A smaller message cannot exceed the entry limit of a frame: each entry takes two bytes or more.
@@ -141,6 +148,15 @@ class LinkState:
     incarnation: int = 0
 
 
+class _Append(NamedTuple):
+    """An append that was written, where it ends in its connection, and when it was written."""
+
+    term: int
+    after_index: int
+    end: int
+    written_at: float
+
+
 class Link:
     """The connection to one peer, redialed with exponential backoff.
 
@@ -151,6 +167,8 @@ class Link:
 
     held = False
     """True while the peer's release might misread Raft messages; see `LinkOwner.is_vetted`."""
+    _append: _Append | None = None  # The last large one of the open connection.
+    _heartbeat_end = 0  # Where the last heartbeat ends in the open connection, while it is slow.
 
     def __init__(self, outbound: "Outbound", peer_id: int, addresses: tuple[str, ...]) -> None:
         self._outbound = outbound
@@ -178,11 +196,77 @@ class Link:
 
     def write(self, frames: Sequence[bytes]) -> bool:
         """Send ``frames`` now; False if they were dropped: no connection, or its queue is full."""
-        transport = self._transport
-        if transport is None or transport.get_write_buffer_size() > limits.PEER_QUEUE_BYTES_MAX:
+        dialer, transport = self._dialer, self._transport
+        if dialer is None or transport is None:
             return False
+        if transport.get_write_buffer_size() > limits.PEER_QUEUE_BYTES_MAX:
+            return False
+        dialer.flow.written += sum(map(len, frames))
         transport.writelines(frames)
         return True
+
+    def send(self, messages: Sequence[Message]) -> bool:
+        """Send Raft messages, except repetitions; False if they were dropped, as by `write`."""
+        if self._dialer is None:
+            return False
+        flow, frames = self._dialer.flow, encode_message_frames(messages)
+        if len(frames) == 1 and len(frames[0]) < _BULK_BYTES and not flow.is_slow:
+            return self.write(frames)
+        needed = self._without_repetitions(messages, flow)
+        if not needed:
+            return True
+        if not self.write(
+            frames if len(needed) == len(messages) else encode_message_frames(needed)
+        ):
+            return False
+        for message in needed:
+            if message.msg_type == MsgHeartbeat:
+                self._heartbeat_end = flow.written
+            elif message.msg_type == MsgAppend and message.entries:
+                self._append = _Append(message.term, message.index, flow.written, self._loop.time())
+        return True
+
+    def _without_repetitions(self, messages: Sequence[Message], flow: Flow) -> list[Message]:
+        """Leave out an append or a heartbeat if the last one like it is still in flight.
+
+        The core answers each heartbeat response with another probe, or with more entries than its
+        window allows. Without receipts nothing is known, so both rules end after a short time.
+        """
+        seconds, last = self._outbound.timeouts.unanswered, self._append
+        in_flight = None
+        if (
+            last is not None
+            and flow.received < last.end
+            and (self._loop.time() - last.written_at < seconds or flow.progressed_within(seconds))
+        ):
+            in_flight = last.term, last.after_index
+        beating = flow.received < self._heartbeat_end and flow.progressed_within(seconds / 2)
+        needed = []
+        for message in messages:
+            if message.msg_type == MsgAppend and message.entries:
+                if (message.term, message.index) == in_flight:
+                    continue
+                in_flight = message.term, message.index
+            elif message.msg_type == MsgHeartbeat and beating and flow.is_slow:
+                continue
+            needed.append(message)
+        return needed
+
+    def discard_stale(self, leading_term: int) -> None:
+        """Dial again if a slow connection is busy with entries of a term that has ended.
+
+        They would compete with those of the new leader, and delay this node's votes.
+        """
+        last = self._append
+        if last is not None and last.term != leading_term and self._dialer is not None:
+            self._append, flow = None, self._dialer.flow
+            if flow.window is not None and last.end - flow.received > flow.window:
+                self._dialer.reset()
+
+    def be_patient(self) -> None:
+        """Keep the connection although another one to the same peer may crowd it out."""
+        if self._dialer is not None:
+            self._dialer.flow.be_patient()
 
     @property
     def queued_bytes(self) -> int:
@@ -255,6 +339,9 @@ class Link:
         state.client_url = reply.client_url
         former, self._dialer = self._dialer, dialer
         self.dialed, self._tried = address, addresses
+        self._append, self._heartbeat_end, flow = None, 0, dialer.flow
+        flow.on_progress = lambda: outbound.owner.peer_reads(self.peer_id)
+        flow.on_window = lambda: outbound.owner.window_changed(self.peer_id, flow.window)
         if former is not None and former.transport is not None:
             former.transport.close()
         dialer.closed.add_done_callback(lambda _: self._lost(dialer))
@@ -356,6 +443,12 @@ class LinkOwner(Protocol):
     def link_lost(self, peer_id: int) -> None:
         """The link to a peer is not connected any more."""
 
+    def peer_reads(self, peer_id: int) -> None:
+        """A peer has sent a receipt."""
+
+    def window_changed(self, peer_id: int, window: int | None) -> None:
+        """The link to a peer is slow and should carry this many bytes at once; None: it is not."""
+
     def refused(self, error: RefusedByPeer) -> None:
         """A peer has refused this node's hello."""
 
@@ -439,7 +532,7 @@ class Outbound:
                 by_peer.setdefault(message.to, []).append(message)
         for peer_id, group in by_peer.items():
             link = self._links.get(peer_id)
-            if link is None or link.held or not link.write(encode_message_frames(group)):
+            if link is None or link.held or not link.send(group):
                 self.dropped += len(group)
                 self.owner.message_dropped(peer_id)
 

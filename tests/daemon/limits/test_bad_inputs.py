@@ -476,7 +476,7 @@ SLOW = (silent, half_a_hello, half_a_length, drips, half_a_frame, dripping_frame
 
 
 def test_slow_connections_are_closed(target: Target) -> None:
-    """A hello must be complete in five seconds, a frame in ten, even if bytes keep coming."""
+    """A hello must be complete in five seconds, and a frame must advance by 1 KiB in ten."""
     before = target.counter("refused_connection_timeout")
 
     def attack(behave: Callable[[Target, socket.socket], None]) -> bool:

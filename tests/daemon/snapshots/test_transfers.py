@@ -286,11 +286,11 @@ def test_above_a_limit_the_log_is_not_kept_and_a_newer_snapshot_is_sent() -> Non
             # More than the limit, which is eight times --compact-trailing-bytes.
             fill(client, 30, "more")
             assert client.log_stat().first_index > index + 1
-            proxy.hold_from = 10**9
+            # The newer one is held too: otherwise its partial file could come and go unseen.
             proxy.cut()
             wait_for(
                 "a newer snapshot",
-                lambda: files(node, ".part") != old and part_bytes(node) > 0,
+                lambda: files(node, ".part") != old and part_bytes(node) == 4 * CHUNK,
             )
             assert len(files(node, ".part")) == 1, "the old part was not removed"
             proxy.hold_from = None

@@ -46,6 +46,9 @@ class Members(Session):
         self.most = max(self.most, self.waiting)
         return True
 
+    def arriving(self, peer_id: int) -> None:
+        pass
+
     def process_queued(self) -> None:
         self.waiting = 0
 
@@ -128,22 +131,27 @@ async def take_all() -> None:
     assert transport.reading
 
 
-@pytest.mark.parametrize("busy", [True, False])
-def test_each_frame_has_its_own_time(busy: bool) -> None:
-    """On a link that is always full, no read ends where a frame ends."""
-
+@pytest.mark.parametrize(
+    ("each_second", "closed"),
+    [("a frame", False), ("200 bytes", False), ("a byte", True), ("a pause", False)],
+)
+def test_only_a_frame_without_progress_ends_its_connection(each_second: str, closed: bool) -> None:
     async def receive() -> None:
-        inbound, frame = (
-            Inbound(Members(), new_log()),
-            encode_frame(PeerFrame(announce=WAITS).SerializeToString()),
-        )
+        inbound = Inbound(Members(), new_log())
+        frame = encode_frame(PeerFrame(announce=WAITS).SerializeToString())
         connection = Connection(inbound)
         connection.connection_made(Silent())
-        connection.data_received(hello(2) + frame[:5])
-        connection.unfinished_since -= 60
-        connection.data_received(frame[5:] + frame[:5] if busy else frame[5:6])
-        inbound._sweep()
-        assert inbound.refused["timeout"] == (not busy)
+        connection.data_received(hello(2))
+        connection.data_received(frame[:5] if each_second == "a frame" else (10**6).to_bytes(4))
+        more = {"a frame": frame[5:] + frame[:5], "200 bytes": bytes(200), "a byte": b"x"}
+        for _ in range(30):
+            if each_second == "a pause":
+                connection._paused = True
+            else:
+                connection.data_received(more[each_second])
+            connection.unfinished_since -= 1
+            inbound._sweep()
+        assert bool(inbound.refused["timeout"]) == closed
 
     asyncio.run(receive())
 

@@ -84,6 +84,9 @@ class Members(Session):
         self.frames.append(frame)
         return True
 
+    def arriving(self, peer_id: int) -> None:
+        pass
+
     def process_queued(self) -> None:
         pass
 
