@@ -9,7 +9,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.fuzz.targets import CORPUS, Target, inputs
+from tests.fuzz.target import CORPUS, Target
+from tests.fuzz.targets import inputs
 
 _TRIES_MAX: Final = 400
 """How often an input is tried again to shorten it."""

@@ -11,11 +11,10 @@ import hashlib
 import io
 import random
 import tempfile
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message as AnyMessage
 
@@ -70,56 +69,13 @@ from raftwire.peer import (
     unpack_conf_context,
 )
 from raftwire.proto.peer_pb2 import MemberInfo
+from tests.fuzz.client_port import Http2, JsonCodec
 from tests.fuzz.mutate import change_message, damaged
+from tests.fuzz.target import Finding, Target
 from tests.harness.network import Loop, Network
 from tests.unit.raftd import builders
 
-CORPUS: Final = Path(__file__).parent / "corpus"
 CLUSTER: Final = b"0123456789abcdef"
-
-
-class Finding(AssertionError):
-    """A target behaved incorrectly."""
-
-
-class Target(ABC):
-    """Code that decodes bytes."""
-
-    name: ClassVar[str]
-
-    def __init__(self) -> None:
-        self.accepted = 0
-        self.refused = 0
-
-    @abstractmethod
-    def seeds(self) -> list[bytes]:
-        """Return valid input to start from."""
-
-    @abstractmethod
-    def run(self, data: bytes) -> None:
-        """Run it with one input.
-
-        Raises:
-            Exception: A finding.
-        """
-
-    def kept(self) -> list[bytes]:
-        """Return the inputs of the corpus."""
-        folder = CORPUS / self.name
-        return [path.read_bytes() for path in sorted(folder.glob("*"))] if folder.is_dir() else []
-
-    def close(self) -> None:  # noqa: B027  (most have none)
-        """Release its resources."""
-
-    def tried(self, call: Callable[[], Any], *refusals: type[Exception]) -> Any:
-        """Return the result of ``call``; None if it raises one of ``refusals``."""
-        try:
-            found = call()
-        except refusals:
-            self.refused += 1
-            return None
-        self.accepted += 1
-        return found
 
 
 # --- the wire -------------------------------------------------------------------------------------
@@ -640,6 +596,8 @@ TARGETS: Final[tuple[type[Target], ...]] = (
     Records,
     Snapshots,
     Configuration,
+    JsonCodec,
+    Http2,
 )
 
 

@@ -8,9 +8,17 @@ from collections.abc import Iterator
 import pytest
 
 from tests.fuzz.campaign import run
-from tests.fuzz.targets import CORPUS, TARGETS, Target
+from tests.fuzz.target import CORPUS, Target
+from tests.fuzz.targets import TARGETS
 
-COUNTS = {"core": 100, "config": 300, "snapshot": 500, "conf_change": 500}
+COUNTS = {
+    "core": 100,
+    "config": 300,
+    "snapshot": 500,
+    "conf_change": 500,
+    "http2": 300,
+    "json": 1000,
+}
 """The number of damaged inputs of slow targets; others have 3,000."""
 
 
