@@ -65,7 +65,10 @@ class ConnectionPool:
             evicted = min(candidates, key=lambda one: (one.busy, one.idle_since))
             if evicted.busy and greediest == connection.client:
                 return False
-            evicted.dismiss()
+            if evicted.busy:
+                evicted.abort()
+            else:
+                evicted.dismiss()
             self.forget(evicted)
         self._connections[connection] = None
         connection.admitted = True
@@ -226,8 +229,8 @@ class Connection(asyncio.Protocol):
         (self.on_shutdown or self.abort)()
 
     def dismiss(self) -> None:
-        """End a connection whose time is up, or whose place is needed."""
-        if self.on_idle is None or self.busy or self.transport.is_closing():
+        """End a connection without requests, whose time is up or whose place is needed."""
+        if self.on_idle is None or self.transport.is_closing():
             self.abort()
         else:
             self.on_idle()
@@ -262,11 +265,13 @@ class Connection(asyncio.Protocol):
         self._timer = None if when == math.inf else self._loop.call_at(when, self._timer_fired)
 
     def _timer_fired(self) -> None:
-        if self._deadline <= self._timer_due:
+        if self._deadline > self._timer_due:
+            self._set_timer(self._deadline)
+        elif self.busy:
+            self.abort()
+        else:
             self._set_timer(math.inf)
             self.dismiss()
-        else:
-            self._set_timer(self._deadline)
 
 
 def _protocol_of(first_bytes: bytes) -> str | None:
