@@ -1,0 +1,1 @@
+"""etcd's client for Node.js, etcd3, against real nodes."""
