@@ -89,7 +89,7 @@ class FalsePeer:
         hello = Hello(
             magic=MAGIC,
             protocol_min=1,
-            protocol_max=2,
+            protocol_max=3,
             cluster_id=self._cluster_id,
             node_id=self.node_id,
             to_node_id=self.target.id,
@@ -140,7 +140,7 @@ class FalsePeer:
             next(frames)
             reply = HelloReply(
                 ok=True,
-                protocol=2,
+                protocol=3,
                 cluster_id=self._cluster_id,
                 node_id=self.node_id,
                 incarnation=77,

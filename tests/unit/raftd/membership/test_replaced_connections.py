@@ -21,7 +21,7 @@ def peers():
     ]:
         setattr(peers, name, {})
     peers.loop, peers.versions, peers._request_server = Mock(), Mock(), Mock()
-    peers.update_links = Mock()
+    peers.update_links, peers.node = Mock(), Mock()
     return peers
 
 
