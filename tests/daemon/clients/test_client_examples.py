@@ -82,6 +82,10 @@ def test_the_examples_of_locks(logs):
         assert run("lock_report.py", *sockets(logs)).stdout == "another client is writing it\n"
 
 
+def test_the_example_of_a_lease(logs):
+    assert run("lease_registry.py", "7", *sockets(logs)).stdout.split()[1::2] == [*"1110"]
+
+
 def test_the_fenced_command_of_the_tutorial(logs):
     [line] = re.findall(r"(?m)^raftctl lock .* --fenced$", (ROOT / "man" / "locks.md").read_text())
     words = shlex.split(line.replace("raftctl", f"{sys.executable} -m raftctl"))
