@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack
 
-from raftd.embed import host
+from raftd.embed import host, reloaders
 from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
 from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
@@ -19,6 +19,11 @@ from raftwire import Client
 from raftwire.envelope import one_key
 
 T = TypeVar("T")
+
+_RELOADER_SECONDS: Final = 0.05
+"""Half the time that uvicorn takes to stop after its last request."""
+
+_RELOADER_ABSENT_SECONDS: Final = 0.5
 
 
 class BlockingNode(ClientMethods):
@@ -32,7 +37,8 @@ class BlockingNode(ClientMethods):
 
     The arguments are those of `Node`. Its methods, and those of its objects, can be called from any
     thread. If the program does not close it, it runs until all other threads and ``atexit``
-    handlers have ended.
+    handlers have ended. In the parent process of a web server's reloader, it is closed when the
+    child starts the same node.
 
     Attributes:
         id: This node's id.
@@ -72,6 +78,7 @@ class BlockingNode(ClientMethods):
         self.client = Client(self._node._endpoint, timeout=TIMEOUT)
         self._thread: threading.Thread | None = None
         self._starting: Future[None] = Future()
+        self._handed_over = False
         self._lifecycle_lock = threading.RLock()  # Held while the thread starts or stops.
 
     def __enter__(self) -> Self:
@@ -86,12 +93,13 @@ class BlockingNode(ClientMethods):
         with self._lifecycle_lock:
             if self._thread is not None:
                 raise RuntimeError(f"node {self.id} runs already")
+            self._handed_over = False
             self._loop = loop = asyncio.new_event_loop()
             loop.set_default_executor(_Resolver(4, "raftd"))
             self._thread = threading.Thread(target=_run, args=(loop,), name="raftd", daemon=True)
             self._thread.start()
             host.after_fork[self], host.at_exit[self] = self._forked, self.close
-            starting = self._starting = asyncio.run_coroutine_threadsafe(self._node.start(), loop)
+            starting = self._starting = asyncio.run_coroutine_threadsafe(self._start(), loop)
         try:
             starting.result()
         except CancelledError:
@@ -99,6 +107,25 @@ class BlockingNode(ClientMethods):
         except BaseException:
             self.close()
             raise
+
+    async def _start(self) -> None:
+        await self._node.start()
+        self._serve_reloader()
+
+    def _serve_reloader(self) -> None:
+        """Be ready for the next reload, in the child, and hand the node over, in the parent."""
+        node, seconds = self._node, _RELOADER_ABSENT_SECONDS
+        if reloaders.is_loaded() and node._access.is_runnable:
+            seconds = _RELOADER_SECONDS
+            # uvicorn's child dies of its signal without closing the node. Calls whose effects are
+            # not stored yet would be applied again, by the edited methods.
+            node._save_state()
+            if reloaders.must_hand_over(node._config.data_dir):
+                node._log.info("handing the node over to the child process of the reloader")
+                self._handed_over = True
+                threading.Thread(target=self.close, name="raftd handover", daemon=True).start()
+                return
+        self._loop.call_later(seconds, self._serve_reloader)
 
     def _forked(self) -> None:
         self._thread, self._lifecycle_lock = None, threading.RLock()

@@ -11,7 +11,7 @@ from typing import Final, Self, TypeVar, Unpack
 from raftd.bootstrap import open_member
 from raftd.config.reload import Reloader
 from raftd.consensus.pending import no_such_machine
-from raftd.embed import host
+from raftd.embed import host, reloaders
 from raftd.embed.leadership import Leadership
 from raftd.embed.machines import Machine, Machines
 from raftd.embed.member_handle import MemberHandle
@@ -168,7 +168,9 @@ class Node:
             except LockedError as error:
                 if error.pid == os.getpid() or asyncio.get_running_loop().time() >= deadline:
                     raise
-            await asyncio.sleep(_DIRECTORY_RETRY_SECONDS)
+                holder = error.pid
+            with reloaders.asking_parent(self._config.data_dir, holder):
+                await asyncio.sleep(_DIRECTORY_RETRY_SECONDS)
 
     async def _start(self, member: Member, admin: AdminServer) -> None:
         self._admin = admin
@@ -234,6 +236,15 @@ class Node:
         if (member := self._member) is not None:
             self._withdraw()
             await self._close(member, clean=False)
+
+    def _save_state(self) -> None:
+        """Store the effects of the applied entries, so that no start applies them again."""
+        member = self._running()
+        try:
+            if member.applier.unsaved:
+                member._writer.save()
+        except Exception as error:
+            member.consensus.fail(error)
 
     def _withdraw(self) -> None:
         self._machines.flush()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self, Unpack
 
-from raftd.embed import host
+from raftd.embed import host, reloaders
 from raftd.embed.blocking_node import BlockingNode
 from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
@@ -42,7 +42,8 @@ class SharedNode(ClientMethods):
 
     The process that gets the data directory is the host: it runs the node in a thread. When it ends
     or is killed, another takes over. In every process the objects are those of an `ObjectClient`:
-    calls and reads go to the node's socket, and are retried while the host changes.
+    calls and reads go to the node's socket, and are retried while the host changes. The parent
+    process of a web server's reloader leaves the node to its children, which have the edited code.
 
     The arguments are those of `Node`, except ``directory_timeout``. The default ``admin_socket`` is
     ``DATA_DIR/admin.sock``.
@@ -90,7 +91,9 @@ class SharedNode(ClientMethods):
             **options,
         )
         self._objects = ObjectClient(path, call_timeout=call_timeout)
-        for name, machine in {"": state_machine, **objects}.items():
+        machines = {"": state_machine, **objects}
+        self._classes = [type(machine) for machine in machines.values()]
+        for name, machine in machines.items():
             if isinstance(machine, Replicated):
                 self._objects.connect(machine, name)
         self.client = self._objects.admin
@@ -100,6 +103,7 @@ class SharedNode(ClientMethods):
     def _forked(self) -> None:
         self._standby: threading.Thread | None = None
         self._hosting = False
+        self._holder: int | None = None  # The process that had the data directory at the last try.
         self._stopping = threading.Event()
         self._lifecycle_lock = threading.RLock()
 
@@ -129,6 +133,7 @@ class SharedNode(ClientMethods):
             self._stopping = stopping = threading.Event()
             if not self._joins:  # A node that joins may wait for long.
                 self._try_to_host()
+                self._warn_of_older_code()
             self._standby = threading.Thread(
                 target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
             )
@@ -150,20 +155,42 @@ class SharedNode(ClientMethods):
             host.after_fork.pop(self, None)
 
     def _try_to_host(self) -> None:
-        with suppress(LockedError):
+        self._holder = None
+        try:
             if self._directory.is_dir():
                 DirectoryLock(self._directory).release()  # Cheaper than a start that fails.
             self._node.start()
+        except LockedError as error:
+            self._holder = error.pid
+        else:
             self._hosting = True
             # `close` closes it, after stopping the thread that would start it again.
             host.at_exit.pop(self._node, None)
 
-    def _stand_by(self, stopping: threading.Event) -> None:
+    def _warn_of_older_code(self) -> None:
+        if self._holder and (names := reloaders.edited_since_start(self._directory, self._classes)):
+            self._log.warning(
+                "the node runs older code",
+                classes=names,
+                pid=self._holder,
+                advice="calls run the methods as they were before the edit, until it ends",
+            )
+
+    def _pause(self, stopping: threading.Event) -> bool:
+        """Wait for the next check; return whether this process still stands by."""
         # At random times: two processes that always poll together could each see the other's lock.
-        while not stopping.wait(random.uniform(0.5, 1.5) * _POLL_SECONDS):  # noqa: S311
+        seconds = random.uniform(0.5, 1.5) * _POLL_SECONDS  # noqa: S311
+        with reloaders.asking_parent(self._directory, self._holder):
+            return not stopping.wait(seconds)
+
+    def _stand_by(self, stopping: threading.Event) -> None:
+        while self._pause(stopping):
             try:
                 if not self._hosting:
                     self._try_to_host()
+                elif self._node._handed_over:
+                    self._hosting = False
+                    return  # Between two children, it would run its old code again.
                 elif self._node.failure is not None:
                     self._hosting = False
                     self._node.close()
