@@ -5,7 +5,7 @@
 # Each `up` renews the certificates. For a client on this machine, at https://localhost:2379:
 #   podman compose cp app:/tls .
 x-hardened: &hardened
-  image: raftd
+  image: localhost/raftd
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -25,7 +25,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: orders
-          image: raftd
+          image: localhost/raftd
+          imagePullPolicy: IfNotPresent
           command: [python, /example/worker.py]
           env:
             - {name: RAFTCTL_SOCKET, value: ""}

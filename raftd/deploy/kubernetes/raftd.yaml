@@ -1,4 +1,6 @@
 # Three nodes in Kubernetes; clients use https://raftd-client:2379, see app.yaml.
+# No public registry has the image. Build it from ../container/Containerfile, and load it into each
+# host as localhost/raftd, or push it to your own registry and change `image` here and in app.yaml.
 # Certificates first, where the CA's key is kept. Pod raftd-0 gets node 1, and so on:
 #   raftctl tls init --cluster blue
 #   raftctl tls issue-client operator --admin
@@ -17,10 +19,12 @@
 #   kubectl scale statefulset raftd --replicas=5
 #   kubectl exec raftd-0 -- raftctl member add 4 raftd-3.raftd:7001
 #   kubectl exec raftd-0 -- raftctl member add 5 raftd-4.raftd:7001
-# Before going back to three: raftctl member remove 5, then 4.
+# Before going back to three:
+#   kubectl exec raftd-0 -- raftctl member remove 5 --yes
+#   kubectl exec raftd-0 -- raftctl member remove 4 --yes
 # A pod takes its id from its certificate, and ids are used once. If the volume of raftd-1 is lost,
 # put a certificate for a new id into the secret as raftd-1, delete volume claim and pod, then
-#   kubectl exec raftd-0 -- raftctl member replace 2 6=raftd-1.raftd:7001
+#   kubectl exec raftd-0 -- raftctl member replace 2 6=raftd-1.raftd:7001 --yes
 # A pod that returns after its member was removed needs a new id too, and then member add.
 apiVersion: v1
 kind: Service
@@ -87,7 +91,8 @@ spec:
                   matchLabels: {app: raftd}
       containers:
         - name: raftd
-          image: raftd
+          image: localhost/raftd
+          imagePullPolicy: IfNotPresent
           command: [sh, -c]
           args:
             - |

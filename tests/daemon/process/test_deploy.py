@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -224,3 +225,18 @@ def test_the_compose_file(tmp_path: Path) -> None:
         assert (first, worker.returncode) == ("counted to 1\n", 0)
         with cluster.client(timeout=60) as client:
             assert client.holder("orders/worker") is None
+
+
+def test_no_image_comes_from_a_public_registry() -> None:
+    texts = [path.read_text() for path in DEPLOY.rglob("*.yaml")]
+    assert {name for text in texts for name in re.findall(r"image: (.*)", text)} == {
+        "localhost/raftd"
+    }
+
+
+def test_commands_for_kubectl_exec_ask_no_question() -> None:
+    """Without a terminal, raftctl refuses what it would otherwise ask about."""
+    text = (DEPLOY / "kubernetes" / "raftd.yaml").read_text()
+    commands = re.findall(r"raftctl member (?:remove|replace) .*", text)
+    assert commands
+    assert all(command.endswith(" --yes") for command in commands)
