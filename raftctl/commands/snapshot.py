@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from raftctl.command import Group, argument, command, option
+from raftctl.commands.snapshot_history import check_same_history, read_former
 from raftctl.commands.snapshot_size import near_limit
 from raftctl.errors import CtlError
 from raftctl.files import PRESENT_FILE, new_file
@@ -35,9 +36,6 @@ MAKE_TIMEOUT: Final = 600.0
 
 _ABOVE_MAX: Final = 8 * 10**15
 """Leaves enough numbers below 2^53 for the new timeline."""
-
-_TIMELINE_INDEX_MIN: Final = 10**15
-"""Only a restore or recovery reaches this index: it continues at the time in microseconds."""
 
 _SKEW_MS: Final = 60_000
 
@@ -95,7 +93,10 @@ def list_(session: Session) -> None:
 def save(
     session: Session,
     file: str = argument("FILE|-"),
-    force: bool = option("--force", "Replace FILE if it exists."),
+    force: bool = option("--force", "Replace FILE, unless it is a backup from another history."),
+    discard_history: bool = option(
+        "--discard-history", "Replace FILE even if it has data that this cluster has lost."
+    ),
     stale: bool = option(
         "--stale", "Save this node's state without a quorum; it may lack acknowledged writes."
     ),
@@ -104,74 +105,36 @@ def save(
 
     The snapshot has every write that was acknowledged before the command. A node that cannot
     confirm this with a majority refuses. The node continues to work. FILE appears when it is
-    complete, on disk and verified, and never replaces a backup whose data the cluster has lost.
+    complete, on disk and verified, and only with --discard-history does it replace a backup from
+    another history: of another cluster, or from before this one was restored or started empty.
     """
     out = session.out
     if file == "-":
-        if force or out.machine:
-            option_name = "--force" if force else "the output format"
-            out.warn(f"{option_name} has no effect on a snapshot on standard output")
+        if force or discard_history or out.machine:
+            flag = "--force" if force else "--discard-history" if discard_history else ""
+            out.warn(
+                f"{flag or 'the output format'} has no effect on a snapshot on standard output"
+            )
         info = _fetch(session, sys.stdout.buffer, stale=stale)
         sys.stdout.buffer.flush()
         out.note(f"index {info.index}, {info.bytes} bytes, sha256 {info.sha256}")
         return
     path = Path(file)
-    if path.exists() and not force:
+    if path.exists() and not (force or discard_history):
         message = f"{path} exists already."
         raise CtlError(Code.PRECONDITION, message, hint="use --force to replace it")
     # Read it first: a concurrent backup could legitimately replace it with a later one.
-    former = _former_backup(session, path)
+    former = None if discard_history else read_former(path)
     with new_file(path) as stream:
         info = _fetch(session, stream, stale=stale)
         _compare(stream, info, path.parent)
-        if former and (loss := _loss(former, _header(Path(stream.name)))):
-            raise CtlError(
-                Code.PRECONDITION,
-                f"{path} {loss}.",
-                hint="keep that file, and save to another one; if it is not needed, remove it",
-            )
+        if former is not None:
+            check_same_history(path, former, Path(stream.name), info.timeline)
     human = (
         f"saved {path}: index={info.index} term={info.term} {format_bytes(info.bytes)},"
         f" {'POSSIBLY STALE' if stale else 'current'}, verified (sha256 {info.sha256[:16]}...)"
     )
     out.result({"file": str(path), **to_dict(info), "stale": stale}, human)
-
-
-def _header(path: Path) -> Mapping[str, Any]:
-    """Return the cluster id, the index and ``has_data`` of a snapshot file."""
-    from raftctl.launch import run_tool
-
-    return run_tool("header", {"file": os.path.realpath(path)})
-
-
-def _former_backup(session: Session, path: Path) -> Mapping[str, Any]:
-    """Return the header of the backup at ``path``; {} if there is none that can be read."""
-    try:
-        return _header(path) if path.is_file() else {}
-    except CtlError as error:
-        if error.code != Code.CORRUPT:
-            session.out.warn(f"{path} is replaced without a look at its contents: {error.message}")
-        return {}
-
-
-def _loss(former: Mapping[str, Any], new: Mapping[str, Any]) -> str:
-    """Describe what replacing one backup by another would lose; empty if nothing suggests a loss.
-
-    The indexes of two clusters are comparable only if the former one was restored or recovered:
-    every later restore continues above it, and a cluster that started empty stays far below it.
-    """
-    same_cluster = former["cluster_id"] == new["cluster_id"]
-    if former["index"] > new["index"] and (same_cluster or former["index"] >= _TIMELINE_INDEX_MIN):
-        return (
-            f"has {'this' if same_cluster else 'a restored or recovered'} cluster up to index"
-            f" {former['index']}, but the node has only {new['index']}: it lags, or the cluster has"
-            " lost its data and started empty"
-        )
-    if former["has_data"] and not new["has_data"] and new["index"] < _TIMELINE_INDEX_MIN:
-        return (
-            "has data, but the cluster has none: it is new, or has lost its data and started empty"
-        )
-    return ""
 
 
 def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:

@@ -35,7 +35,7 @@ VERBS: Final[Mapping[str, Callable[[Arguments], Result]]] = {
     "log-dump": show.dump_log,
     "check": check.check,
     "salvage": salvage.run,
-    "header": backup.header,
+    "history": backup.history,
     "inspect": backup.inspect,
     "restore": restore.run,
     "collect": recover_steps.collect,

@@ -1,12 +1,15 @@
-"""``raftctl snapshot inspect``: reads and describes a snapshot file."""
+"""Reads and describes a snapshot file, for ``raftctl snapshot inspect`` and ``save``."""
 
+import hashlib
 import os
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import BinaryIO
 
 from raft.eraftpb import ConfState
 from raftd.offline.protocol import Arguments, Progress, Result
 from raftd.snapshot.format import StreamReader
+from raftd.state_machine.clock import first_reading
 from raftd.storage import keys
 from raftd.storage.kvstore import ColumnFamily
 
@@ -18,20 +21,44 @@ def inspect(arguments: Arguments) -> Result:
     return {"sha256": reader.sha256.hex(), "ok": True, **describe_file(reader)}
 
 
-def header(arguments: Arguments) -> Result:
-    """Return the cluster and the index of a snapshot file, and whether clients ever wrote to it.
+def history(arguments: Arguments) -> Result:
+    """Verify a snapshot file, and return the facts that tell its history from others.
 
-    Reads only up to the first record of a state machine.
+    With ``source``, the hash of another file, ``origin`` is the one that this cluster's timeline
+    would have if it had been restored from that file.
     """
     with open(arguments["file"], "rb") as stream:
         reader = StreamReader(stream)
-        found = reader.header
-        has_data = found.applied.sessions_next > 0 or any(
-            family is ColumnFamily.STATE or key.startswith(keys.MACHINE_RECORDS)
-            for records in reader.chunks()
-            for family, key, _ in records
-        )
-    return {"cluster_id": found.cluster_id.hex(), "index": found.index, "has_data": has_data}
+        header, birth = reader.header, None
+        has_data = header.applied.sessions_next > 0
+        for records in reader.chunks():
+            for family, key, value in records:
+                if family is ColumnFamily.STATE or key.startswith(keys.MACHINE_RECORDS):
+                    has_data = True
+                elif key == keys.CLOCK:
+                    birth = first_reading(value)
+    source = bytes.fromhex(arguments.get("source", ""))
+    origin = restore_origin(source, header.cluster_id, header.addresses, arguments.get("above", 0))
+    return {
+        "cluster_id": header.cluster_id.hex(),
+        "index": header.index,
+        "term": header.term,
+        "has_data": has_data,
+        "birth": birth,
+        "sha256": reader.sha256.hex(),
+        "origin": origin,
+    }
+
+
+def restore_origin(sha256: bytes, cluster_id: bytes, peers: Mapping[int, str], above: int) -> str:
+    """Return the value that is equal on all nodes restored from a file with the same options."""
+    return derived_id(f"raftd restored from, above {above}", sha256 + cluster_id, peers).hex()
+
+
+def derived_id(purpose: str, data: bytes, peers: Mapping[int, str]) -> bytes:
+    """Return an id that the restored voters can compute without speaking to each other."""
+    text = "".join(f"{node}={peers[node]}\n" for node in sorted(peers))
+    return hashlib.sha256(f"{purpose}\n".encode() + data + text.encode()).digest()[:16]
 
 
 def verify_file(stream: BinaryIO) -> StreamReader:

@@ -4,7 +4,6 @@ Records are copied unchanged and no state machine runs, so the classes of an emb
 not needed. The node advances its index and term at its first start; see `raftd.snapshot.timeline`.
 """
 
-import hashlib
 import os
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -14,7 +13,7 @@ from typing import BinaryIO
 from raft.eraftpb import ConfState
 from raftd.legacy.backup import make_current
 from raftd.legacy.convert import Progress as ConversionProgress
-from raftd.offline.backup import describe_file, verify_file
+from raftd.offline.backup import derived_id, describe_file, restore_origin, verify_file
 from raftd.offline.protocol import Arguments, Progress, Result, conversion_progress
 from raftd.snapshot.format import SnapshotHeader, StreamReader
 from raftd.snapshot.install import put_records
@@ -36,10 +35,10 @@ def run(arguments: Arguments) -> Result:
         cluster_id = _cluster_id(header, verified.sha256, peers, arguments)
         identity = Identity(cluster_id, node_id, header.state_machine, now_ms())
         above = arguments.get("above", 0)
-        origin = _hash(f"raftd restored from, above {above}", verified.sha256 + cluster_id, peers)
+        origin = restore_origin(verified.sha256, cluster_id, peers, above)
         stream.seek(0)
         with closing(RocksStore.create(arguments["data_dir"])) as kv:
-            pending = TimelineState(origin.hex(), above)
+            pending = TimelineState(origin, above)
             progress = Progress("bytes restored", verified.size)
             restore(kv, stream, identity, peers, pending, progress, conversion_progress()).close()
     return {
@@ -113,9 +112,4 @@ def _cluster_id(
         return header.cluster_id
     if arguments["cluster_id"]:
         return bytes.fromhex(arguments["cluster_id"])
-    return _hash("raftd restored cluster", sha256, peers) if len(peers) > 1 else os.urandom(16)
-
-
-def _hash(purpose: str, data: bytes, peers: Mapping[int, str]) -> bytes:
-    text = "".join(f"{node}={peers[node]}\n" for node in sorted(peers))
-    return hashlib.sha256(f"{purpose}\n".encode() + data + text.encode()).digest()[:16]
+    return derived_id("raftd restored cluster", sha256, peers) if len(peers) > 1 else os.urandom(16)

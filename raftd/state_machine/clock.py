@@ -19,6 +19,14 @@ _PRECISION: Final = 16
 """An age is known to a sixteenth: older marks are thinned out, so that they remain few."""
 
 
+def first_reading(stored: bytes) -> tuple[int, int] | None:
+    """Return the time and the index at which a stored clock began; None if it has not.
+
+    That mark is never thinned out, so it tells apart two clusters with the same id.
+    """
+    return _MARK.unpack_from(stored) if len(stored) >= _MARK.size else None
+
+
 class ClusterClock:
     """Elapsed time, and the age of applied entries."""
 

@@ -501,7 +501,7 @@ class PeerStatus(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., reachable: _Optional[bool] = ..., since_ms: _Optional[int] = ..., error: _Optional[str] = ..., rtt_us: _Optional[int] = ..., version: _Optional[str] = ..., queued_bytes: _Optional[int] = ..., last_contact_ms: _Optional[int] = ...) -> None: ...
 
 class SnapshotInfo(_message.Message):
-    __slots__ = ("index", "term", "bytes", "age_ms", "id", "sha256", "voters", "learners")
+    __slots__ = ("index", "term", "bytes", "age_ms", "id", "sha256", "voters", "learners", "timeline")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -510,6 +510,7 @@ class SnapshotInfo(_message.Message):
     SHA256_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
+    TIMELINE_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     bytes: int
@@ -518,7 +519,20 @@ class SnapshotInfo(_message.Message):
     sha256: str
     voters: _containers.RepeatedScalarFieldContainer[int]
     learners: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., id: _Optional[str] = ..., sha256: _Optional[str] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ...) -> None: ...
+    timeline: TimelineInfo
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., id: _Optional[str] = ..., sha256: _Optional[str] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., timeline: _Optional[_Union[TimelineInfo, _Mapping]] = ...) -> None: ...
+
+class TimelineInfo(_message.Message):
+    __slots__ = ("id", "index", "origin", "above")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    ABOVE_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    index: int
+    origin: str
+    above: int
+    def __init__(self, id: _Optional[str] = ..., index: _Optional[int] = ..., origin: _Optional[str] = ..., above: _Optional[int] = ...) -> None: ...
 
 class StorageStatus(_message.Message):
     __slots__ = ("bytes", "quota_bytes", "free_bytes", "fsync_p50_ms", "fsync_p99_ms", "log_bytes", "fsyncs", "path")

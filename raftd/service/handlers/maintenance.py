@@ -88,10 +88,14 @@ class DataService(HandlerGroup):
                 hint="take the backup on another node",
             )
         file = await self._member.snapshots.fresh()
+        info, restored = info_of(file), self._member.peers.timeline
+        if restored is not None and restored.begun and restored.timeline is not None:
+            info.timeline.id, info.timeline.index = restored.timeline.id, restored.timeline.index
+            info.timeline.origin, info.timeline.above = restored.origin, restored.above
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
         with open_file(file.path) as source:
-            yield pb.SnapshotSaveReply(snapshot=info_of(file), stale=stale)
+            yield pb.SnapshotSaveReply(snapshot=info, stale=stale)
             offset = 0
             while offset < file.size:
                 data = source.read(_CHUNK_BYTES)

@@ -52,7 +52,7 @@ def test_an_empty_cluster_does_not_replace_a_backup_when_its_index_has_passed(sh
 
 
 @pytest.mark.long
-def test_another_cluster_replaces_a_backup_only_if_it_has_data(short_dir):
+def test_another_cluster_does_not_replace_a_backup(short_dir):
     file = short_dir / "night"
     file.write_text("not a backup")
     with running_cluster(1) as one, running_cluster(1, "--cluster-token", "other") as other:
@@ -63,4 +63,50 @@ def test_another_cluster_replaces_a_backup_only_if_it_has_data(short_dir):
         raftctl("snapshot", "save", "--force", file, node=one[1])
         assert "started empty" in refused(other[1], file)
         raftctl("kv", "put", "a", "1", node=other[1])
-        raftctl("snapshot", "save", "--force", file, node=other[1])
+        assert "another cluster" in refused(other[1], file)
+
+
+@pytest.mark.parametrize(
+    "options", [(), pytest.param(("--max-cluster-version", "2"), marks=pytest.mark.long)]
+)
+def test_writes_to_a_cluster_that_started_empty_do_not_replace_its_backup(short_dir, options):
+    file = short_dir / "night"
+    with running_cluster(1, *options) as cluster:
+        node = cluster[1]
+        raftctl("kv", "put", "a", "1", node=node)
+        index = raftctl("snapshot", "save", file, node=node)["index"]
+        lose_the_disk(node)
+        cluster.start()
+        while node.status().applied <= index:
+            raftctl("kv", "put", "heartbeat", "1", node=node)
+        assert "another history" in refused(node, file)
+
+        raftctl("snapshot", "save", "--discard-history", file, node=node)
+        raftctl("kv", "put", "heartbeat", "2", node=node)
+        raftctl("snapshot", "save", "--force", file, node=node)
+
+
+@pytest.mark.long
+def test_a_cluster_restored_from_an_older_backup_does_not_replace_a_newer_one(short_dir):
+    monday, tuesday = short_dir / "monday", short_dir / "tuesday"
+    with running_cluster(1) as cluster:
+        node = cluster[1]
+        place = ("--id", "1", "--data-dir", node.data_dir, "--peers", f"1={node.address}")
+        raftctl("kv", "put", "a", "1", node=node)
+        raftctl("snapshot", "save", monday, node=node)
+        # The second time, both files are of timelines, with the same cluster id.
+        for _ in range(2):
+            raftctl("kv", "put", "b", "1", node=node)
+            raftctl("snapshot", "save", "--discard-history", tuesday, node=node)
+            lose_the_disk(node)
+            raftctl("snapshot", "restore", monday, *place, "--keep-cluster-id", "--yes")
+            cluster.start()
+            assert "older than the last restore" in refused(node, tuesday)
+
+
+@pytest.mark.long
+def test_a_backup_of_a_later_release_is_not_replaced_unread(short_dir):
+    file = short_dir / "night"
+    file.write_bytes(b"RAFTSNAP\xff\xff" + bytes(4))
+    with running_cluster(1) as cluster:
+        assert "cannot be compared" in refused(cluster[1], file)

@@ -24,6 +24,7 @@ from tests.harness.strace import may_trace
 CORRUPT = 9
 IDENTITY = 4
 DISK = 74
+HOST_STATUS = {"EROFS": 73, "EMFILE": 71, "ENOMEM": 71, "EACCES": 77}
 PUTS = 200
 
 Damage = Callable[[Path], None]
@@ -221,7 +222,7 @@ def test_an_io_error_at_the_start_is_not_called_damage(
         strace = ["strace", "-f", "--seccomp-bpf", "-o", "/dev/null", *only, *faults]
         patched.setattr(node, "prefix", strace)
         node.start()
-        refused(node, DISK, "start the node again")
+        refused(node, HOST_STATUS.get(error, DISK), "start the node again")
     assert "add it again" not in node.last_lines()
     node.start()
     assert answers(node), node.last_lines()
