@@ -5,6 +5,7 @@ import contextlib
 import http.client
 import json
 import os
+import shutil
 import ssl
 import subprocess
 import tempfile
@@ -140,8 +141,14 @@ def running_raftd(size=1, *options):
         yield cluster
 
 
+def installed_etcds():
+    """Return every etcd on PATH, in its order."""
+    found = (shutil.which("etcd", path=folder) for folder in os.get_exec_path())
+    return list(dict.fromkeys(os.path.realpath(path) for path in found if path))
+
+
 @contextlib.contextmanager
-def running_etcd():
+def running_etcd(program="etcd"):
     """Yield the port of one real etcd."""
     port, peer = Port(free_port()), f"http://127.0.0.1:{free_port()}"
     url = f"http://{port.address}"
@@ -160,7 +167,7 @@ def running_etcd():
             "initial-advertise-peer-urls": peer,
             "initial-cluster": f"default={peer}",
         }
-        command = ["etcd", *(f"--{name}={value}" for name, value in flags.items())]
+        command = [program, *(f"--{name}={value}" for name, value in flags.items())]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
             try:
                 wait_for("etcd to answer", answers)

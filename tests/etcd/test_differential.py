@@ -1,7 +1,8 @@
 """The same requests go to raftd and to a real etcd. Only what the manual lists may differ.
 
 Each difference of that list has a function here that shows it on both servers. The random requests
-pass over a difference only through `allowed`, by its name in the list.
+pass over a difference only through `allowed`, by its name in the list. Every etcd on PATH is
+compared, so several versions can be in one run.
 """
 
 import contextlib
@@ -15,7 +16,7 @@ import pytest
 
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.random_requests import Requests, may_change_a_key_twice, steps_of
-from tests.etcd.servers import b64, running_etcd, running_raftd
+from tests.etcd.servers import b64, installed_etcds, running_etcd, running_raftd
 from tests.harness.needs import needs
 
 pytestmark = needs("etcd")
@@ -34,14 +35,23 @@ def allowed(name):
 
 
 @contextlib.contextmanager
-def both():
-    with running_etcd() as etcd, running_raftd() as cluster:
+def both(program):
+    with running_etcd(program) as etcd, running_raftd() as cluster:
         yield cluster.ports[1], etcd
 
 
+@pytest.fixture(scope="module", params=installed_etcds() or ["etcd"])
+def etcd(request):
+    return request.param
+
+
+def is_3_4(port):
+    return json.loads(port.get("/version")[1])["etcdserver"].startswith("3.4.")
+
+
 @pytest.fixture(scope="module")
-def servers():
-    with both() as found:
+def servers(etcd):
+    with both(etcd) as found:
         yield found
 
 
@@ -134,8 +144,12 @@ def events_of(port, wanted, up_to):
     return events
 
 
-def compare_random_requests(seed, count):
-    with both() as ports, GrpcClient(ports[0].address) as one, GrpcClient(ports[1].address) as two:
+def compare_random_requests(etcd, seed, count):
+    with (
+        both(etcd) as ports,
+        GrpcClient(ports[0].address) as one,
+        GrpcClient(ports[1].address) as two,
+    ):
         requests, compacted = Requests(random.Random(seed)), 1
         protocols = [(ports[0].post, ports[1].post), (over_grpc(one), over_grpc(two))]
         for number in range(count):
@@ -173,14 +187,14 @@ def short(found):
     return re.sub(r"[\w/+]{200,}", lambda long: f"<{len(long[0])}>", json.dumps(found))
 
 
-def test_random_requests_get_the_same_answers(request):
-    compare_random_requests(request.config.getoption("--seed"), 700)
+def test_random_requests_get_the_same_answers(etcd, request):
+    compare_random_requests(etcd, request.config.getoption("--seed"), 700)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
-def test_many_random_requests_get_the_same_answers(seed):
-    compare_random_requests(seed, 4000)
+def test_many_random_requests_get_the_same_answers(etcd, seed):
+    compare_random_requests(etcd, seed, 4000)
 
 
 # --- large requests and odd ones --------------------------------------------------------------
@@ -203,8 +217,8 @@ def fill(ports, name, count, size=0):
     return [int(answer["header"]["revision"]) for answer in answers]
 
 
-def test_large_values_and_ranges_get_the_same_answers():
-    with both() as ports:
+def test_large_values_and_ranges_get_the_same_answers(etcd):
+    with both(etcd) as ports:
         fill(ports, "three", 3, 600_000)
         fill(ports, "pages", 400, 4000)
         revision, _ = fill(ports, "many", 1500)
@@ -254,6 +268,51 @@ def test_watches_are_made_and_ended_alike(servers, requests):
     assert answers[0] == answers[1]
 
 
+def status_of(port, path, body):
+    with port.connect() as connection:
+        connection.request("POST", f"/v3/{path}", json.dumps(body))
+        return connection.getresponse().status
+
+
+def test_errors_have_the_same_http_status(servers):
+    verdicts(servers, "lease/grant", {"ID": 412, "TTL": 600})
+    for path, body in (
+        ("kv/put", {}),
+        ("kv/range", {"key": b64("k"), "revision": 10**9}),
+        ("lease/revoke", {"ID": 404}),
+        ("election/leader", {"name": b64("nobody")}),
+    ):
+        ours, theirs = (status_of(port, path, body) for port in servers)
+        assert ours == theirs, path
+    exists = [status_of(port, "lease/grant", {"ID": 412, "TTL": 600}) for port in servers]
+    assert exists == [400, 412 if is_3_4(servers[1]) else 400]
+
+
+def test_probes_and_health_get_the_same_answers(servers):
+    if is_3_4(servers[1]):
+        pytest.skip("etcd 3.4 has no probes")
+    for target in (
+        *("/livez", "/livez?verbose", "/livez/serializable_read", "/readyz", "/readyz?verbose"),
+        *("/readyz?verbose&exclude=data_corruption&exclude=other", "/readyz/linearizable_read"),
+        *("/health", "/health?serializable=true", "/health?exclude=NOSPACE"),
+    ):
+        answers = [port.get(target) for port in servers]
+        ours, theirs = ((status, sorted(text.splitlines())) for status, text in answers)
+        assert ours == theirs, target
+    answers = []
+    for port in servers:
+        with GrpcClient(
+            port.address, default_compression_algorithm=grpc.Compression.Gzip
+        ) as client:
+            answers.append([client.call("kv/range", key=b"z" * 1000).count])
+            for service in ("", "other"):
+                answers[-1].append(over_grpc(client)("health", {"service": service}))
+                with client.stream("health/watch") as stream:
+                    stream.send(service=service)
+                    answers[-1].append(stream.next())
+    assert answers[0] == answers[1]
+
+
 # --- the differences --------------------------------------------------------------------------
 
 
@@ -262,9 +321,32 @@ def verdicts(ports, path, body, **headers):
     return tuple(port.post(path, body, **headers).get("code", 0) for port in ports)
 
 
+def first_on_a_watch(port, *requests):
+    with GrpcClient(port.address) as client, client.stream("watch") as stream:
+        for request in requests:
+            stream.send(**request)
+        return stream.next()
+
+
 @difference("Unknown fields")
 def _(ports):
     assert verdicts(ports, "kv/range", {"key": b64("k"), "colour": 1}) == (3, 0)
+
+
+@difference("Malformed requests")
+def _(ports):
+    ours, theirs = (port.post("kv/range", {"key": "!"}) for port in ports)
+    assert (ours["code"], theirs["code"]) == (3, 3)
+    assert ours["message"] == "key is not valid base64" != theirs["message"]
+    assert verdicts(ports, "kv/range", {"key": b64("k"), "sort_order": 9}) == (3, 0)
+    with pytest.raises(grpc.RpcError, match="INVALID_ARGUMENT"):
+        first_on_a_watch(ports[0], {})
+    assert first_on_a_watch(ports[1], {}, {"create_request": {"key": b"k"}}).created
+
+
+@difference("Other paths")
+def _(ports):
+    assert [status_of(port, "other", {}) for port in ports] == [501, 404]
 
 
 @difference("Web pages")
@@ -275,6 +357,8 @@ def _(ports):
 @difference("Empty lists")
 def _(ports):
     assert [port.post("kv/txn", {}).get("responses") for port in ports] == [[], None]
+    if not is_3_4(ports[1]):
+        assert [port.post("auth/status", {}).get("enabled") for port in ports] == [False, None]
 
 
 @difference("Inner headers")
@@ -320,6 +404,7 @@ def _(ports):
 def _(ports):
     read = {"request_range": {"key": b64("k"), "revision": -5}}
     assert verdicts(ports, "kv/txn", {"success": [read]}) == (0, 11)
+    assert verdicts(ports, "kv/compaction", {"revision": -5}) == (0, 11)
 
 
 @difference("First compaction")
@@ -397,10 +482,43 @@ def _(ports):
     assert flags == [False, True]
 
 
+@difference("Progress without watches")
+def _(ports):
+    progress = {"progress_request": {}}
+    assert first_on_a_watch(ports[0], progress).watch_id == -1
+    if not is_3_4(ports[1]):
+        assert first_on_a_watch(ports[1], progress, {"create_request": {"key": b"k"}}).created
+
+
+@difference("Errors of locks")
+def _(ports):
+    for path, body, code in (
+        ("lock/lock", {"name": b64("k"), "lease": 12345}, 5),
+        ("election/campaign", {"name": b64("k"), "lease": 12345}, 5),
+        ("lock/unlock", {}, 3),
+    ):
+        ours, theirs = (port.post(path, body) for port in ports)
+        assert (ours["code"], theirs["code"], ours["message"]) == (code, 2, theirs["message"])
+
+
 @difference("Keys below a lock")
 def _(ports):
     verdicts(ports, "kv/put", {"key": b64("vote/note")})
     assert verdicts(ports, "election/leader", {"name": b64("vote")}) == (2, 0)
+
+
+@difference("Members")
+def _(ports):
+    members = [port.post("cluster/member/list", {})["members"][0] for port in ports]
+    found = [(each["name"], each["peerURLs"][0].partition(":")[0]) for each in members]
+    assert found == [("node-1", "raftd"), ("default", "http")]
+
+
+@difference("Metrics")
+def _(ports):
+    ours, theirs = (set(re.findall(r"(?m)^([a-z]+)_", port.get("/metrics")[1])) for port in ports)
+    assert ours == {"raftd", "process"}
+    assert theirs >= {"etcd", "grpc", "process"}
 
 
 @difference("Administration")
