@@ -94,7 +94,8 @@ _BY_KIND: Final = {
         "refused a message": "No correct member sends it; the first is logged, then every 1000th.",
     },
     "refused": {
-        "client connection refused": "A client's TLS handshake failed; logged once a minute.",
+        "client connection refused": "A client's TLS handshake failed, or its address is not in "
+        "--plaintext-clients; logged once a minute.",
         "peer connection refused": "Logged once for each reason, then every 100th time.",
         "admin client refused": "A client is denied or lacks a right; logged once a minute.",
     },
