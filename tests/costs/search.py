@@ -1,0 +1,183 @@
+"""Climbs from random requests to those with the costliest step, by a gauge outside of ``kv``."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+
+from raftd.etcd.keys import ANSWER_BYTES_MAX
+from raftd.service.prefix import confine
+from raftd.state_machine.interface import CommandRefused, HistoryCompacted
+from raftwire import AdminError, admin
+from raftwire.proto import kv_pb2 as pb
+from tests.costs.moves import Request
+from tests.costs.states import State
+
+_STEPS_MAX = 40
+"""Steps of a read that are tried, after those that only go back through the history."""
+_PARENTS = 4
+"""The costliest requests, from which the search goes on."""
+
+Gauge = Callable[[Callable[[], object]], float]
+"""Runs a step and returns its cost."""
+
+
+class TooLong(BaseException):
+    """A step is interrupted, because it is far beyond the aim already."""
+
+
+def processor_time(most: float) -> Gauge:
+    """Return a gauge of seconds, which gives a step up after ``most``."""
+
+    def interrupt(*_):
+        raise TooLong
+
+    def measure(step):
+        started = time.thread_time()
+        signal.signal(signal.SIGPROF, interrupt)
+        signal.setitimer(signal.ITIMER_PROF, most)
+        try:
+            step()
+        finally:
+            signal.setitimer(signal.ITIMER_PROF, 0)
+        return time.thread_time() - started
+
+    return measure
+
+
+def calls(most: int) -> Gauge:
+    """Return a gauge of calls of functions, Python's and C's, which no load changes."""
+
+    def measure(step):
+        count = 0
+
+        def note(frame, event, argument):
+            nonlocal count
+            count += event in ("call", "c_call")
+            if count > most:
+                raise TooLong
+
+        sys.setprofile(note)
+        try:
+            step()
+        finally:
+            sys.setprofile(None)
+        return count
+
+    return measure
+
+
+@dataclass(order=True)
+class Trial:
+    cost: float
+    request: Request = field(compare=False)
+    outcome: str = field(compare=False)
+
+
+class Search:
+    """Tries requests on one state, which it leaves as it was.
+
+    Attributes:
+        best: The costliest trial of each family, so that one kind of fault does not hide others.
+    """
+
+    def __init__(self, state: State, gauge: Gauge, scale: float = 1.0) -> None:
+        self._state, self._gauge, self._scale = state, gauge, scale
+        self._outcome = ""
+        self.best: dict[str, Trial] = {}
+
+    def run(self, rng: random.Random, trials: int, enough: float) -> list[Trial]:
+        """Return the best trials, the costliest first; leave a family once it costs ``enough``."""
+        tried: set[Request] = set()
+        for number in range(trials):
+            parents = sorted(each for each in self.best.values() if each.cost < enough)[-_PARENTS:]
+            explores = number < trials // 3 or not parents or rng.random() < 0.2
+            request = Request.draw(rng) if explores else rng.choice(parents).request.mutated(rng)
+            best = self.best.get(request.family)
+            if request not in tried and (best is None or best.cost < enough):
+                tried.add(request)
+                trial = self.trial(request)
+                self.best[request.family] = max(trial, best or trial)
+        return sorted(self.best.values(), reverse=True)
+
+    def trial(self, request: Request, *, write: bool = False) -> Trial:
+        """Return the cost of a request's longest step; with ``write`` its changes stay."""
+        state, cost, self._outcome = self._state, 0.0, "read"
+        if request.unsaved is not None:
+            state.stage(request.unsaved.command(state).SerializeToString())
+        gc.freeze()  # A collection would be charged for the objects of the search.
+        try:
+            for step in self._steps(request, write):
+                cost = max(cost, self._gauge(step))
+        except TooLong:
+            cost, self._outcome = float("inf"), "interrupted"
+        finally:
+            gc.unfreeze()
+            state.roll_back()
+        return Trial(cost, request, self._outcome)
+
+    def _steps(self, request: Request, write: bool) -> Iterator[Callable[[], object]]:
+        state, first = self._state, request.operations[0]
+        if request.way in ("txn", "command"):
+            command = request.entry(state, self._scale)
+            yield lambda: self._vet(command)
+            yield lambda: self._apply(command, write)
+            return
+        read = {"query": self._query, "steps": self._read, "watch": self._watch}[request.way]
+        steps, left = read(first.range(state)), _STEPS_MAX
+
+        def step():
+            nonlocal left
+            try:
+                left -= next(steps)
+            except (StopIteration, CommandRefused, HistoryCompacted):
+                left = 0
+
+        while left:
+            yield step
+
+    def _vet(self, command: bytes) -> None:
+        """Do what a node may do with a command before it proposes it."""
+        machine = self._state.machine
+        machine.cluster_version_needed(command)
+        machine.frees_space(command)
+        machine.recorded(command)
+        with contextlib.suppress(AdminError):
+            confine(admin.propose_request(command, None, "kv"), b"", "kv")
+
+    def _apply(self, command: bytes, write: bool) -> None:
+        self._outcome = self._state.stage(command)
+        self._state.save(write=write)
+
+    # The reads yield after each step whether it counts towards `_STEPS_MAX`.
+
+    def _query(self, wanted: pb.KvRange) -> Iterator[bool]:
+        wanted.sort_target, wanted.descending, wanted.min_mod_revision = 0, False, 0
+        while True:
+            request = pb.KvQuery(range=wanted).SerializeToString()
+            page = pb.KvQueryResult.FromString(self._state.applier.query(request))
+            if not page.more:
+                return
+            moved, wanted.after = page.next != wanted.after, page.next
+            yield moved
+
+    def _read(self, wanted: pb.KvRange) -> Iterator[bool]:
+        machine, reader = self._state.machine, self._state.applier.reader
+        steps = machine.pager.read(reader, wanted, machine.revision, ANSWER_BYTES_MAX, may_cut=True)
+        return (False for _ in islice(steps, 25 * _STEPS_MAX))
+
+    def _watch(self, wanted: pb.KvRange) -> Iterator[bool]:
+        machine, reader = self._state.machine, self._state.applier.reader
+        watch = pb.KvWatch(key=wanted.key, range_end=wanted.range_end, prefix=wanted.prefix)
+        watch.prev_kv, position = not wanted.keys_only, wanted.revision + 1
+        while position <= machine.revision:
+            machine.changed(reader, position)
+            position = machine.changes(reader, watch.SerializeToString(), position).next
+            yield True
