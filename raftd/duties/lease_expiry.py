@@ -26,6 +26,9 @@ CHECK_SECONDS: Final = 0.25
 RETRY_SECONDS: Final = 1.0
 """After this time an end that was refused is proposed again."""
 
+REVOCATION_SECONDS: Final = 5.0
+"""The leader finishes a revocation in steps if its client has not taken the next one by then."""
+
 RECORD_AFTER_SECONDS: Final = 30.0
 """A deadline is recorded for a lease that was not renewed for so long, or for half of its time."""
 
@@ -150,8 +153,11 @@ class LeaseKeeper:
         self._update()
         if not self._term:
             raise self._not_leading()
-        now = self._loop.time()
-        return {lease: max(0.0, self._ends.get(lease, now) - now) for lease in leases}
+        now, revoking = self._loop.time(), self._holder.revoking
+        return {
+            lease: 0.0 if lease in revoking else max(0.0, self._ends.get(lease, now) - now)
+            for lease in leases
+        }
 
     def _update(self) -> None:
         """Give new leases their time; after an election, all."""
@@ -163,9 +169,14 @@ class LeaseKeeper:
         elif term and changed:
             now, known = self._loop.time(), self._holder.leases
             for lease in changed:
+                self._unrecorded.discard(lease)
+                if lease in self._holder.revoking:
+                    if not self._ending[lease]:  # Else `_end_answered` takes the next step.
+                        end = self._ends[lease] = now + REVOCATION_SECONDS * self._second
+                        heapq.heappush(self._queue, (self._slot(end), lease))
+                    continue
                 self._ends.pop(lease, None)
                 del self._ending[lease]
-                self._unrecorded.discard(lease)
                 if lease in known:
                     self._ends[lease] = now + known[lease] * self._second
                     heapq.heappush(self._queue, (self._slot(self._ends[lease]), lease))
@@ -185,6 +196,7 @@ class LeaseKeeper:
             lease: origin + deadlines[lease] / 1000 if lease in deadlines else now + ttl * second
             for lease, ttl in (self._holder.leases.items() if term else ())
         }
+        self._ends |= {lease: now for lease in self._ends if lease in self._holder.revoking}
         self._queue = [(self._slot(end), lease) for lease, end in self._ends.items()]
         heapq.heapify(self._queue)
         # At once: otherwise each of many short terms would give them their full time again.

@@ -12,6 +12,7 @@ from google.protobuf.message import Message
 
 from raftd.etcd import commands, errors
 from raftd.etcd.call import EtcdCall, Steps
+from raftd.etcd.deletes import RemainingDeletes
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.state_machine.interface import CommandRefused
@@ -90,20 +91,40 @@ def put(call: EtcdCall, request: pb.PutRequest) -> None:
 
 def delete_range(call: EtcdCall, request: pb.DeleteRangeRequest) -> None:
     command = kv.KvCommand()
-    commands.delete_range(request, command.delete_range)
+    wanted = command.delete_range
+    commands.delete_range(request, wanted)
+    if request.range_end and not request.prev_kv and _deletes_in_steps(call):
+        wanted.in_steps = True
+
+    def following(result: kv.KvResult) -> kv.KvCommand:
+        # Keys that are written after the first command stay, as if it had deleted them all.
+        wanted.key, wanted.max_mod_revision = (
+            result.next,
+            wanted.max_mod_revision or result.revision,
+        )
+        return command
 
     def steps(result: kv.KvResult) -> Steps[Message]:
         response = pb.DeleteRangeResponse()
         yield from _ResultTranslator(call, result).deleted(result, response)
         return response
 
-    call.propose(command, lambda result: call.answer_in_steps(steps(result), reads=False))
+    def done(result: kv.KvResult) -> None:
+        call.answer_in_steps(steps(result), reads=False)
+
+    call.propose(
+        command, RemainingDeletes(call, following, done).after if wanted.in_steps else done
+    )
+
+
+def _deletes_in_steps(call: EtcdCall) -> bool:
+    return call.backend.member.versions.current >= 3
 
 
 def txn(call: EtcdCall, request: pb.TxnRequest) -> None:
     command = kv.KvCommand()
     commands.txn(request, command.txn)
-    if all(each.HasField("range") for each in commands_in(command)):
+    if all(each.HasField("range") for each in commands_in(command) or ()):
         steps_given = (*request.success, *request.failure)
         stale = bool(steps_given) and all(each.request_range.serializable for each in steps_given)
         _read_only_txn(call, command.txn, stale=stale)
@@ -180,7 +201,7 @@ class _Reader(_StepCounter):
         super().__init__()
         self._call, self._backend = call, call.backend
         self.revision = revision or call.backend.machine.revision
-        self._bytes_left = ANSWER_BYTES_MAX
+        self._bytes = 0
         self._operations = 0
 
     def _select(self, wanted: kv.KvRange, *, may_cut: bool = False) -> Steps[Selection]:
@@ -190,7 +211,9 @@ class _Reader(_StepCounter):
         at = kv.KvRange(revision=self.revision)
         at.MergeFrom(wanted)
         reader = self._backend.reader
-        steps = machine.pager.read(reader, at, machine.revision, self._bytes_left, may_cut=may_cut)
+        steps = machine.pager.read(
+            reader, at, machine.revision, ANSWER_BYTES_MAX, may_cut=may_cut, bytes_used=self._bytes
+        )
         try:
             while self._backend.reader is reader:
                 next(steps)
@@ -214,8 +237,8 @@ class _Reader(_StepCounter):
         while pairs:  # Freeing many pairs takes long, too: each goes in its step.
             stored, record = pairs.pop()
             commands.fill_pair(stored, record, response.kvs.add(), keys_only=keys_only)
-            self._bytes_left -= len(stored) - 1 + (0 if keys_only else len(record) - META_BYTES)
-            if self._step_ends(_PAIR_COST + len(record)):
+            self._bytes += len(stored) - 1 + (0 if keys_only else len(record) - META_BYTES)
+            if self._step_ends(_PAIR_COST + len(stored) + len(record)):
                 yield
 
     def txn(self, wanted: kv.KvTxn, response: pb.TxnResponse) -> Steps[None]:
@@ -275,7 +298,7 @@ class _ResultTranslator(_StepCounter):
     def _copy(self, found: Iterable[kv.KeyValue], add: Callable[[], pb.KeyValue]) -> Steps[None]:
         for each in found:
             commands.copy_pair(each, add())
-            if self._step_ends(_PAIR_COST + len(each.value)):
+            if self._step_ends(_PAIR_COST + each.ByteSize()):
                 yield
 
     def deleted(self, result: kv.KvResult, response: pb.DeleteRangeResponse) -> Steps[None]:

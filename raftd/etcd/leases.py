@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 from raftd.etcd import errors
 from raftd.etcd.call import EtcdCall, Steps
 from raftd.etcd.commands import lease_id
+from raftd.etcd.deletes import RemainingDeletes
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.state_machine.kv.records import keys_of
@@ -40,14 +41,7 @@ def grant(call: EtcdCall, request: pb.LeaseGrantRequest) -> None:
 
 def revoke(call: EtcdCall, request: pb.LeaseRevokeRequest) -> None:
     command = kv.KvCommand(lease_revoke=kv.KvLeaseRevoke(id=lease_id(request.ID)))
-
-    def applied(result: kv.KvResult) -> None:
-        if result.more:  # The lease has more keys than one command may delete.
-            revoke(call, request)
-        else:
-            call.answer_header(result)
-
-    call.propose(command, applied)
+    call.propose(command, RemainingDeletes(call, lambda _: command, call.answer_header).after)
 
 
 def _lease_request(call: EtcdCall, ids: list[int], *, renew: bool) -> Request:

@@ -1,15 +1,18 @@
 """Checks the node once a second: feeds systemd's watchdog, and warns of slow disks.
 
 The watchdog is fed only while the node ticks and its disk completes writes: a running process does
-not prove that the node works.
+not prove that the node works. A node that applies a long command of ``kv`` does not tick, and feeds
+it as the command advances: if it were killed, it would only begin the same command again.
 """
 
 import asyncio
+from time import monotonic
 from typing import Final
 
 from raftd.config.daemon_config import DaemonConfig
 from raftd.member import Member
 from raftd.process.systemd import Notifier
+from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.backlog import Backlog
 from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import Durations
@@ -31,6 +34,9 @@ class Watchdog:
         # Whether the node ticked and completed its writes, as of the last check.
         self.moving = True
         self.withheld = 0  # How often the watchdog was not fed.
+        self._worked_at = 0.0  # When it was last fed by `_worked`.
+        if notifier.watchdog_seconds and isinstance(kv := member.applier.lease_holder, KvMachine):
+            kv.on_work.append(self._worked)
 
     @property
     def interval(self) -> float:
@@ -42,6 +48,12 @@ class Watchdog:
         while True:
             self.check(asyncio.get_running_loop().time())
             await asyncio.sleep(self.interval)
+
+    def _worked(self, cost: int) -> None:
+        now = monotonic()
+        if now - self._worked_at >= self.interval and not self._member.conditions.disk_hangs:
+            self._worked_at = now
+            self._notifier.alive()
 
     def check(self, now: float) -> None:
         """Check once, at loop time ``now``."""

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from raftd.state_machine.interface import CommandRefused
-from raftd.state_machine.kv.commands import translate
+from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, translate
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
@@ -89,6 +89,9 @@ def _confine_proposal(request: Request, prefix: bytes) -> None:
     if proposal.noop:
         raise _refusal(prefix, "may not propose entries without a command")
     command = _parse(KvCommand, proposal.data, prefix)
+    if command.HasField("txn") and commands_in(command) is None:
+        most = BRANCHES_OPERATIONS_MAX
+        raise _refusal(prefix, f"may not send a transaction of more than {most} operations")
     if command.WhichOneof("command") not in ("lease_grant", "lease_revoke"):
         for each in _operations(command, nested=False):
             if isinstance(each, KvCommand):

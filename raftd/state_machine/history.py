@@ -125,6 +125,11 @@ class History:
         self._open_count = count = self._open_count + 1
         self._open_bytes = size = self._open_bytes + size
         if count >= BLOCK_RECORDS or size >= self._chunk_limit:
+            if len(payload) >= CHUNK_BYTES and len(self._pending) > 1:
+                # Otherwise reading one of the small records before it would read it too.
+                large = self._pending.pop()
+                self._store_chunk(context)
+                self._pending.append(large)
             self._store_chunk(context)
             if count >= BLOCK_RECORDS or size >= BLOCK_BYTES:
                 self._end_block(context)
@@ -171,13 +176,16 @@ class History:
         if first <= self.first:
             return
         self.first = min(first, self.last + 1)
+        end = self._deleted_to
         while self._blocks and self._blocks[0].last < first:
             block = self._blocks.popleft()
             self._closed_count -= block.records
             self._closed_bytes -= block.size
             context.delete(self._block_prefix + _NUMBER.pack(block.last))
-            # Ranges that overlap would make RocksDB count their bytes again, and compact too often.
             end = self._chunk_prefix + _NUMBER.pack(block.last + 1)
+        if end != self._deleted_to:
+            # One range for all blocks, because reads check each range until it is saved. Ranges
+            # that overlap would make RocksDB count their bytes again, and compact too often.
             context.delete_range(self._deleted_to, end)
             self._deleted_to = end
 
@@ -196,8 +204,9 @@ class History:
             return
         chunk = b"".join(self._pending)
         # Keyed by its last number, so that a scan from a record's number starts at its chunk.
-        context.put(self._chunk_prefix + _NUMBER.pack(self.last), chunk)
-        self._recent.append((self.last, chunk))
+        number = self._pending[-1][: _NUMBER.size]
+        context.put(self._chunk_prefix + number, chunk)
+        self._recent.append((int.from_bytes(number), chunk))
         self._recent_bytes += len(chunk)
         while self._recent_bytes > RECENT_BYTES and len(self._recent) > 1:
             last, old = self._recent.popleft()

@@ -254,8 +254,9 @@ class LeaseHolder(StateMachine):
         leases: The TTL of each lease in seconds, by id. Only the leader tracks the time left.
         changed_leases: Leases that were granted or have ended. The applier reads and clears the
             set after each command.
-        revoking: Leases that have lost some of their keys to a revocation in several steps. This is
-            not stored: it lacks those whose steps were applied before the state was opened.
+        revoking: Leases that have lost some of their keys to a revocation in several steps. From
+            cluster version 3 on each step also counts as a change. Below it this is not stored,
+            and lacks those whose steps were applied before the state was opened.
     """
 
     leases: Mapping[int, int]

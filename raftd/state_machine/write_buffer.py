@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import itemgetter
 from typing import Final
+from weakref import WeakSet
 
 from raftd.state_machine.clock import ClusterClock
 from raftd.storage import keys
@@ -69,6 +70,30 @@ class Records:
         self.unsaved.clear()
 
 
+class _Unsaved(Iterator[tuple[bytes, bytes | None]]):
+    """The unsaved writes that one scan sees.
+
+    They are read in place until the buffer is about to change. Copying them when the scan begins
+    would make each of a transaction's thousand scans pay for all unsaved deletes.
+    """
+
+    def __init__(self, writes: Iterator[tuple[bytes, bytes | None]], limit: int) -> None:
+        self._writes, self._limit = writes, limit
+
+    def __next__(self) -> tuple[bytes, bytes | None]:
+        return next(self._writes)
+
+    def detach(self) -> None:
+        """Copy those that the scan may still need."""
+        rest, present = [], 0
+        for write in self._writes:
+            rest.append(write)
+            present += write[1] is not None
+            if present == self._limit > 0:
+                break
+        self._writes = iter(rest)
+
+
 class WriteBuffer(Records):
     """The state machine's records: the applier's ``ApplyContext``.
 
@@ -105,6 +130,7 @@ class WriteBuffer(Records):
         self._ranges: list[tuple[bytes, bytes]] = []
         # The keys of `unsaved` in order, once a scan has needed that.
         self._order: list[bytes] = []
+        self._scans: WeakSet[_Unsaved] = WeakSet()  # Those that read `_order` in place.
         # The read cache has records as they are in the store, so `unsaved` takes precedence.
         self._cache: dict[bytes, bytes | None] = {}
         self._lowest_cached = b""
@@ -150,13 +176,11 @@ class WriteBuffer(Records):
             (key[skip:], value)
             for key, value in self._kv.scan(self._family, first, last, reverse=reverse)
         )
-        kept = (pair for pair in stored if not _in_any(dropped, pair[0]))
-        changed, present = [], 0
-        for at in range(high - 1, low - 1, -1) if reverse else range(low, high):
-            changed.append((order[at], value := unsaved[order[at]]))
-            present += value is not None
-            if present == limit > 0:
-                break  # Stop early: a transaction may hold a thousand scans.
+        kept = (pair for pair in stored if not _in_any(dropped, pair[0])) if dropped else stored
+        places = range(high - 1, low - 1, -1) if reverse else range(low, high)
+        changed = _Unsaved(((order[at], unsaved[order[at]]) for at in places), limit)
+        if places:
+            self._scans.add(changed)
         return islice(_merged(changed, kept, reverse), limit or None)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -165,9 +189,24 @@ class WriteBuffer(Records):
             _require_bytes(key, value)
         before = self.unsaved.get(key, _ABSENT)
         self._undo.append((key, before))
+        if self._order:
+            self._add_to_order(key)
         self.unsaved[key] = value
-        if self._order and before is _ABSENT:
+
+    def _add_to_order(self, key: bytes) -> None:
+        if self._scans:
+            self._detach_scans()
+        if key not in self.unsaved:
             insort(self._order, key)
+
+    def _detach_scans(self) -> None:
+        while self._scans:
+            self._scans.pop().detach()
+
+    def _forget_order(self) -> None:
+        if self._order:
+            self._detach_scans()
+            self._order = []
 
     def put_once(self, key: bytes, value: bytes) -> None:
         """A former name of `put`."""
@@ -184,9 +223,9 @@ class WriteBuffer(Records):
         _require_bytes(start, end)
         if start >= end:
             return
+        self._forget_order()
         for key in [key for key in self.unsaved if start <= key < end]:
             self._undo.append((key, self.unsaved.pop(key)))
-        self._order = []
         self._undo.append((b"", _RANGE))
         self.deletes += 1
         self._ranges.append((start, end))
@@ -198,7 +237,7 @@ class WriteBuffer(Records):
     def undo(self) -> bool:
         """Revert the writes since ``begin``; return whether there were any."""
         written = bool(self._undo)
-        self._order = []
+        self._forget_order()
         while self._undo:
             key, before = self._undo.pop()
             if before is _RANGE:
@@ -225,9 +264,9 @@ class WriteBuffer(Records):
                 cache[key] = value
             else:
                 del cache[key]
+        self._forget_order()
         super().settle()
         self._ranges.clear()
-        self._order = []
 
 
 class TrustedWriteBuffer(WriteBuffer):
@@ -238,8 +277,8 @@ class TrustedWriteBuffer(WriteBuffer):
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set ``key`` to ``value``."""
-        if self._order and key not in self.unsaved:
-            insort(self._order, key)
+        if self._order:
+            self._add_to_order(key)
         self.unsaved[key] = value
         self._undo.append((key, None))
 

@@ -1,6 +1,7 @@
 """Applies commands to the ``kv`` of whichever release is installed, and hashes the outcome.
 
-As a program it reads commands in hexadecimal, one on each line, and prints the hash.
+As a program it reads commands in hexadecimal, one on each line, and prints the hash. Its
+argument is the cluster version.
 """
 
 import hashlib
@@ -57,9 +58,9 @@ def limit_modules():
             yield from ((module, k, v) for k, v in SMALL_LIMITS.items() if hasattr(module, k))
 
 
-def replay(commands):
+def replay(commands, cluster_version=1):
     """Return a hash of every result, refusal and stored record, and the texts of the refusals."""
-    machine, context, total, refusals = KvMachine(), Context(), hashlib.sha256(), []
+    machine, context, total, refusals = KvMachine(), Context(cluster_version), hashlib.sha256(), []
     machine.open(context)
     for command in commands:
         context.index += 1
@@ -81,4 +82,4 @@ def replay(commands):
 if __name__ == "__main__":
     for module, name, value in limit_modules():
         setattr(module, name, value)
-    print(replay(map(bytes.fromhex, sys.stdin))[0])
+    print(replay(map(bytes.fromhex, sys.stdin), *map(int, sys.argv[1:]))[0])

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftd.state_machine.interface import CommandRefused
-from raftd.state_machine.kv import KvMachine, machine as machine_module, revisions, txn
+from raftd.state_machine.kv import KvMachine, paging, revisions, txn
 from raftd.state_machine.kv.records import META_BYTES
 from raftwire import kv
 from raftwire.proto import kv_pb2 as pb
@@ -168,7 +168,7 @@ def test_a_query_far_back_asks_its_client_to_repeat_it(store, monkeypatch):
         store.apply(kv.put("b", ""))
     store.apply(kv.delete("a"))
     answers = [store.query(get={"key": b"a", "revision": old}) for _ in range(3)]
-    assert machine_module.REWIND_STEPS_MAX == 4
+    assert paging.REWIND_STEPS_MAX == 4
     assert [(each.more, len(each.kvs)) for each in answers] == [(True, 0), (True, 0), (False, 1)]
     assert (answers[2].kvs[0].value, answers[2].read_revision) == (b"old", old)
 

@@ -20,6 +20,10 @@ _parse = pb.KvCommand.FromString
 _parse_version_1 = pb.KvCommandV1.FromString
 _parse_first_release = pb.KvCommandV0.FromString
 
+BRANCHES_OPERATIONS_MAX: Final = 10_000
+"""Commands and comparisons in all branches of a transaction that a node looks at before it proposes
+it. About a longer one it assumes the worst."""
+
 _FLAGS: Final = ("absent", "present", "delete")
 _BOUNDS: Final = (
     "min_mod_revision",
@@ -89,8 +93,13 @@ def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
         return True
     if (compares := txn.compare) and compares[0].key:  # Decides most transactions at once.
         return False
-    parts = (*compares, *txn.success, *txn.failure)
-    return bool(wanted.key and wanted.range_end) and not any(part.ListFields() for part in parts)
+    if not (wanted.key and wanted.range_end):
+        return False
+    # There may be a million parts, too many to look at each: an empty one has two bytes.
+    known = pb.KvTxn()
+    known.CopyFrom(txn)
+    known.DiscardUnknownFields()
+    return known.ByteSize() == 2 * (len(compares) + len(txn.success) + len(txn.failure))
 
 
 def _delete(wanted: pb.KvDelete, scope: bytes) -> pb.KvCommand:
@@ -140,14 +149,20 @@ def old_cas_result(result: pb.KvResult) -> bytes:
     ).SerializeToString()
 
 
-def needs_version_2(data: bytes) -> bool:
-    """Return whether cluster version 1 would misread a command, or not know it."""
+def version_needed(data: bytes) -> int:
+    """Return the lowest cluster version that neither misreads a command nor fails to know it."""
     try:
         command, form, _ = translate(data)
     except CommandRefused:
-        return False
-    ranges = (each.range for each in commands_in(command) if each.HasField("range"))
-    return bool(form or command.scope or any(each.revision or is_bounded(each) for each in ranges))
+        return 1
+    if (commands := commands_in(command)) is None:
+        return 2
+    if any(each.delete_range.in_steps or each.delete_range.max_mod_revision for each in commands):
+        return 3
+    ranges = (each.range for each in commands if each.HasField("range"))
+    if form or command.scope or any(each.revision or is_bounded(each) for each in ranges):
+        return 2
+    return 1
 
 
 def is_bounded(wanted: pb.KvRange) -> bool:
@@ -155,13 +170,23 @@ def is_bounded(wanted: pb.KvRange) -> bool:
     return any(getattr(wanted, name) for name in _BOUNDS)
 
 
-def commands_in(command: pb.KvCommand) -> list[pb.KvCommand]:
-    """Return the command, or all that a transaction holds in any branch, at any depth."""
-    if not command.HasField("txn"):
-        return [command]
-    txn = command.txn
-    # Slicing a repeated field is faster than iterating over it.
-    return [each for step in txn.success[:] + txn.failure[:] for each in commands_in(step)]
+def commands_in(command: pb.KvCommand) -> list[pb.KvCommand] | None:
+    """Return the command, or all that a transaction holds in any branch, at any depth.
+
+    None: there are more than `BRANCHES_OPERATIONS_MAX`.
+    """
+    found, waiting, left = [], [command], BRANCHES_OPERATIONS_MAX
+    while waiting:
+        if not (each := waiting.pop()).HasField("txn"):
+            found.append(each)
+            continue
+        success, failure = (txn := each.txn).success, txn.failure
+        left -= len(txn.compare) + len(success) + len(failure)
+        if left < 0:
+            return None
+        # Slicing a repeated field is faster than iterating over it.
+        waiting += failure[::-1] + success[::-1]
+    return found
 
 
 def needs_no_space(command: pb.KvCommand) -> bool:
@@ -170,12 +195,15 @@ def needs_no_space(command: pb.KvCommand) -> bool:
     A deny does take some bytes, at most 10,000 times, but a stolen certificate cannot wait.
     """
     harmless = ("delete_range", "lease_revoke", "range", "compact", "deny")
-    return all(each.WhichOneof("command") in harmless for each in commands_in(command))
+    commands = commands_in(command)
+    return commands is not None and all(each.WhichOneof("command") in harmless for each in commands)
 
 
 def audit_name(command: pb.KvCommand) -> str:
     """Name the commands that delete many keys, forget changes, or deny clients; else empty."""
-    for each in commands_in(command):
+    if (commands := commands_in(command)) is None:
+        return "kv_txn"
+    for each in commands:
         kind = each.WhichOneof("command")
         if kind in ("compact", "deny"):
             return f"kv_{kind}"

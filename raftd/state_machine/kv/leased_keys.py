@@ -4,8 +4,7 @@ Most leases have one key. A scan for it would step over the deleted records of a
 that follow, until RocksDB has compacted them away.
 """
 
-from collections.abc import Sequence
-from itertools import islice
+from collections.abc import Iterable
 from typing import Final
 
 from raftd.state_machine.interface import ApplyContext, Reader
@@ -59,10 +58,10 @@ class LeasedKeys:
             fits = len(keys) <= _KEYS_MAX and sum(map(len, keys)) <= _KEY_BYTES_MAX
             self._keys[lease] = keys if fits else None
 
-    def of(self, reader: Reader, lease: int, limit: int) -> Sequence[bytes]:
-        """Return the first ``limit`` keys of a lease, in order."""
+    def of(self, reader: Reader, lease: int) -> Iterable[bytes]:
+        """Return the keys of a lease, in order."""
         keys = self._keys.get(lease, ())
-        return list(islice(keys_of(reader, lease), limit)) if keys is None else keys[:limit]
+        return keys_of(reader, lease) if keys is None else keys
 
     def forget(self, lease: int) -> None:
         """Drop a lease that has ended; it has no keys left."""

@@ -9,6 +9,7 @@ At cluster version 1, results and the texts of refusals are exactly those of the
 """
 
 import hashlib
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -23,7 +24,7 @@ from raftd.state_machine.interface import (
     LeaseHolder,
     Reader,
 )
-from raftd.state_machine.kv import commands
+from raftd.state_machine.kv import commands, work
 from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.paging import Pager
@@ -33,8 +34,7 @@ from raftd.state_machine.kv.ranges import (
     PAGE_PAIRS_MAX,
     check_key,
     is_sorted,
-    read_page,
-    span_of,
+    span,
     watched,
 )
 from raftd.state_machine.kv.records import (
@@ -46,6 +46,8 @@ from raftd.state_machine.kv.records import (
     LEASE_END,
     PUT,
     REVISION,
+    REVOKING,
+    REVOKING_END,
     U64,
     fill,
     keys_of,
@@ -55,24 +57,21 @@ from raftd.state_machine.kv.records import (
     unpack_meta,
 )
 from raftd.state_machine.kv.refusals import Reason, refused
-from raftd.state_machine.kv.txn import DELETE_KEYS_MAX, Transaction, Version1Transaction
+from raftd.state_machine.kv.revisions import Pair, scan
+from raftd.state_machine.kv.txn import Transaction
+from raftd.state_machine.kv.version1 import Version1Transaction
 from raftd.storage.kvstore import CorruptionError
-from raftwire.limits import MIB
+from raftwire.limits import KIB
 from raftwire.proto import kv_pb2 as pb
-
-COUNT_MAX: Final = 1_000
-"""Keys counted for one answer to a counting query; the client continues after ``next``."""
-
-SCAN_BYTES_MAX: Final = 4 * MIB
-"""Stored pairs that are read for one answer without values."""
-
-REWIND_STEPS_MAX: Final = 4
-"""Pages of the history that one query reads; the client asks again if there are more."""
 
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000
+DENIED_NAME_BYTES_MAX: Final = 1 * KIB
 TTL_MAX: Final = 365 * 24 * 3600
 """The longest TTL of a lease, in seconds."""
+
+_LARGE_RECORD_BYTES: Final = 16 * KIB
+"""A put that replaces a larger record does much more work than its entry shows."""
 
 _parse_query = pb.KvQuery.FromString
 
@@ -84,6 +83,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         lease_owners: The scope that granted a lease, for those that have one.
         denied: Names and serial numbers of the clients that are refused.
         pager: Reads ranges of any size in steps.
+        on_work: Functions that get the cost of commands, also in the middle of a long one.
     """
 
     name = "kv"
@@ -95,6 +95,9 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.lease_owners: dict[int, bytes] = {}
         self.changed_leases: set[int] = set()
         self.revoking: set[int] = set()
+        # Those of them that are stored. Only these are the same on every member.
+        self._closed: set[int] = set()
+        self.on_work: list[Callable[[int], None]] = []
         self.denied: set[str] = set()
         self.history = History(b"h")
         self.leased_keys = LeasedKeys()
@@ -108,7 +111,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         stored = reader.get(REVISION)
         self.revision = self._stored_revision = U64.unpack(stored)[0] if stored else 1
         self.leases, self.lease_owners = {}, {}
-        self.revoking.clear()
+        self._closed = {
+            U64.unpack_from(key, 1)[0] for key, _ in reader.scan(REVOKING, REVOKING_END)
+        }
+        self.revoking = set(self._closed)
         for key, record in reader.scan(LEASE, LEASE_END):
             (lease,) = U64.unpack_from(key, 1)
             (self.leases[lease],) = U64.unpack_from(record)
@@ -126,7 +132,14 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         current = context.settings.cluster_version > 1
         parsed, form, kind = translate(command) if current else parse_version_1(command)
         if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
-            result = self._apply_other(context, parsed, kind, current=current)
+            in_steps = kind == "lease_revoke" or (
+                kind == "delete_range" and _in_steps(parsed, context)
+            )
+            meter = work.Meter(self._worked, refuses=not in_steps and work.limits_work(context))
+            try:
+                result = self._apply_other(context, parsed, kind, meter, current=current)
+            finally:
+                meter.report()
             if form == "old_cas":
                 return commands.old_cas_result(result)
             return result.SerializeToString()
@@ -140,6 +153,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         stored = KEY + key
         if before := context.get(stored) or b"":
             created, _, version, old_lease = unpack_meta(before)
+            if len(before) > _LARGE_RECORD_BYTES:
+                self._worked(work.WRITE_KEY_BYTE * len(before))
         else:
             created, version, old_lease = revision, 0, 0
         record = pack_meta(created, revision, version + 1, lease) + put.value
@@ -149,25 +164,40 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.history.append(context, revision, pack_change(PUT, key, record, before))
         return self._put_result.SerializeToString()
 
+    def _worked(self, cost: int) -> None:
+        for note in self.on_work:
+            note(cost)
+
     def _apply_other(
-        self, context: ApplyContext, parsed: pb.KvCommand, kind: str | None, *, current: bool
+        self,
+        context: ApplyContext,
+        parsed: pb.KvCommand,
+        kind: str | None,
+        meter: work.Meter,
+        *,
+        current: bool,
     ) -> pb.KvResult:
         """Apply any command but a put without options; ``current``: not at cluster version 1."""
         scope = parsed.scope if current else b""
         result = pb.KvResult(succeeded=True)
-        if kind in ("txn", "delete_range", "put"):
+        if kind == "delete_range" and _in_steps(parsed, context):
+            self._delete_some(context, parsed.delete_range, meter, result)
+        elif kind in ("txn", "delete_range", "put"):
             txn = (
-                Transaction(self, context, scope) if current else Version1Transaction(self, context)
+                Transaction(self, context, meter, scope)
+                if current
+                else Version1Transaction(self, context, meter)
             )
             txn.run(parsed, result)
             txn.commit()
         elif kind == "lease_grant":
             self._grant(context, parsed.lease_grant, scope)
         elif kind == "lease_revoke":
-            self._revoke(context, parsed.lease_revoke, scope, result)
+            self._revoke(context, parsed.lease_revoke, scope, meter, result)
         elif kind == "compact":
             self._compact(context, parsed.compact)
         elif kind == "deny":
+            meter.add(work.WRITE * min(len(parsed.deny.names) + len(self.denied), 2 * DENIED_MAX))
             self._deny(context, parsed.deny)
             result.denied.extend(sorted(self.denied))
         else:
@@ -180,11 +210,21 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         return lease in self.leases and (not scope or self.lease_owners.get(lease) == scope)
 
     def check_lease(self, lease: int, scope: bytes) -> None:
-        """Refuse a lease that does not exist, or is not of this scope."""
-        if not self.sees_lease(lease, scope):
-            raise refused(
-                Reason.LEASE_NOT_FOUND, f"there is no lease {lease}: it has ended, or never was"
-            )
+        """Refuse a lease that does not exist, is not of this scope, or is being revoked."""
+        if not self.sees_lease(lease, scope) or lease in self._closed:
+            raise _no_lease(lease)
+
+    def _delete_some(
+        self,
+        context: ApplyContext,
+        delete: pb.KvDeleteRange,
+        meter: work.Meter,
+        result: pb.KvResult,
+    ) -> None:
+        found = scan(context, *span(delete.key, delete.range_end, prefix=delete.prefix))
+        txn = Transaction(self, context, meter)
+        result.next = txn.delete_some(found, result, delete.max_mod_revision)
+        txn.commit()
 
     def _grant(self, context: ApplyContext, grant: pb.KvLeaseGrant, scope: bytes) -> None:
         lease, ttl = grant.id, grant.ttl
@@ -206,33 +246,46 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         context.put(LEASE + U64.pack(lease), U64.pack(ttl) + scope)
 
     def _revoke(
-        self, context: ApplyContext, revoke: pb.KvLeaseRevoke, scope: bytes, result: pb.KvResult
+        self,
+        context: ApplyContext,
+        revoke: pb.KvLeaseRevoke,
+        scope: bytes,
+        meter: work.Meter,
+        result: pb.KvResult,
     ) -> None:
         lease = revoke.id
-        self.check_lease(lease, scope)
+        if not self.sees_lease(lease, scope):
+            raise _no_lease(lease)
         if revoke.term not in (0, context.term):
             raise refused(
                 Reason.LEASE_RENEWED, f"lease {lease} was given new time by a later leader"
             )
-        keys = self.leased_keys.of(context, lease, DELETE_KEYS_MAX + 1)
-        txn = Transaction(self, context)
-        for key in keys[:DELETE_KEYS_MAX]:
-            record = context.get(KEY + key)
-            if record is None:
-                raise CorruptionError(f"lease {lease} of 'kv' has a key that does not exist")
-            txn.delete(KEY + key, record)
+        txn = Transaction(self, context, meter)
+        txn.delete_some(self._pairs_of(context, lease, meter), result)
         txn.commit()
-        if len(keys) > DELETE_KEYS_MAX:
-            result.deleted, result.more = DELETE_KEYS_MAX, True
+        if result.more:
             self.revoking.add(lease)
+            if _stores_revocations(context):
+                self._closed.add(lease)
+                self.changed_leases.add(lease)
+                context.put(REVOKING + U64.pack(lease), b"")
             return
-        result.deleted = len(keys)
+        if lease in self._closed:
+            self._closed.remove(lease)
+            context.delete(REVOKING + U64.pack(lease))
         del self.leases[lease]
         self.revoking.discard(lease)
         self.lease_owners.pop(lease, None)
         self.leased_keys.forget(lease)
         self.changed_leases.add(lease)
         context.delete(LEASE + U64.pack(lease))
+
+    def _pairs_of(self, reader: Reader, lease: int, meter: work.Meter) -> Iterator[Pair]:
+        for key in self.leased_keys.of(reader, lease):
+            meter.add(work.LOOKUP + len(key))
+            if (record := reader.get(stored := KEY + key)) is None:
+                raise CorruptionError(f"lease {lease} of 'kv' has a key that does not exist")
+            yield stored, record
 
     def _compact(self, context: ApplyContext, compact: pb.KvCompact) -> None:
         if compact.revision > self.revision:
@@ -246,6 +299,17 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def _deny(self, context: ApplyContext, deny: pb.KvDeny) -> None:
         if len(self.denied) + len(deny.names) > DENIED_MAX and not deny.allow:
             raise refused(Reason.TOO_MANY_DENIED, f"at most {DENIED_MAX} clients can be refused")
+        if work.limits_work(context):
+            if len(deny.names) > DENIED_MAX:
+                raise refused(
+                    Reason.TOO_MANY_DENIED, f"a command names at most {DENIED_MAX} clients"
+                )
+            longest = max((len(name.encode()) for name in deny.names), default=0)
+            if longest > DENIED_NAME_BYTES_MAX and not deny.allow:
+                raise refused(
+                    Reason.INVALID,
+                    f"a client's name has at most {DENIED_NAME_BYTES_MAX} bytes, not {longest}",
+                )
         for name in deny.names:
             if deny.allow:
                 self.denied.discard(name)
@@ -263,7 +327,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def count_keys(self, reader: Reader, lease: int, limit: int) -> int:
         """Return the number of keys that end with a lease, up to ``limit``."""
-        return len(self.leased_keys.of(reader, lease, limit))
+        return sum(1 for _ in islice(self.leased_keys.of(reader, lease), limit))
 
     def frees_space(self, command: bytes) -> bool:
         """Return whether ``command`` sets no key: it is accepted while the disks are full."""
@@ -282,7 +346,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def cluster_version_needed(self, command: bytes) -> int:
         """Return the lowest cluster version that reads ``command`` as its client means it."""
-        return 2 if commands.needs_version_2(command) else 1
+        return commands.version_needed(command)
 
     def make_room(self, context: ApplyContext) -> None:
         """Forget the history; lagging watchers get an error that says where to resume."""
@@ -318,14 +382,15 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             get = parsed.get
             key = get.key
             if get.revision:
-                result = self._page(reader, pb.KvRange(key=key, revision=get.revision))
+                wanted = pb.KvRange(key=key, revision=get.revision)
+                result = self.pager.page(reader, wanted, self.revision)
             else:
                 check_key(key)
                 result = pb.KvQueryResult()
                 if (record := reader.get(KEY + key)) is not None:
                     fill(result.kvs.add(), key, record)
         elif kind == "range" and not (is_sorted(parsed.range) or commands.is_bounded(parsed.range)):
-            result = self._page(reader, parsed.range)
+            result = self.pager.page(reader, parsed.range, self.revision)
         elif kind == "leases":
             result = self._leases(reader, parsed.leases, parsed.scope)
         elif kind == "claims":
@@ -334,15 +399,6 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
             raise refused(Reason.INVALID, "this is not a query that this version of 'kv' knows")
         result.revision = self.revision
         return result.SerializeToString()
-
-    def _page(self, reader: Reader, wanted: pb.KvRange) -> pb.KvQueryResult:
-        if wanted.revision not in (0, self.revision):
-            reader = past = self.pager.past(reader, span_of(wanted), wanted.revision, self.revision)
-            if len(list(islice(past.prepare(), REWIND_STEPS_MAX))) == REWIND_STEPS_MAX:
-                return pb.KvQueryResult(more=True, next=wanted.after, read_revision=wanted.revision)
-        page = read_page(reader, wanted, PAGE_PAIRS_MAX, COUNT_MAX, SCAN_BYTES_MAX)
-        page.read_revision = wanted.revision
-        return page
 
     def _leases(self, reader: Reader, wanted: pb.KvLeases, scope: bytes) -> pb.KvQueryResult:
         if wanted.id:
@@ -408,7 +464,21 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def digest(self, reader: Reader) -> bytes:
         """Return a hash over all pairs, leases, the revision and the history."""
         total = hashlib.blake2b(U64.pack(self.revision), digest_size=16)
-        for key, value in reader.scan(KEY, DENIED_END):
+        for key, value in reader.scan(KEY, REVOKING_END):
             total.update(U64.pack(len(key)) + key + U64.pack(len(value)) + value)
         total.update(self.history.digest(reader))
         return total.digest()
+
+
+def _in_steps(command: pb.KvCommand, context: ApplyContext) -> bool:
+    """Return whether a delete may end early; below cluster version 3 the field is not known."""
+    delete = command.delete_range
+    return delete.in_steps and not delete.prev_kv and work.limits_work(context)
+
+
+def _stores_revocations(context: ApplyContext) -> bool:
+    return context.settings.cluster_version >= 3
+
+
+def _no_lease(lease: int) -> CommandRefused:
+    return refused(Reason.LEASE_NOT_FOUND, f"there is no lease {lease}: it has ended, or never was")

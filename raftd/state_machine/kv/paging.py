@@ -5,15 +5,26 @@ counting the rest of its range. Both are remembered here. Applying entries never
 """
 
 from collections.abc import Generator, Iterator
+from functools import partial
 from typing import Final
 
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import CommandRefused, Reader
-from raftd.state_machine.kv.ranges import Selection, count_rest, is_reversed, select, span_of
+from raftd.state_machine.kv.ranges import (
+    PAGE_COST_MAX,
+    Selection,
+    answer_too_large,
+    count_rest,
+    is_reversed,
+    read_page,
+    select,
+    span_of,
+)
 from raftd.state_machine.kv.records import DELETE, KEY, creates, unpack_changes
 from raftd.state_machine.kv.revisions import (
-    Pair,
+    Found,
     PastReader,
+    Payloads,
     Rewind,
     changes_after,
     check_revision,
@@ -24,6 +35,9 @@ from raftwire.proto import kv_pb2 as pb
 REWINDS_MAX: Final = 64
 REWIND_KEYS_MAX: Final = 100_000
 """Rewinds that are remembered, and their keys together; the one used last is always kept."""
+
+REWIND_STEPS_MAX: Final = 4
+"""Pages of the history that one query reads; the client asks again if there are more."""
 
 COUNTS_MAX: Final = 256
 """Ranges whose number of keys is remembered."""
@@ -36,11 +50,12 @@ class Pager:
 
     def __init__(self, history: History) -> None:
         self._history = history
+        self._payloads = Payloads(history)
         # Both are ordered from least to most recently used.
         self._rewinds: list[Rewind] = []
         self._counts: dict[_Span, tuple[int, int]] = {}  # A revision, and the keys at it.
 
-    def past(self, reader: Reader, span: _Span, revision: int, newest: int) -> PastReader:
+    def _past(self, reader: Reader, span: _Span, revision: int, newest: int) -> PastReader:
         """Return a reader of a range at a revision; refuse one that cannot be read."""
         check_revision(self._history, revision, newest)
         start, end = span
@@ -54,32 +69,60 @@ class Pager:
         else:
             rewind = Rewind(revision, start, end)
         while (
-            len(rewinds) >= REWINDS_MAX or sum(len(each.keys) for each in rewinds) > REWIND_KEYS_MAX
+            len(rewinds) >= REWINDS_MAX
+            or sum(len(each.first_changes) for each in rewinds) > REWIND_KEYS_MAX
         ):
             del rewinds[0]
         rewinds.append(rewind)
-        return PastReader(reader, self._history, rewind, newest)
+        return PastReader(reader, self._history, rewind, newest, self._payloads)
+
+    def page(self, reader: Reader, wanted: pb.KvRange, newest: int) -> pb.KvQueryResult:
+        """Answer a query for a range, in one step; with ``more``, its client asks again."""
+        span, revision = span_of(wanted), wanted.revision
+        if revision in (0, newest):
+            page = read_page(scan(reader, *span), wanted, None)
+        else:
+            past, cost = self._past(reader, span, revision, newest), 0
+            for steps, size in enumerate(past.prepare(), 1):
+                cost += size
+                if steps == REWIND_STEPS_MAX or cost > PAGE_COST_MAX:
+                    return pb.KvQueryResult(more=True, next=wanted.after, read_revision=revision)
+            page = read_page(past.scan(*span), wanted, past.load)
+        page.read_revision = revision
+        return page
 
     def read(
-        self, reader: Reader, wanted: pb.KvRange, newest: int, bytes_max: int, *, may_cut: bool
+        self,
+        reader: Reader,
+        wanted: pb.KvRange,
+        newest: int,
+        bytes_max: int,
+        *,
+        may_cut: bool,
+        bytes_used: int = 0,
     ) -> Generator[None, None, Selection]:
         """Return the steps that read a range and count all of its keys; see `select`.
 
         The answer reflects the state at this call, whatever is applied between the steps. Do not
-        continue them after a snapshot has replaced ``reader``.
+        continue them after a snapshot has replaced ``reader``. Of ``bytes_max``, earlier ranges of
+        the same answer have taken ``bytes_used``.
         """
         span, revision, reverse = span_of(wanted), wanted.revision or newest, is_reversed(wanted)
+        found: Iterator[Found]
         if revision == newest:
-            past, found = None, scan(reader, *span, reverse=reverse)
+            past, found = None, scan(reader, *span, reverse)
         else:
-            past = self.past(reader, span, revision, newest)
-            found = past.scan_lazily(*span, reverse=reverse)
+            past = self._past(reader, span, revision, newest)
+            found = past.scan(*span, reverse)
 
         def steps() -> Generator[None, None, Selection]:
-            if past is not None:
-                yield from past.prepare()
+            for _ in past.prepare() if past is not None else ():
+                yield
             load = past.load if past is not None else None
-            selection = yield from select(found, wanted, bytes_max, load=load, may_cut=may_cut)
+            left, too_large = bytes_max - bytes_used, partial(answer_too_large, bytes_max)
+            selection = yield from select(
+                found, wanted, left, too_large, load=load, may_cut=may_cut
+            )
             if wanted.count_only or (selection.more and not wanted.sort_target):
                 yield from self._count(reader, span, revision, found, selection, reverse)
             return selection
@@ -91,7 +134,7 @@ class Pager:
         reader: Reader,
         span: _Span,
         revision: int,
-        rest: Iterator[Pair],
+        rest: Iterator[Found],
         selection: Selection,
         reverse: bool,
     ) -> Generator[None]:

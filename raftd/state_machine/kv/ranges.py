@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from raftd.state_machine.interface import CommandRefused, Reader
+from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import is_bounded
-from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, pair_of, unpack_meta
+from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, fill, unpack_meta
 from raftd.state_machine.kv.refusals import Reason, refused
-from raftd.state_machine.kv.revisions import Pair
+from raftd.state_machine.kv.revisions import Found, Pair
 from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as pb
 
@@ -23,16 +23,26 @@ PAGE_PAIRS_MAX: Final = 500
 PAGE_BYTES_MAX: Final = 1 * MIB
 """Bounds of the pairs in one page; at least one pair is returned."""
 
+COUNT_MAX: Final = 1_000
+"""Keys counted for one answer to a counting query; the client continues after ``next``."""
+
+PAGE_COST_MAX: Final = 4 * MIB
+"""The work for one page, in bytes read; a single pair may exceed it."""
+
 TO_THE_END: Final = b"\x00"
 """The end of a range that has none, as in etcd."""
 
 _PAIR_COST: Final = 1 * KIB
 _COUNTED_COST: Final = 256
 _STEP_COST: Final = 256 * KIB
-"""Work is measured in bytes read: the overhead of a selected and a counted pair, and one step."""
+"""Work is measured in bytes read: the overhead of a selected pair, of one that is counted or
+skipped, and one step."""
 
 _RUN_PAIRS: Final = 500
 """Pairs that are sorted in one step."""
+
+Load = Callable[[bytes], tuple[bytes, int]]
+"""Returns the record of a stored key that a scan has left out, and the cost of that."""
 
 SORT_KEYS: Final[Mapping[int, Callable[[Pair], Any]]] = {
     pb.KvRange.KEY: operator.itemgetter(0),
@@ -90,43 +100,34 @@ def is_reversed(wanted: pb.KvRange) -> bool:
     return wanted.descending and not wanted.sort_target
 
 
-def read_page(
-    reader: Reader, wanted: pb.KvRange, pairs_max: int, count_max: int, scan_bytes: float = math.inf
-) -> pb.KvQueryResult:
-    """Return a page of pairs, or the number of keys.
-
-    Transactions of cluster version 1 return this result, so it must not change.
-    """
-    start, end = span_of(wanted)
-    result = pb.KvQueryResult()
-    if wanted.count_only:
-        for stored, record in reader.scan(start, end, limit=count_max + 1):
-            scan_bytes -= len(record)
-            if result.count == count_max or (result.count and scan_bytes < 0):
-                result.more = True
-                return result
-            result.count += 1
-            result.next = stored[1:]
-        result.next = b""
-        return result
-    limit = min(wanted.limit or pairs_max, pairs_max)
-    left = PAGE_BYTES_MAX
-    last = wanted.after
-    if is_sorted(wanted):  # In a transaction, which has counted them.
-        key = SORT_KEYS[wanted.sort_target]
-        found = iter(sorted(reader.scan(start, end), key=key, reverse=wanted.descending))
-    else:
-        found = reader.scan(start, end, limit=limit + 1)
+def read_page(found: Iterator[Found], wanted: pb.KvRange, load: Load | None) -> pb.KvQueryResult:
+    """Return a page of pairs, or of their number. It may end early, and even be empty."""
+    page = pb.KvQueryResult()
+    count_only, keys_only = wanted.count_only, wanted.keys_only
+    limit = COUNT_MAX if count_only else min(wanted.limit or PAGE_PAIRS_MAX, PAGE_PAIRS_MAX)
+    count = cost = size = 0
+    last = b""
     for stored, record in found:
-        left -= len(stored) + (0 if wanted.keys_only else len(record) - META_BYTES)
-        scan_bytes -= len(record)
-        if len(result.kvs) == limit or (result.kvs and (left < 0 or scan_bytes < 0)):
-            result.more = True
-            result.next = last
+        cost += _COUNTED_COST + len(stored) + len(record or b"")
+        if (last and cost > PAGE_COST_MAX) or (count == limit and record is not None):
+            page.more = True
             break
-        last = stored[1:]
-        result.kvs.append(pair_of(last, record[:META_BYTES] if wanted.keys_only else record))
-    return result
+        if record is not None:
+            if not (record or count_only) and load is not None:
+                record, load_cost = load(stored)  # noqa: PLW2901
+                cost += load_cost + len(record)
+            if not count_only:
+                shown = record[:META_BYTES] if keys_only else record
+                size += len(stored) + len(shown) - META_BYTES
+                if count and size > PAGE_BYTES_MAX:
+                    page.more = True
+                    break
+                fill(page.kvs.add(), stored[1:], shown)
+            count += 1
+        last = stored
+    page.count = count if count_only else 0
+    page.next = last[1:] if page.more else b""
+    return page
 
 
 @dataclass(slots=True)
@@ -145,78 +146,94 @@ class Selection:
 
 
 def select(
-    found: Iterator[Pair],
+    found: Iterator[Found],
     wanted: pb.KvRange,
     bytes_max: int,
+    too_large: Callable[[], CommandRefused],
     *,
-    load: Callable[[bytes], bytes] | None = None,
+    load: Load | None = None,
     may_cut: bool = False,
+    at_once: bool = False,
 ) -> Generator[None, None, Selection]:
     """Select the pairs that a range returns, in steps; read no more of ``found`` than that takes.
 
     Args:
         found: The pairs of the range, by key; see `is_reversed`.
         wanted: The range.
-        bytes_max: The limit on the selected keys and values; a larger selection is refused.
-        load: Returns a record that ``found`` has left out.
+        bytes_max: The limit on the selected keys and values.
+        too_large: Returns the refusal of a larger selection.
+        load: For the records that ``found`` leaves out.
         may_cut: If the range has a limit and is in the order of its keys, return fewer pairs and
             ``more`` instead of refusing: its client can continue after the last one.
+        at_once: The caller does not pause between the steps, so sort in one, which is faster.
     """
     selection = Selection()
     if wanted.count_only:
         return selection
     matches = _bounds_of(wanted) if is_bounded(wanted) else None
     limit, pairs = wanted.limit or math.inf, selection.pairs
-    order = _Order(wanted, bytes_max) if wanted.sort_target else None
+    order = _Order(wanted, bytes_max, too_large, at_once) if wanted.sort_target else None
     bare = wanted.keys_only and wanted.sort_target != pb.KvRange.VALUE
-    cost = size = 0
+    count = cost = size = 0
     for key, stored in found:
         if cost >= _STEP_COST:
             cost = 0
             yield
-        selection.count += 1
+        if stored is None:
+            cost += _COUNTED_COST + len(key)
+            continue
+        count += 1
         if matches is None and len(pairs) == limit:
             selection.more = True
             break
-        record = stored if stored or load is None else load(key)
-        cost += _PAIR_COST + len(record)
+        record, load_cost = (stored, 0) if stored or load is None else load(key)
+        cost += _PAIR_COST + len(key) + len(record) + load_cost
         if matches is not None and not matches(record):
             continue
         pair = key, record[:META_BYTES] if bare else record
         if order is not None:
-            yield from order.add(pair)
+            if order.add(pair):
+                yield from order.shrink()
             continue
         size += _size(pair)
         if len(pairs) == limit or (size > bytes_max and pairs and may_cut and wanted.limit):
             selection.more = True
             break
         if size > bytes_max:
-            raise answer_too_large()
+            raise too_large()
         pairs.append(pair)
+    selection.count = count
     if order is not None:
         selection.pairs = yield from order.merge()
         selection.more = order.dropped
     return selection
 
 
-def count_rest(found: Iterator[Pair]) -> Generator[None, None, int]:
+def count_rest(found: Iterator[Found]) -> Generator[None, None, int]:
     """Count the pairs that an iterator has left, in steps."""
     count = cost = 0
-    for _, record in found:
-        count += 1
-        cost += _COUNTED_COST + len(record)
+    for key, record in found:
+        cost += _COUNTED_COST + len(key)
+        if record is not None:
+            count += 1
+            cost += len(record)
         if cost >= _STEP_COST:
             cost = 0
             yield
     return count
 
 
-def answer_too_large() -> CommandRefused:
-    """Return the refusal of ranges with more pairs than one answer can hold."""
+def answer_too_large(bytes_max: int = 0) -> CommandRefused:
+    """Return the refusal of ranges with more pairs than one answer can hold.
+
+    Args:
+        bytes_max: The limit; 0 for a command below cluster version 3, whose text must not change.
+    """
+    limit = f" (at most {bytes_max // MIB} MiB)" if bytes_max else ""
     return refused(
         Reason.ANSWER_TOO_LARGE,
-        "the pairs are too large for one answer, and nothing was changed; set a limit, and read"
-        " the range in pages",
+        f"the pairs are too large for one answer{limit}, and nothing was changed; set a limit, and"
+        " read the range in pages",
     )
 
 
@@ -243,24 +260,37 @@ class _Order:
     Pairs that tie stay in the order of their keys.
     """
 
-    def __init__(self, wanted: pb.KvRange, bytes_max: int) -> None:
+    def __init__(
+        self,
+        wanted: pb.KvRange,
+        bytes_max: int,
+        too_large: Callable[[], CommandRefused],
+        at_once: bool,
+    ) -> None:
         self._key, self._reverse = SORT_KEYS[wanted.sort_target], wanted.descending
+        self._run_pairs = math.inf if at_once else _RUN_PAIRS
         self._limit = wanted.limit or math.inf
-        self._bytes_max = bytes_max
+        self._bytes_max, self._too_large = bytes_max, too_large
         self._runs: list[list[Pair]] = [[]]  # All but the last one are sorted.
         self._count = self._size = 0
         self.dropped = False
 
-    def add(self, pair: Pair) -> Generator[None]:
+    def add(self, pair: Pair) -> bool:
+        """Add a pair, and return whether `shrink` is due."""
         last = self._runs[-1]
         last.append(pair)
         self._count += 1
         self._size += _size(pair)
         if self._count > 2 * self._limit + _RUN_PAIRS or self._size > 2 * self._bytes_max:
-            self._runs = [(yield from self.merge()), []]
-        elif len(last) == _RUN_PAIRS:
+            return True
+        if len(last) == self._run_pairs:
             last.sort(key=self._key, reverse=self._reverse)
             self._runs.append([])
+        return False
+
+    def shrink(self) -> Generator[None]:
+        """Drop the pairs beyond the limit."""
+        self._runs = [(yield from self.merge()), []]
 
     def merge(self) -> Generator[None, None, list[Pair]]:
         """Return the first pairs, up to the limit."""
@@ -274,7 +304,7 @@ class _Order:
             first.append(pair)
             self._size += _size(pair)
             if self._size > self._bytes_max:
-                raise answer_too_large()
+                raise self._too_large()
             if len(first) % _RUN_PAIRS == 0:
                 yield
         self._count = len(first)

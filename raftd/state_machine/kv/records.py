@@ -5,6 +5,7 @@ Records, by their first byte:
 ``k`` + key          create revision, mod revision, version, lease, value
 ``l`` + lease        its seconds; from cluster version 2 on, then the scope that owns it, if any
 ``m`` + name         nothing: a client that is denied
+``n`` + lease        nothing: a lease whose revocation has begun; from cluster version 3 on
 ``a`` + lease + key  nothing: a key of the lease
 ``r``                the revision
 ``h``...             the history of changes
@@ -26,6 +27,8 @@ LEASE: Final = b"l"
 LEASE_END: Final = b"m"
 DENIED: Final = b"m"
 DENIED_END: Final = b"n"
+REVOKING: Final = b"n"
+REVOKING_END: Final = b"o"
 ATTACHED: Final = b"a"
 ATTACHED_END: Final = b"b"
 REVISION: Final = b"r"
@@ -44,6 +47,7 @@ ABSENT: Final = pack_meta(0, 0, 0, 0)
 # Type, lengths of the key, its record, and its record before (0: none, or not kept).
 _EVENT: Final = Struct(">BIII")
 _pack_event = _EVENT.pack
+CHANGE_HEADER_BYTES: Final = _EVENT.size
 
 
 def lease_of(record: bytes) -> int:
@@ -68,11 +72,6 @@ def keys_of(reader: Reader, lease: int, prefix: bytes = b"") -> Iterable[bytes]:
     attached = reader.scan(start + prefix, ATTACHED + U64.pack(lease + 1))
     keys = (key[len(start) :] for key, _ in attached)
     return takewhile(lambda key: key.startswith(prefix), keys)
-
-
-def pair_of(key: bytes, record: bytes) -> pb.KeyValue:
-    """Return the pair that a record holds."""
-    return fill(pb.KeyValue(), key, record)
 
 
 def fill(pair: pb.KeyValue, key: bytes, record: bytes) -> pb.KeyValue:

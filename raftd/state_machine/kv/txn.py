@@ -5,24 +5,21 @@ any step has changed nothing. A put or a delete by itself is a transaction of on
 """
 
 import operator
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Final, Protocol, TypeVar
 
 from raftd.state_machine.history import History
-from raftd.state_machine.interface import ApplyContext, CommandRefused, Reader
-from raftd.state_machine.kv.commands import is_bounded
+from raftd.state_machine.interface import ApplyContext, CommandRefused
+from raftd.state_machine.kv import work
 from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.ranges import (
-    PAGE_BYTES_MAX,
-    PAGE_PAIRS_MAX,
     SORT_KEYS,
     answer_too_large,
     check_key,
     count_rest,
     is_reversed,
-    is_sorted,
-    read_page,
     select,
     span,
     span_of,
@@ -43,13 +40,22 @@ from raftd.state_machine.kv.records import (
     unpack_meta,
 )
 from raftd.state_machine.kv.refusals import Reason, refused
-from raftd.state_machine.kv.revisions import Pair, PastReader, Rewind, check_revision, overlay, scan
+from raftd.state_machine.kv.revisions import (
+    Pair,
+    Rewind,
+    check_revision,
+    earlier_pairs,
+    not_kept,
+    overlay,
+    scan,
+)
+from raftd.state_machine.kv.scans import Scans
 from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
 T = TypeVar("T")
 
-# Everything else waits while a command is applied, so all its work is bounded.
+# Beside these limits there is one on all the work of a command together; see `work`.
 
 DELETE_KEYS_MAX: Final = 10_000
 """Keys that one command may delete or compare, or count without ``exact_count``."""
@@ -67,7 +73,7 @@ TXN_BYTES_MAX: Final = 64 * MIB
 """Stored pairs that one transaction reads."""
 
 TXN_ANSWER_BYTES_MAX: Final = 7 * MIB
-"""Pairs that one transaction returns: its answer must fit into a frame."""
+"""Pairs that one transaction returns: for earlier clients its answer must fit into a frame."""
 
 PREVIOUS_BYTES_MAX: Final = 4 * MIB
 """The history has the pairs that a command replaces or deletes only if they are no larger, all
@@ -112,8 +118,10 @@ def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
 class Transaction:
     """One command, with its nested commands; `run` it, then `commit`."""
 
-    def __init__(self, store: Store, context: ApplyContext, scope: bytes = b"") -> None:
-        self._store, self._context, self._scope = store, context, scope
+    def __init__(
+        self, store: Store, context: ApplyContext, meter: work.Meter, scope: bytes = b""
+    ) -> None:
+        self._store, self._context, self._meter, self._scope = store, context, meter, scope
         self._revision = store.revision + 1
         # By stored key, in the order of the commands: kind, record, lease before and lease after.
         self._changes: dict[bytes, tuple[int, bytes, int, int]] = {}
@@ -121,9 +129,11 @@ class Transaction:
         self._previous_bytes = 0
         self._puts: list[bytes] = []
         self._deleted_spans: list[tuple[bytes, bytes]] = []
-        self._rewinds: dict[int, Rewind] = {}
+        self._stored_scans: Scans | None = None
+        self._pasts: dict[int, tuple[Rewind, Scans]] = {}  # By revision.
         # Usage of the limits.
         self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
+        self._undone = self._undone_bytes = 0
         self._counts_left = DELETE_KEYS_MAX
 
     # -- commands --------------------------------------------------------------------------------
@@ -139,9 +149,11 @@ class Transaction:
             self._range(command.range, result.range)
         elif kind == "txn":
             txn = command.txn
-            # Slicing a repeated field is faster than iterating over it.
-            succeeded, add_part = all(map(self._holds, txn.compare[:])), result.parts.add
-            for each in (txn.success if succeeded else txn.failure)[:]:
+            # Slicing a repeated field is faster than iterating over it. The limit on commands is
+            # reached before the end of a slice that leaves any out.
+            succeeded = all(map(self._holds, txn.compare[:TXN_COMMANDS_MAX]))
+            add_part = result.parts.add
+            for each in (txn.success if succeeded else txn.failure)[:TXN_COMMANDS_MAX]:
                 deleted += self.run(each, add_part())
         elif kind == "delete_range":
             deleted = self._delete_range(command.delete_range, result)
@@ -194,11 +206,16 @@ class Transaction:
             lease = old_lease
         value = before[META_BYTES:] if ignore_value else put.value
         record = pack_meta(created, self._revision, version + 1, lease) + value
-        self._changes[stored] = PUT, record, old_lease, lease
-        self._keep_previous(stored, before)
+        self._change(stored, before, PUT, record, old_lease, lease)
 
     def _delete_range(self, delete: pb.KvDeleteRange, result: pb.KvResult) -> int:
         start, end = span(delete.key, delete.range_end, prefix=delete.prefix)
+        if (delete.in_steps or delete.max_mod_revision) and work.limits_work(self._context):
+            raise refused(
+                Reason.INVALID,
+                "only a delete by itself, without prev_kv, can have in_steps, and only such a one"
+                " can have max_mod_revision",
+            )
         for stored in self._puts:
             if start <= stored < end:
                 raise _changed_twice(stored)
@@ -208,16 +225,34 @@ class Transaction:
             if prev_kv:
                 self._charge_copy(stored, record)
             if stored not in self._changes:  # Else an earlier step has deleted it.
-                self.delete(stored, record)
+                self._delete(stored, record)
                 deleted += 1
                 if prev_kv:
                     fill(result.prev.add(), stored[1:], record)
         return deleted
 
-    def delete(self, stored: bytes, record: bytes) -> None:
-        """Delete a key that has this record."""
-        self._changes[stored] = DELETE, pack_meta(0, self._revision, 0, 0), lease_of(record), 0
-        self._keep_previous(stored, record)
+    def delete_some(
+        self, found: Iterable[Pair], result: pb.KvResult, max_mod_revision: int = 0
+    ) -> bytes:
+        """Delete as many pairs as one command may; return the first key that is left, if any.
+
+        This is instead of `run`, with a meter that does not refuse.
+        """
+        meter, limited, left = self._meter, work.limits_work(self._context), b""
+        for seen, (stored, record) in enumerate(found):
+            if seen == DELETE_KEYS_MAX or (limited and meter.exhausted):
+                result.more, left = True, stored[1:]
+                break
+            meter.add(work.VISIT + len(stored) + len(record))
+            if not max_mod_revision or unpack_meta(record)[1] <= max_mod_revision:
+                self._delete(stored, record)
+        result.deleted = len(self._changes)
+        return left
+
+    def _delete(self, stored: bytes, record: bytes) -> None:
+        self._change(
+            stored, record, DELETE, pack_meta(0, self._revision, 0, 0), lease_of(record), 0
+        )
 
     def _range(self, wanted: pb.KvRange, page: pb.KvQueryResult) -> None:
         """Fill in all pairs up to the limit of the range itself, or refuse the transaction."""
@@ -226,25 +261,23 @@ class Transaction:
             # One key without options, as in every compare-and-swap: nothing to select or count.
             check_key(key)
             stored = KEY + key
-            if (record := self.get(stored)) is not None:
-                self._charge_range(record)
+            if (record := self._get(stored)) is not None:
+                self._charge_range(stored, record)
                 self._charge_copy(stored, record)
                 fill(page.kvs.add(), key, record)
             return
-        _check_range(wanted)
-        reader = self._reader_at(wanted.revision) if wanted.revision else self
-        partly = wanted.limit or wanted.count_only
-        whole = wanted.exact_count or wanted.sort_target or is_bounded(wanted)
-        most = wanted.limit + self._counts_left + 1 if partly and not whole else 0
-        found = self._charged(
-            reader.scan(*span_of(wanted), limit=most, reverse=is_reversed(wanted))
+        check_range(wanted)
+        (start, end), reverse = span_of(wanted), is_reversed(wanted)
+        if wanted.revision:
+            pairs = self._scan_at(wanted.revision, start, end, reverse)
+        else:
+            pairs = self._scan(start, end, reverse)
+        found = self._charged(pairs, work.SORT if wanted.sort_target else 0)
+        selection = _run_to_end(
+            select(found, wanted, TXN_ANSWER_BYTES_MAX, self._too_large, at_once=True)
         )
-        selection = _run_to_end(select(found, wanted, TXN_ANSWER_BYTES_MAX))
         page.more, page.read_revision = selection.more, wanted.revision
-        for stored, record in selection.pairs:
-            shown = record[:META_BYTES] if wanted.keys_only else record
-            self._charge_copy(stored, shown)
-            fill(page.kvs.add(), stored[1:], shown)
+        self._return(selection.pairs, page, keys_only=wanted.keys_only)
         if page.more:
             page.next = page.kvs[-1].key
         page.count = selection.count if page.more or wanted.exact_count else 0
@@ -253,59 +286,89 @@ class Transaction:
         elif page.more or wanted.count_only:
             self._count_some(found, page, count_only=wanted.count_only)
 
+    def _return(self, pairs: list[Pair], page: pb.KvQueryResult, *, keys_only: bool) -> None:
+        if keys_only:
+            pairs = [(stored, record[:META_BYTES]) for stored, record in pairs]
+        self._charge_answer(
+            len(pairs), sum([len(stored) + len(record) for stored, record in pairs])
+        )
+        add = page.kvs.add
+        for stored, record in pairs:
+            fill(add(), stored[1:], record)
+
     def _count_some(
         self, rest: Iterator[Pair], page: pb.KvQueryResult, *, count_only: bool
     ) -> None:
         """Count the remaining keys, within the limit that the transaction's ranges share."""
-        last = b""
+        last, count = b"", 0
         for stored, _ in islice(rest, self._counts_left):
             last = stored
-            page.count += 1
-            self._counts_left -= 1
+            count += 1
+        page.count += count
+        self._counts_left -= count
         if count_only and next(rest, None) is not None:
             page.more, page.next = True, last[1:]
 
-    def _reader_at(self, revision: int) -> PastReader:
-        """Return a reader of the state at a revision before this transaction."""
-        store = self._store
-        check_revision(store.history, revision, store.revision)
-        rewinds = self._rewinds
-        rewind = rewinds.setdefault(revision, Rewind(revision, KEY, KEY_END))
-        while rewind.next <= store.revision:
-            rewind.advance(store.history, self._context)
-            changes = sum(each.changes_read for each in rewinds.values())
-            size = sum(each.bytes_read for each in rewinds.values())
-            if changes > REWIND_CHANGES_MAX or size > TXN_BYTES_MAX:
-                raise refused(
-                    Reason.TOO_MANY_KEYS,
-                    f"a transaction takes back at most {REWIND_CHANGES_MAX} changes or"
-                    f" {TXN_BYTES_MAX // MIB} MiB to read at earlier revisions, and nothing was"
-                    f" changed; read revision {revision} outside the transaction",
-                )
-        return PastReader(self._context, store.history, rewind, store.revision)
+    # -- three states: before the transaction, with its changes so far, at an earlier revision ---
 
-    # -- the state with this transaction's changes: a `Reader` ---------------------------------
+    @property
+    def _stored(self) -> Scans:
+        if self._stored_scans is None:
+            self._stored_scans = Scans(partial(scan, self._context), self._meter)
+        return self._stored_scans
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return the record of a stored key, or None."""
+    def _get(self, key: bytes) -> bytes | None:
+        """Return the record of a stored key with the changes so far, or None."""
         if key not in self._changes:
             return self._context.get(key)
         kind, record, _, _ = self._changes[key]
         return record if kind == PUT else None
 
-    def scan(
-        self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
-    ) -> Iterator[Pair]:
-        """Yield the pairs of a range."""
-        end = KEY_END if end is None else end
-        changes = self._changes
-        if end == start + b"\x00":
-            keys = [start] if start in changes else []
-        else:
-            keys = sorted((key for key in changes if start <= key < end), reverse=reverse)
-        changed = ((key, self.get(key)) for key in keys)
-        stored = scan(self._context, start, end, limit=limit and limit + len(keys), reverse=reverse)
-        return islice(overlay(stored, changed, reverse=reverse) if keys else stored, limit or None)
+    def _scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
+        """Yield the pairs of a range with the changes so far."""
+        stored, changes = self._stored.scan(start, end, reverse), self._changes
+        if not changes:
+            return stored
+        if self._deleted_spans:
+            stored = self._unchanged(stored)
+        keys = sorted([key for key in self._puts if start <= key < end], reverse=reverse)
+        return overlay(stored, ((key, changes[key][1]) for key in keys), reverse)
+
+    def _unchanged(self, stored: Iterator[Pair]) -> Iterator[Pair]:
+        for pair in stored:
+            if pair[0] in self._changes:
+                self._meter.add(work.VISIT + len(pair[0]))
+            else:
+                yield pair
+
+    def _scan_at(self, revision: int, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+        """Yield the pairs of a range at a revision before this transaction."""
+        if revision not in self._pasts:
+            self._pasts[revision] = self._go_back_to(revision)
+        rewind, scans = self._pasts[revision]
+        for pair in scans.scan(start, end, reverse):
+            if not pair[1]:
+                raise not_kept(rewind, pair[0])
+            yield pair
+
+    def _go_back_to(self, revision: int) -> tuple[Rewind, Scans]:
+        store, stored = self._store, self._stored
+        newest = store.revision
+        check_revision(store.history, revision, newest)
+        rewind = Rewind(revision, KEY, KEY_END, keeps_all=True)
+        while rewind.next <= newest:
+            changes, size = rewind.changes_read, rewind.bytes_read
+            rewind.advance(store.history, self._context)
+            self._charge_undo(rewind.changes_read - changes, rewind.bytes_read - size, revision)
+        rewind.sort_keys()
+
+        def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+            earlier = earlier_pairs(rewind, newest, start, end, reverse)
+            for key, record in overlay(stored.scan(start, end, reverse), earlier, reverse):
+                if record is not None:
+                    yield key, record
+
+        return rewind, Scans(source, self._meter)
 
     # -- limits ----------------------------------------------------------------------------------
 
@@ -313,10 +376,13 @@ class Transaction:
         self._commands += 1
         if self._commands > TXN_COMMANDS_MAX:
             raise too_many_operations()
+        self._meter.add(work.OPERATION)
 
     def _get_stored(self, stored: bytes) -> bytes:
         """Return the record of a key as it was before the transaction; empty: none."""
-        return self._charge_read(self._context.get(stored) or b"")
+        if record := self._context.get(stored):
+            self._charge_read(stored, record)
+        return record or b""
 
     def _scan_stored(self, start: bytes, end: bytes, verb: str) -> Iterator[Pair]:
         """Yield the pairs of a range as they were before the transaction."""
@@ -324,43 +390,70 @@ class Transaction:
             if record := self._get_stored(start):
                 yield start, record
             return
-        for key, record in self._context.scan(start, end, limit=DELETE_KEYS_MAX - self._keys + 1):
+        for pair in self._stored.scan(start, end):
             self._keys += 1
             if self._keys > DELETE_KEYS_MAX:
                 raise _too_many_keys(DELETE_KEYS_MAX, verb)
-            yield key, self._charge_read(record)
+            self._charge_read(*pair)
+            yield pair
 
-    def _charged(self, found: Iterator[Pair]) -> Iterator[Pair]:
-        for key, record in found:
-            self._charge_range(record)
-            yield key, record
+    def _charged(self, found: Iterator[Pair], extra_cost: int) -> Iterator[Pair]:
+        charge = self._charge_range
+        for pair in found:
+            charge(pair[0], pair[1], extra_cost)
+            yield pair
 
-    def _charge_range(self, record: bytes) -> None:
+    def _charge_range(self, stored: bytes, record: bytes, extra_cost: int = 0) -> None:
         self._range_keys += 1
         if self._range_keys > READ_KEYS_MAX:
             raise _too_many_keys(READ_KEYS_MAX, "changed")
-        self._charge_read(record)
+        self._charge_read(stored, record, extra_cost)
 
-    def _charge_read(self, record: bytes) -> bytes:
+    def _charge_read(self, stored: bytes, record: bytes, extra_cost: int = 0) -> None:
         self._read_bytes += len(record)
         # A delete by itself reads each pair once only, and must work on a full disk.
-        if record and self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
+        if self._read_bytes > TXN_BYTES_MAX and self._commands > 1:
             raise refused(
                 Reason.TOO_MANY_KEYS,
                 f"a transaction reads at most {TXN_BYTES_MAX // MIB} MiB, so that nothing was"
                 " changed; use fewer keys",
             )
-        return record
+        self._meter.add(work.VISIT + len(stored) + len(record) + extra_cost)
+
+    def _charge_undo(self, changes: int, size: int, revision: int) -> None:
+        self._undone += changes
+        self._undone_bytes += size
+        if self._undone > REWIND_CHANGES_MAX or self._undone_bytes > TXN_BYTES_MAX:
+            raise refused(
+                Reason.TOO_MANY_KEYS,
+                f"a transaction takes back at most {REWIND_CHANGES_MAX} changes or"
+                f" {TXN_BYTES_MAX // MIB} MiB to read at earlier revisions, and nothing was"
+                f" changed; read revision {revision} outside the transaction",
+            )
+        self._meter.add(work.SEEK + changes * work.UNDO + 2 * size)
 
     def _charge_copy(self, stored: bytes, record: bytes) -> None:
         """Count a pair that is returned, or whose value is stored again."""
-        self._answer_bytes += len(stored) + len(record) + _ENCODING_BYTES
+        self._charge_answer(1, len(stored) + len(record))
+
+    def _charge_answer(self, pairs: int, size: int) -> None:
+        self._answer_bytes += size + pairs * _ENCODING_BYTES
         if self._answer_bytes > TXN_ANSWER_BYTES_MAX:
-            raise answer_too_large()
+            raise self._too_large()
+        self._meter.add(pairs * work.RETURN + size)
+
+    def _too_large(self) -> CommandRefused:
+        return answer_too_large(TXN_ANSWER_BYTES_MAX if work.limits_work(self._context) else 0)
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def _keep_previous(self, stored: bytes, before: bytes) -> None:
+    def _change(
+        self, stored: bytes, before: bytes, kind: int, record: bytes, old_lease: int, lease: int
+    ) -> None:
+        """Note the change of a key, and count the work of writing it."""
+        cost = work.WRITE + work.WRITE_KEY_BYTE * len(stored)
+        self._meter.add(cost if lease == old_lease else cost + cost * work.LEASE_PERCENT // 100)
+        self._changes[stored] = kind, record, old_lease, lease
         self._previous[stored] = before
         self._previous_bytes += len(before)
         if self._previous_bytes > PREVIOUS_BYTES_MAX:
@@ -388,45 +481,7 @@ class Transaction:
         store.history.append(context, self._revision, b"".join(payload))
 
 
-class Version1Transaction(Transaction):
-    """A transaction at cluster version 1, whose ranges share one page and are cut at its end."""
-
-    def __init__(self, store: Store, context: ApplyContext) -> None:
-        super().__init__(store, context)
-        self._pairs_left, self._bytes_left = PAGE_PAIRS_MAX, PAGE_BYTES_MAX
-        self._looks_left = DELETE_KEYS_MAX
-
-    def _range(self, wanted: pb.KvRange, page: pb.KvQueryResult) -> None:
-        bounds = _check_range(wanted)
-        if is_sorted(wanted):
-            for _ in self._scan_stored(*bounds, "changed"):
-                pass
-        else:
-            for _, record in self._context.scan(*bounds, limit=max(self._looks_left, 1)):
-                self._looks_left -= 1
-                self._charge_read(record)
-        reader: Reader = self
-        pairs_max = self._pairs_left if self._bytes_left > 0 else 0
-        page.SetInParent()
-        page.MergeFrom(read_page(reader, wanted, pairs_max, self._counts_left))
-        if page.more and not page.count:
-            wanted.count_only = True
-            page.count = read_page(reader, wanted, 0, self._counts_left).count
-        self._counts_left -= page.count
-        self._pairs_left -= len(page.kvs)
-        self._bytes_left -= sum(len(pair.key) + len(pair.value) for pair in page.kvs)
-
-    def _charge_copy(self, stored: bytes, record: bytes) -> None:
-        if self._answer_bytes and self._answer_bytes + len(record) > PAGE_BYTES_MAX:
-            raise refused(
-                Reason.ANSWER_TOO_LARGE,
-                "the previous pairs are too many to be returned or kept, so that nothing was"
-                " changed; do not ask for them, or use fewer keys",
-            )
-        self._answer_bytes += len(record)
-
-
-def _check_range(wanted: pb.KvRange) -> tuple[bytes, bytes]:
+def check_range(wanted: pb.KvRange) -> tuple[bytes, bytes]:
     """Refuse an invalid range; return the stored keys ``[start, end)`` that it names."""
     bounds = span(wanted.key, wanted.range_end, prefix=wanted.prefix)
     if wanted.sort_target not in SORT_KEYS:

@@ -13,6 +13,7 @@ from raftd.duties.lease_expiry import (
     ENDS_IN_FLIGHT_MAX,
     KEYS_IN_FLIGHT_MAX,
     RETRY_SECONDS,
+    REVOCATION_SECONDS,
     LeaseKeeper,
 )
 from raftd.state_machine.applier import Applier
@@ -336,7 +337,7 @@ def test_a_lease_is_not_renewed_while_its_end_may_be_applied():
 
 
 def test_a_lease_is_not_renewed_once_its_revocation_has_begun(node, monkeypatch):
-    monkeypatch.setattr("raftd.state_machine.kv.machine.DELETE_KEYS_MAX", 2)
+    monkeypatch.setattr("raftd.state_machine.kv.txn.DELETE_KEYS_MAX", 2)
     node.command(kv.lease_grant(1, 10))
     node.command(kv.txn([], [kv.put(key, b"", lease=1) for key in "abcde"]))
     node.command(kv.lease_revoke(1))
@@ -348,6 +349,40 @@ def test_a_lease_is_not_renewed_once_its_revocation_has_begun(node, monkeypatch)
     assert not node.leases, "its expiry completes the revocation"
     node.command(kv.lease_grant(1, 10))
     assert node.renew(1) == {1: 10}
+
+
+@pytest.fixture
+def half_revoked(monkeypatch):
+    monkeypatch.setattr("raftd.state_machine.kv.txn.DELETE_KEYS_MAX", 2)
+    node = Node(3)
+    node.command(kv.lease_grant(1, 600))
+    node.command(kv.txn([], [kv.put(key, b"", lease=1) for key in "abcdefg"]))
+    node.command(kv.lease_revoke(1))
+    return node
+
+
+def test_a_revocation_in_progress_survives_a_restart(half_revoked):
+    node = half_revoked
+    node.restart(1)
+    assert (node.renew(1), node.keeper.left([1])) == ({1: 0}, {1: 0})
+    node.command(kv.put("late", b"", lease=1))
+    assert node.applier.reader.get(b"klate") is None
+    node.run(2 * CHECK_SECONDS)
+    assert not node.leases, "the new leader completes it"
+    assert not list(node.applier.reader.scan(b"k", b"o"))
+    node.command(kv.lease_grant(1, 10))
+    node.restart(1)
+    assert node.renew(1) == {1: 10}
+
+
+def test_the_leader_completes_a_revocation_only_if_its_client_stops(half_revoked):
+    node = half_revoked
+    node.run(REVOCATION_SECONDS - 1)
+    node.command(kv.lease_revoke(1))
+    node.run(REVOCATION_SECONDS - 1)
+    assert not node.ended
+    node.run(2)
+    assert not node.leases
 
 
 def test_a_refused_end_is_repeated_after_a_pause(node):

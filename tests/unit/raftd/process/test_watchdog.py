@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,9 +22,12 @@ from raftd.member import Member
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import WARN_SECONDS, Watchdog
 from raftd.state_machine.applier import Applier
+from raftd.state_machine.kv import work
 from raftd.telemetry.timing import Durations
+from raftwire import kv
 from raftwire.proto.peer_pb2 import Condition
 from tests.unit.raftd.builders import Lines
+from tests.unit.raftd.state_machine.kv_bench import Bench
 
 
 @pytest.fixture
@@ -60,6 +64,18 @@ class Setup:
         self.watchdog = Watchdog(
             config, Notifier(environ or {}), cast(Member, self.member), self.log
         )
+
+
+def test_a_long_command_feeds_the_watchdog_as_it_advances(manager, monkeypatch) -> None:
+    bench, member = Bench(), MagicMock()
+    bench.result(kv.txn(success=[kv.put(f"k{number}", "") for number in range(500)]))
+    member.applier, member.conditions.disk_hangs = bench.by, False
+    notifier = Notifier({"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "30000000"})
+    Watchdog(MagicMock(), notifier, member, Lines())
+    monkeypatch.setattr("raftd.process.watchdog.monotonic", itertools.count(1).__next__)
+    monkeypatch.setattr(work, "_REPORT_COST", 100 * work.WRITE)
+    assert bench.result(kv.delete("k", prefix=True)).deleted == 500
+    assert received(manager).count("WATCHDOG=1") >= 5
 
 
 def test_systemd_is_notified_only_while_the_node_makes_progress(manager: socket.socket) -> None:

@@ -60,7 +60,7 @@ def test_the_keys_of_a_lease_in_memory_are_those_in_the_store(rng):
             bench.restart()
         for each in (1, 2):
             stored = list(keys_of(bench.by.reader, each))
-            assert list(bench.machine.leased_keys.of(bench.by.reader, each, 100)) == stored
+            assert list(bench.machine.leased_keys.of(bench.by.reader, each)) == stored
             assert bench.machine.count_keys(bench.by.reader, each, 2) == min(2, len(stored))
 
 

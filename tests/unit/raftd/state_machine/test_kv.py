@@ -15,7 +15,12 @@ from hypothesis import HealthCheck, given, settings, strategies as st
 from raftd.service.changes import WatchNotifier
 from raftd.state_machine import history as history_module
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import machine as kv_module, ranges as ranges_module, txn as txn_module
+from raftd.state_machine.kv import (
+    machine as kv_module,
+    ranges as ranges_module,
+    txn as txn_module,
+    version1,
+)
 from raftd.state_machine.kv.ranges import watched
 from raftd.storage.cluster_settings import ClusterSettings
 from raftwire import kv as wire
@@ -40,7 +45,9 @@ from tests.unit.raftd.state_machine.kv_bench import Bench
 
 
 def set_limit(monkeypatch, name, value):
-    users = [module for module in (kv_module, ranges_module, txn_module) if hasattr(module, name)]
+    users = [
+        each for each in (kv_module, ranges_module, txn_module, version1) if hasattr(each, name)
+    ]
     assert users
     for module in users:
         monkeypatch.setattr(module, name, value)
@@ -511,7 +518,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         # Changes that came before it waited did not concern it: its client is told all the same.
         assert await bell.wait(bench.machine, watched(seven)[1:], 16, reported=False) == 16
 
-    monkeypatch.setattr("raftd.service.watch._PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr("raftd.service.changes._PROGRESS_SECONDS", 0.01)
     asyncio.run(watch())
 
 

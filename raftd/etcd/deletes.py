@@ -1,0 +1,58 @@
+"""Deletes that need several commands: of a large range, or of a lease with many keys."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from raftd.etcd import errors
+from raftd.etcd.call import EtcdCall
+from raftd.etcd.errors import EtcdError, Status
+from raftwire.proto import kv_pb2 as kv
+
+
+class RemainingDeletes:
+    """Proposes one command after the other while their results have ``more``.
+
+    It goes on if the client stops waiting: in etcd such a call is never left half done.
+
+    Args:
+        following: Returns the command that comes after a result.
+        done: Answers the call, given the last revision and the keys deleted by all commands.
+    """
+
+    def __init__(
+        self,
+        call: EtcdCall,
+        following: Callable[[kv.KvResult], kv.KvCommand],
+        done: Callable[[kv.KvResult], object],
+    ) -> None:
+        self._call, self._following, self._done = call, following, done
+        self._deleted = 0
+
+    def after(self, result: kv.KvResult) -> None:
+        """Continue after a command was applied."""
+        self._deleted += result.deleted
+        if result.more:
+            self._call.invoke(_propose, self._following(result)).add_done_callback(self._answered)
+        else:
+            result.deleted = self._deleted
+            self._call.later(self._done, result)
+
+    def _answered(self, step: "asyncio.Future[Any]") -> None:
+        try:
+            result = step.result()
+        except EtcdError as error:
+            if (error.status, error.text) != errors.NO_LEASE:
+                # Not the error's own status: it would say that nothing has happened.
+                text = (
+                    f"partial delete: at least {self._deleted} keys were deleted, and others may"
+                    f" remain; repeat the request to delete them; it failed with: {error.text}"
+                )
+                self._call.later(self._call.fail, EtcdError(Status.UNKNOWN, text, error.reason))
+                return
+            result = kv.KvResult()  # The leader, or another client, has ended the lease.
+        self.after(result)
+
+
+def _propose(call: EtcdCall, command: kv.KvCommand) -> None:
+    call.propose(command, call.answer)

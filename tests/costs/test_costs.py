@@ -1,0 +1,173 @@
+"""No legal request is costly. Work is counted in calls of functions, which no load changes."""
+
+import hashlib
+import random
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from raftd.state_machine.kv import paging, ranges, work
+from raftwire import kv
+from raftwire.limits import KIB
+from raftwire.proto import kv_pb2 as pb
+from tests.costs.moves import Operation, Request
+from tests.costs.search import Search, calls
+from tests.costs.states import Region, State
+
+SCALE = 0.05
+CALLS_MAX = 150_000
+"""For a twentieth of the limit on work: as many as a delete of 2,500 keys makes."""
+
+
+def region(count, *, key_bytes=8, value_bytes=0, batch=500, scattered=False, fate="kept"):
+    return Region(b"b", count, key_bytes, value_bytes, batch, scattered, False, fate)
+
+
+def ranges_of(repeat, **fields):
+    plain = Operation("range", repeat, 0, "region", False, None, 0, 0, 0, False, "pairs")
+    return replace(plain, **fields)
+
+
+def request(way, *operations, unsaved=None, padding=0):
+    return Request(way, operations, "operation", padding, unsaved)
+
+
+@pytest.fixture
+def state_of(tmp_path):
+    states = []
+
+    def make(*regions, version=3):
+        states.append(State(tmp_path / str(len(states)), list(regions), version))
+        return states[-1]
+
+    yield make
+    for state in states:
+        state.close()
+
+
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 8))]
+)
+def test_the_search_finds_no_costly_request(tmp_path, monkeypatch, seed):
+    monkeypatch.setattr(work, "COST_MAX", int(work.COST_MAX * SCALE))
+    rng = random.Random(seed)
+    with closing(State.draw(rng, tmp_path / "data", 3, SCALE)) as state:
+        found = Search(state, calls(CALLS_MAX), SCALE / 10).run(rng, 40, enough=CALLS_MAX)
+    assert found[0].cost < CALLS_MAX, (state.regions, found[0])
+
+
+DELETE = ranges_of(1, kind="delete")
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize(
+    ("keys", "costly"),
+    [
+        (region(1500), request("txn", ranges_of(300, revision=0))),
+        (region(1500), request("txn", ranges_of(300, revision=0, descending=True))),
+        (region(1500), request("txn", ranges_of(300), unsaved=DELETE)),
+        (region(1500), request("txn", ranges_of(300, span="gap", backwards=True), unsaved=DELETE)),
+        (
+            region(1500, value_bytes=400, scattered=True, fate="overwritten"),
+            request("txn", ranges_of(1, revision=2)),
+        ),
+        (region(1), request("txn", ranges_of(1), padding=200_000)),
+    ],
+    ids=["created", "created reversed", "unsaved", "unsaved gaps", "replaced", "padding"],
+)
+def test_what_a_transaction_steps_over_is_paid_for_once(state_of, version, keys, costly):
+    """Also at version 2, which refuses none of these: they may be in a log already."""
+    trial = Search(state_of(keys, version=version), calls(CALLS_MAX)).trial(costly)
+    assert (trial.outcome, trial.cost < CALLS_MAX) == ("applied", True)
+
+
+@pytest.mark.parametrize("way", ["query", "steps"])
+@pytest.mark.parametrize(
+    ("keys", "revision"),
+    [
+        (region(8000, batch=200), 0),
+        (region(1500, value_bytes=400, batch=300, scattered=True, fate="overwritten"), 2),
+    ],
+    ids=["created", "replaced"],
+)
+def test_a_read_at_an_earlier_revision_runs_in_steps(state_of, monkeypatch, way, keys, revision):
+    monkeypatch.setattr(ranges, "PAGE_COST_MAX", 256 * KIB)
+    monkeypatch.setattr(paging, "REWIND_STEPS_MAX", 1)
+    search = Search(state_of(keys), calls(CALLS_MAX // 5))
+    assert search.trial(request(way, ranges_of(1, revision=revision))).outcome == "read"
+
+
+def test_pages_that_end_early_leave_nothing_out(state_of, monkeypatch):
+    monkeypatch.setattr(ranges, "PAGE_COST_MAX", 20 * KIB)
+    keys = region(40, value_bytes=400, batch=7, scattered=True, fate="overwritten")
+    state = state_of(keys)
+    state.fill([kv.txn(success=[kv.put(keys.key(20) + b"/%d" % n, "") for n in range(300)])])
+    for count_only in (False, True):
+        wanted = pb.KvRange(prefix=True, revision=state.revisions[2], count_only=count_only)
+        pages = [pb.KvQueryResult(more=True)]
+        while pages[-1].more:
+            wanted.after = pages[-1].next
+            found = state.applier.query(pb.KvQuery(range=wanted).SerializeToString())
+            pages.append(pb.KvQueryResult.FromString(found))
+        assert any(page.next and not (page.kvs or page.count) for page in pages)
+        pairs = [(pair.key, pair.version) for page in pages for pair in page.kvs]
+        assert pairs == ([] if count_only else [(keys.key(n), 1) for n in range(40)])
+        assert sum(page.count for page in pages) == 40 * count_only
+
+
+def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of):
+    """The hash pins the costs, which are part of the replicated format of cluster version 3."""
+    keys = region(120, value_bytes=200, batch=25, scattered=True, fate="overwritten")
+    found = []
+    for saves in (True, False):
+        state, rng, costs = state_of(keys), random.Random(1), []
+        state.machine.on_work.append(costs.append)
+        for _ in range(80):
+            operations = (replace(Operation.draw(rng), repeat=rng.choice((1, 7))) for _ in range(3))
+            state.stage(request("txn", *operations).entry(state, 1))
+            if saves:
+                state.save(write=True)
+                state.roll_back()
+        found.append((costs, state.applier.digest))
+    assert found[0] == found[1]
+    assert hashlib.sha256(repr(found[0][0]).encode()).hexdigest()[:16] == "19d423b92da9b89f"
+
+
+def test_a_command_above_the_limit_is_refused_from_version_3_on(state_of, monkeypatch):
+    old, new = state_of(region(200), version=2), state_of(region(200))
+    monkeypatch.setattr(work, "COST_MAX", 20_000_000)
+    command = request("txn", DELETE, ranges_of(100)).entry(old, 1)
+    assert old.stage(command) == "applied"
+    assert new.stage(command).startswith("the command reads and writes too much")
+    assert new.machine.revision == new.revisions[-1]
+
+
+def test_a_refused_answer_names_the_limit_from_version_3_on(state_of):
+    keys, command = (
+        region(8, value_bytes=1000 * KIB, batch=1),
+        kv.txn([], [kv.look("", prefix=True)]),
+    )
+    assert "answer, and" in state_of(keys, version=2).stage(command)
+    assert "answer (at most 7 MiB)" in state_of(keys).stage(command)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("keys", "operation"),
+    [
+        (region(10_000, key_bytes=900), DELETE),
+        (
+            replace(region(10_000, key_bytes=100, value_bytes=10 * KIB, batch=100), leased=True),
+            DELETE,
+        ),
+        (region(50_000, key_bytes=30, value_bytes=50), ranges_of(1)),
+        (region(50_000, key_bytes=30), ranges_of(1, sort_target=pb.KvRange.MOD)),
+        (region(19_000), ranges_of(990, revision=0)),
+        (region(5000), ranges_of(990, span="slice")),
+    ],
+)
+def test_commands_at_the_other_limits_stay_legal(state_of, keys, operation):
+    state = state_of(keys)
+    way = "command" if operation is DELETE else "txn"
+    assert state.stage(request(way, operation).entry(state, 1)) == "applied"
