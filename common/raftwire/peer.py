@@ -86,6 +86,8 @@ class Expectations(NamedTuple):
     client_url: str = ""
     #: All empty if the cluster was never restored or recovered.
     timeline: TimelineFacts = TimelineFacts()
+    #: Where clients reach the other members, for a node that has never met some of them.
+    client_urls: Mapping[int, str] = {}
 
 
 class RefusedByPeer(HelloRefused):
@@ -160,6 +162,8 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
             del reply.config.removed[:]
     if refusal is None:
         reply.ok = True
+        if hello.kind == Hello.RAFT:
+            reply.client_urls.update(mine.client_urls)
         if hello.kind == Hello.JOIN:
             reply.addrs.update(mine.addrs)
         if hello.kind in (Hello.JOIN, Hello.RESTORED):

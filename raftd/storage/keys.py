@@ -29,6 +29,7 @@ OPENS: Final = b"opens"
 RECOVERED: Final = b"recovered"
 KNOWN_DATA: Final = b"known_data"
 TOKEN: Final = b"token"
+CLIENT_URLS: Final = b"client_urls"
 
 SESSION_BY_KEY: Final = b"k"
 SESSION_BY_AGE: Final = b"o"

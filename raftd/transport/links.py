@@ -145,6 +145,7 @@ class LinkState:
     advice: str = ""  # Advice for the operator; empty if there is none.
     version: str = ""
     client_url: str = ""
+    client_urls: Mapping[int, str] | None = None  # Those that it knows of the other members.
     incarnation: int = 0
 
 
@@ -336,7 +337,7 @@ class Link:
         dialer.transport.set_write_buffer_limits(high=limits.PEER_QUEUE_BYTES_MAX)
         state = self.state
         state.version, state.incarnation = reply.version, reply.incarnation
-        state.client_url = reply.client_url
+        state.client_url, state.client_urls = reply.client_url, dict(reply.client_urls)
         former, self._dialer = self._dialer, dialer
         self.dialed, self._tried = address, addresses
         self._append, self._heartbeat_end, flow = None, 0, dialer.flow

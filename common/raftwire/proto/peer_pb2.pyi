@@ -53,8 +53,15 @@ class Hello(_message.Message):
     def __init__(self, magic: _Optional[bytes] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., kind: _Optional[_Union[Hello.Kind, str]] = ..., advertise: _Optional[str] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., data_made_ms: _Optional[int] = ..., timeline: _Optional[bytes] = ...) -> None: ...
 
 class HelloReply(_message.Message):
-    __slots__ = ("ok", "code", "message", "hint", "protocol", "cluster_id", "node_id", "incarnation", "version", "state_machine", "addrs", "config", "data_made_ms", "client_url", "timeline", "timeline_state", "serving", "data_known_ms")
+    __slots__ = ("ok", "code", "message", "hint", "protocol", "cluster_id", "node_id", "incarnation", "version", "state_machine", "addrs", "config", "data_made_ms", "client_url", "client_urls", "timeline", "timeline_state", "serving", "data_known_ms")
     class AddrsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+    class ClientUrlsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +82,7 @@ class HelloReply(_message.Message):
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     DATA_MADE_MS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URL_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_STATE_FIELD_NUMBER: _ClassVar[int]
     SERVING_FIELD_NUMBER: _ClassVar[int]
@@ -93,11 +101,12 @@ class HelloReply(_message.Message):
     config: _eraftpb_pb2.ConfState
     data_made_ms: int
     client_url: str
+    client_urls: _containers.ScalarMap[int, str]
     timeline: bytes
     timeline_state: bytes
     serving: bool
     data_known_ms: int
-    def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., client_urls: _Optional[_Mapping[int, str]] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
     __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done", "received")
