@@ -23,6 +23,7 @@ from types import FrameType
 
 from tests.simulation.campaign import git_commit
 from tests.torture import disks, outside, power, spaces
+from tests.torture.embedded.scene import EmbeddedRound, EmbeddedScene
 from tests.torture.faults import Fault
 from tests.torture.kinds import KINDS
 from tests.torture.round import Round
@@ -46,11 +47,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--faults", default="all", help=f"a list of: {', '.join(kinds)}")
     parser.add_argument(
         "--mode",
-        choices=("auto", "loopback", "namespaces", "remote", "power"),
+        choices=("auto", "loopback", "namespaces", "remote", "power", "embedded"),
         default="auto",
         help="where a round runs; auto: in turn on loopback, in network namespaces, with clocks "
         "that jump, with clients on another host (remote) and "
-        "with disks that forget, as far as this machine can",
+        "with disks that forget, as far as this machine can; embedded: programs with embedded "
+        "nodes call replicated objects",
     )
     parser.add_argument("--failures", type=int, default=3, help="stop after so many")
     parser.add_argument("--quiet", action="store_true", help="tell only what came of it")
@@ -71,6 +73,7 @@ def main(arguments: list[str] | None = None) -> int:
     run = Summary(_commit(), names, options.mode, options.seed)
     path = options.folder / f"{options.seed}.json"
     stop = Event()
+    new_round = EmbeddedRound if options.mode == "embedded" else Round
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         if stop.is_set():
@@ -91,7 +94,8 @@ def main(arguments: list[str] | None = None) -> int:
             seed = run.next_seed
             make, chosen = offered[seed % len(offered)]
             remains = options.folder / f"failed-{seed}"
-            one = Round(seed, min(options.round, max(5.0, left)), chosen, tell, make, remains, stop)
+            seconds = min(options.round, max(5.0, left))
+            one = new_round(seed, seconds, chosen, tell, make, remains, stop)
             one.jobs = one.grpc = True
             try:
                 run.tally.add(one.run())
@@ -130,6 +134,8 @@ def stages(
     there: list[tuple[str, str, Callable[..., Scene], Iterable[type[Fault]]]] = [
         ("loopback", "", Scene, KINDS)
     ]
+    if mode == "embedded":
+        there.append(("embedded", "", EmbeddedScene, KINDS))
     if not no_spaces:
         there += [
             ("namespaces", "", spaces.SpaceScene, spaces.kinds()),

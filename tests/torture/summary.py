@@ -57,6 +57,8 @@ class Tally:
     """How long clients on another host kept their locks through the faults."""
     compared: int = 0
     """Entries compared between nodes."""
+    object_calls: Counter[str] = field(default_factory=Counter)
+    """Calls of replicated objects, by their ends."""
     recoveries: list[Recovery] = field(default_factory=list)
 
     def add(self, other: Tally) -> None:
@@ -81,6 +83,13 @@ class Tally:
             yield f"  {name}: {count}"
         for name, count in sorted(self.doubtful.items()):
             yield f"  not proved, not counted: {name}: {count}"
+        if self.object_calls:
+            yield f"calls of objects, as in plain Python: {_listed(self.object_calls)}"
+        else:
+            yield from self._key_lines()
+        yield from self._recovery_lines()
+
+    def _key_lines(self) -> Iterator[str]:
         yield (
             f"{self.acknowledged} writes acknowledged, {self.reads} linearizable reads answered, "
             f"{self.unknown} writes with unknown outcome ({self.unknown_applied} were applied), "
@@ -96,7 +105,6 @@ class Tally:
             yield f"{self.jobs} jobs under a lock, no two at once: {_listed(self.job_endings)}"
         if self.kept_seconds:
             yield f"locks of remote clients held for {self.kept_seconds:.0f} s, none lost"
-        yield from self._recovery_lines()
 
     def _recovery_lines(self) -> Iterator[str]:
         for what, chosen in (
