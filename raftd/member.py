@@ -206,7 +206,6 @@ class Member(Wiring):
         return judge(
             replace(
                 node.cluster.facts(),
-                commits=not node.is_leader or node.raft.committed_in_own_term(),
                 differing=self.conditions.differing(),
                 apply_lag=log.committed - log.applied,
                 apply_lag_max=max_lag,
@@ -248,5 +247,6 @@ def core_config(config: DaemonConfig, store: LogStore) -> Config:
         read_only_option=ReadOnlyOption.LeaseBased if lease else ReadOnlyOption.Safe,
         pre_vote=config.pre_vote,
         batch_append=True,
+        automatic_changes=False,  # See `raftd.membership.planned`.
         disable_proposal_forwarding=True,
     )

@@ -34,11 +34,12 @@ class MembershipPart(LeaderPart[StorageT]):
             change = _membership.begin_of(change)
         self.propose_entries([_membership.entry_of(change, context)])
 
-    def propose_finalize(self, context: bytes = b"") -> None:
+    def propose_finalize(self, context: bytes = b"", *, hand_over: bool = True) -> None:
         """As leader, leave the joint state for C_new.
 
         A leader that is no voter of C_new first hands over to the successor or the best-matched new
         voter, which then proposes the Finalize. If that takes too long, the leader proposes it.
+        Without `hand_over` it does so at once, and hands over when the Finalize is applied.
 
         Raises:
             ConfChangeError: NOT_LEADER, NOT_JOINT, FINALIZE_IN_LOG, ROLLBACK_IN_LOG.
@@ -47,6 +48,7 @@ class MembershipPart(LeaderPart[StorageT]):
         _membership.check_proposal(self, pb.ConfChange(change_type=pb.FinalizeMembershipChange))
         self.leave_joint.requested = True
         self.leave_joint.context = context
+        self.leave_joint.transfer_tried |= not hand_over
         self._leave_joint_if_due()
 
     def propose_rollback(self, context: bytes = b"") -> None:
@@ -70,7 +72,8 @@ class MembershipPart(LeaderPart[StorageT]):
         """Propose Finalize once, or hand over to the node that is to propose it."""
         if self.state is not _LEADER or not self.prs.is_in_membership_change():
             return
-        if not (self.prs.auto_leave or self.leave_joint.requested) or self.transfer.target:
+        automatic = self.prs.auto_leave and self.config.automatic_changes
+        if not (automatic or self.leave_joint.requested) or self.transfer.target:
             return
         if any(map(self.in_log_after_begin, (ChangeKind.FINALIZE, ChangeKind.ROLLBACK))):
             return

@@ -65,6 +65,9 @@ class Config:
             that.
         allow_removed_ids: Whether an id that has left the cluster may return. Only for ids whose
             log and vote are kept.
+        automatic_changes: Whether a leader ends a joint configuration that has `auto_leave`, and
+            promotes the learners in `awaiting_promotion`, by itself. If not, the application
+            proposes these changes, and can first check more than the core knows.
         catch_up_rounds: Rounds of replication in which a learner must catch up to be promoted
             (thesis §4.2.1).
         catch_up_round_ticks: Ticks that the last of these rounds may take; 0: `election_tick`.
@@ -98,6 +101,7 @@ class Config:
     disable_proposal_forwarding: bool = False
     step_down_on_removal: bool = True
     allow_removed_ids: bool = False
+    automatic_changes: bool = True
     catch_up_rounds: int = 10
     catch_up_round_ticks: int = 0
     transfer_ticks: int = 0

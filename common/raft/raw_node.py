@@ -189,9 +189,9 @@ class RawNode(Generic[StorageT]):
         change.expected_config_index = expected_config_index
         self.raft.propose_membership_change(change, context)
 
-    def propose_finalize(self, context: bytes = b"") -> None:
+    def propose_finalize(self, context: bytes = b"", *, hand_over: bool = True) -> None:
         """As leader, leave the joint state for C_new; see `Raft.propose_finalize`."""
-        self.raft.propose_finalize(context)
+        self.raft.propose_finalize(context, hand_over=hand_over)
 
     def propose_rollback(self, context: bytes = b"") -> None:
         """As leader, go back to the old configuration; see `Raft.propose_rollback`."""

@@ -52,7 +52,12 @@ class Ready(FormerReadyNames):
 
     @property
     def persisted_messages(self) -> list[Message]:
-        """Messages to send after the write."""
+        """Messages to send after the write.
+
+        Reading this property takes over the duty to send them. If it is never read, they
+        come in `messages` of a later Ready. So in a loop that relies on that, do not let a log line
+        or a debugger read it: the acknowledgements and votes among them would never be sent.
+        """
         self.unsent = []
         return self._persisted
 

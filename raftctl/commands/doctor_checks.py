@@ -376,6 +376,9 @@ def _safety(facts: RunningNode) -> Iterator[Finding]:
 
 def _refused(facts: RunningNode) -> Iterator[Finding]:
     for name, number in sorted(facts.status.counters.items()):
+        # That refusal is how a removed node learns of its removal, so every removal causes one.
+        if name == "refused_connection_removed_member":
+            continue
         if name.startswith(("refused_connection_", "refused_message_")) and number:
             _, kind, reason = name.split("_", 2)
             yield Finding(

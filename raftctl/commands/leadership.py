@@ -26,6 +26,8 @@ def campaign(session: Session) -> None:
             retryable=True,
         )
     done = f"node {reply.leader} became leader at term {reply.term} in {format_ms(reply.took_ms)}"
+    if reply.unchanged:
+        done = f"node {reply.leader} is the leader already, term {reply.term}"
     session.out.result(reply, done)
 
 

@@ -41,6 +41,9 @@ member = Group(
     learners first. The cluster carries a change out by itself, and continues it if the leader
     fails or this command is interrupted.
 
+    Each step waits until it is safe: a majority of the new voters, and each voter that is added,
+    must be in sync, have free space and reach the others. `status` says what a change waits for.
+
     A change of several members passes through a joint configuration, in which both the old and the
     new majority must agree. `begin` enters it, and `finalize` or `abort` leaves it. `change` does
     all steps in one command.
@@ -73,11 +76,13 @@ def _print_members(out: Output, reply: MemberListReply) -> None:
         for item in reply.members
     ]
     out.table(["ID", "ADDR", "ROLE", "LEADER", "REACHABLE", "VERSION", "ERROR"], rows)
+    if reply.outdated:
+        out.line(f"warning: {reply.outdated}", "yellow")
 
 
 @command("status", member, "Inspecting")
 def status(session: Session) -> None:
-    """Show the phase of a membership change, its majorities, and missing members.
+    """Show the phase of a membership change, what it waits for, and what to do next.
 
     The phase is stable, preparing (new voters catch up), entering (Begin is not applied yet),
     joint, leaving (Finalize is not applied yet) or aborting (Rollback is not applied yet).
@@ -151,8 +156,13 @@ _EXPECT = {
     )
 }
 _DRY_RUN = {"dry_run": option("--dry-run", "Check and show the change, but do not make it.")}
-_UNSAFE = {"unsafe": option("--unsafe", "Proceed even if new voters are unreachable or lagging.")}
-_GUARDED = _EXPECT | _DRY_RUN | _UNSAFE
+_FORCE = {
+    "unsafe": option(
+        "--force, --unsafe",
+        "Do not wait until the change is safe. The cluster may stop taking writes.",
+    )
+}
+_GUARDED = _EXPECT | _DRY_RUN | _FORCE
 
 
 @command("add", member, _ONE, **_NEW, **_GUARDED)
@@ -186,7 +196,7 @@ def add_learner(session: Session, /, **fields: Any) -> None:
     _run_change(session, "add_learner", f"ADDED {id_} as a learner", new=id_, **fields)
 
 
-@command("promote", member, _ONE, **_MEMBER, **_EXPECT, **_DRY_RUN)
+@command("promote", member, _ONE, **_MEMBER, **_GUARDED)
 def promote(
     session: Session,
     wait: bool = option("--wait", "First wait until it has caught up."),
@@ -212,7 +222,7 @@ def remove(session: Session, /, **fields: Any) -> None:
     _run_change(session, "remove", f"REMOVED {fields['member']}", **fields)
 
 
-@command("replace", member, _ONE, **_DRY_RUN, **_UNSAFE)
+@command("replace", member, _ONE, **_DRY_RUN, **_FORCE)
 def replace(
     session: Session,
     old: int = argument("OLD", NODE_ID),
@@ -235,7 +245,7 @@ def set_addr(
     session: Session,
     id_: int = argument("ID", NODE_ID),
     address: str = argument("HOST:PORT", ADDRESS),
-    unsafe: bool = option("--unsafe", "Proceed even if the member does not answer there."),
+    unsafe: bool = option("--force, --unsafe", "Proceed even if the member does not answer there."),
 ) -> None:
     """Change the peer address of a member, on all members."""
     reply = _request(session, "set_addr", member=id_, addr=address, unsafe=unsafe)
@@ -275,15 +285,16 @@ def begin(session: Session, /, **fields: Any) -> None:
         _run_change(session, "begin", "JOINT", advice=advice, **fields)
 
 
-@command("finalize", member, _ALL, **_DRY_RUN, **_UNSAFE)
+@command("finalize", member, _ALL, **_DRY_RUN, **_FORCE)
 def finalize(
     session: Session,
-    wait: bool = option("--wait", "First wait until a majority of the new voters has caught up."),
+    wait: bool = option("--wait", "Wait for new voters that cannot be reached, too."),
     **fields: Any,
 ) -> None:
     """Leave the joint configuration for the new one.
 
-    This cannot be undone, so it is refused while the new majority cannot be reached.
+    This cannot be undone, so it is refused while the new majority cannot be reached, and waits
+    while that majority could not serve by itself.
     """
     _run_change(session, "finalize", "FINALIZED", wait=wait, **fields)
 

@@ -16,12 +16,22 @@ from raftwire.proto.admin_pb2 import VerifyReply
 def verify(session: Session) -> None:
     """Compare a hash of everything that each member has applied, including the results.
 
-    The command appends an entry, and each member reports its hash at that entry. Exit code 9: a
-    member differs and must be replaced. 7: a member did not answer.
+    The command appends an entry, and each member reports its hash at that entry. Exit code 9:
+    members differ; one that differs from a majority must be replaced. 7: a member did not answer.
     """
     reply = session.call(admin.verify(), timeout=30.0)
     differing = [row.id for row in reply.rows if row.hash and not row.agrees]
     unanswered = [row for row in reply.rows if not row.hash]
+    groups = [[row.id for row in reply.rows if row.hash == one] for one in _hashes(reply)]
+    if len(groups) > 1 and 2 * max(map(len, groups)) <= len(reply.rows):
+        raise _failed(
+            reply,
+            Code.CORRUPT,
+            f"the members differ at entry {reply.index}, and no majority of them agrees; equal "
+            f"among themselves: {'; '.join(map(format_ids, groups))}.",
+            "replace no member yet, since it is not known which is right: keep a copy of each "
+            "one's data, and check that all run the same deterministic code",
+        )
     if differing:
         raise _failed(
             reply,
@@ -48,6 +58,11 @@ def verify(session: Session) -> None:
         out.line(f"all members agree as of entry {reply.index}")
 
     out.result(reply, human, rows="rows")
+
+
+def _hashes(reply: VerifyReply) -> list[str]:
+    by_id = sorted(reply.rows, key=lambda row: row.id)
+    return list(dict.fromkeys(row.hash for row in by_id if row.hash))
 
 
 def _failed(reply: VerifyReply, code: str, message: str, hint: str) -> CtlError:

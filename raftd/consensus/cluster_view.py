@@ -6,13 +6,14 @@ their configuration with that configuration, and refuse the ids of removed membe
 it is later than the configuration that this node has applied.
 """
 
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.context import NodeContext
-from raftd.consensus.health import Facts, MemberStatus, Refusal, in_words, why_no_leader
+from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.health import in_words, why_no_leader
 from raftd.consensus.sync import Sync
 from raftwire.errors import AdminError, Code
 
@@ -81,6 +82,12 @@ class Reports(Protocol):
     def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
 
+    def call_roll(self) -> None:
+        """As leader, have all members test their links now."""
+
+    def roll_answers(self) -> dict[int, set[int]]:
+        """Return for each member that has answered the roll call the others that it has heard."""
+
 
 class ClusterView:
     """The cluster as one node sees it."""
@@ -102,6 +109,7 @@ class ClusterView:
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
         self.sync = Sync(context)
         self.reports: Reports | None = None
+        self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
         self._linked: set[int] = set()
 
     @property
@@ -293,6 +301,7 @@ class ClusterView:
             status=self.status,
             config=self.configuration(),
             leader=self._raft.leader_id,
+            commits=not self._raft.is_leader() or self._raft.committed_in_own_term(),
             missing=missing,
             lagging=self.sync.lagging(missing),
             unreached={} if reports is None else reports.unreached(),
@@ -300,6 +309,8 @@ class ClusterView:
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},
+            ending=not pending.isdisjoint({"FINALIZE", "ROLLBACK"}),
+            future_voters=self.future_voters,
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             unmet=tuple(sorted(self.unmet)),
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),

@@ -3,31 +3,28 @@
 `judge` is the only place that decides this. `raftctl status`, `health`, `wait`, `top` and `doctor`,
 the member commands, the probes, the metrics and the live page all show its result.
 
-"Tolerates N failures" is a promise: whichever N voters stop now, the others still accept writes. So
-a member counts only if it is connected, is in sync (``raftd.consensus.sync``), has free space, and
-reaches the other voters that count.
+`raftd.consensus.tolerance` decides which members count, here and before a membership change.
 """
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from enum import Enum, StrEnum
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from enum import StrEnum
 
 from raft import majority
-from raft.eraftpb import ConfState, member_ids
-from raftd.consensus.sync import Lag
+from raft.eraftpb import member_ids
+from raftd.consensus.facts import Facts, MemberStatus
+from raftd.consensus.tolerance import (
+    INCOMPLETE,
+    assess,
+    broken_links,
+    ids_in_prose,
+    lag_advice,
+    link_advice,
+    own_problems,
+    problems_in_words,
+    repairs,
+)
 from raftd.transport.tls import RENEWAL, time_left
-
-
-class MemberStatus(Enum):
-    """Whether this node is a member of its cluster."""
-
-    MEMBER = "member"
-    WAITING = "waiting"  # It has not been added yet.
-    LEFT_OUT = "left out"
-    """A later configuration, which this node has not applied, does not contain it. It can be added
-    again."""
-    REMOVED = "removed"  # It was removed. Its id cannot be used again.
 
 
 class State(StrEnum):
@@ -41,16 +38,6 @@ class State(StrEnum):
 
 
 _ORDER = tuple(State)
-
-_INCOMPLETE = "may have lost acknowledged entries from the end of its log"
-
-
-@dataclass(frozen=True, slots=True)
-class Refusal:
-    """Why a member refuses writes, and how to fix that."""
-
-    text: str
-    advice: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,41 +66,6 @@ class Health:
         return self.state in (State.HEALTHY, State.DEGRADED)
 
 
-@dataclass(frozen=True, slots=True)
-class Facts:
-    """One node's knowledge of the cluster: the input of `judge`."""
-
-    node_id: int
-    term: int
-    status: MemberStatus
-    config: ConfState  # The latest known configuration.
-    leader: int = 0  # 0 if unknown.
-    commits: bool = True  # If this node leads: whether it has committed an entry of its term.
-    # Disconnected members, each with the reason.
-    missing: Mapping[int, str] = field(default_factory=dict)
-    # The connected members that do not keep up with the leader, this node included.
-    lagging: Mapping[int, Lag] = field(default_factory=dict)
-    # For each other member, the members that it reports as unreachable.
-    unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
-    stalled_index: int = 0  # An entry that has been uncommitted for too long; 0 if none.
-    changing: bool = False  # An unapplied entry in the log will change the majorities.
-    # Advice for disconnected members whose handshake is refused by either side.
-    remedies: Mapping[int, str] = field(default_factory=dict)
-    # The first members that a new cluster waits for; empty if it has started.
-    unmet: tuple[int, ...] = ()
-    # The connected members whose log may lack acknowledged entries; their votes are restricted.
-    incomplete: Sequence[int] = ()
-    # The members that refuse writes.
-    refusals: Mapping[int, Refusal] = field(default_factory=dict)
-    # The members whose data differs from this node's.
-    differing: Sequence[int] = ()
-    # The number of committed but unapplied entries, and its limit (0 for none).
-    apply_lag: int = 0
-    apply_lag_max: int = 0
-    # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
-    expiring: Mapping[str, int] = field(default_factory=dict)
-
-
 def judge(facts: Facts) -> Health:
     """Return the health of the cluster."""
     if facts.status is not MemberStatus.MEMBER:
@@ -121,56 +73,47 @@ def judge(facts: Facts) -> Health:
     leader = _working_leader(facts)
     reasons = sorted(_reasons(facts, leader), key=lambda r: _ORDER.index(r.state), reverse=True)
     state = reasons[0].state if reasons else State.HEALTHY
-    counted = in_sync(facts)
-    spare = min(
-        len(counted & {*voters}) - majority(len(voters)) for voters, _ in _majorities(facts)
-    )
+    voters = assess(facts, *facts.voter_sets)
+    in_sync = member_ids(facts.config) - own_problems(facts).keys() - voters.problems.keys()
     serves = state in (State.HEALTHY, State.DEGRADED)
-    tolerance = max(0, spare) if serves and not facts.differing and not facts.changing else 0
-    return Health(state, tolerance, leader, tuple(reasons), tuple(sorted(counted)))
+    tolerance = max(0, voters.spare) if serves and not facts.differing and not facts.changing else 0
+    return Health(state, tolerance, leader, tuple(reasons), tuple(sorted(in_sync)))
 
 
-def in_sync(facts: Facts) -> set[int]:
-    """Return the members that a majority can rely on."""
-    return {*member_ids(facts.config)} - out_of_sync(facts).keys()
+def can_roll_back(facts: Facts) -> bool:
+    """Return whether `raftctl member abort` would undo a joint configuration, and then serve."""
+    if not facts.config.voters_outgoing or facts.ending:
+        return False
+    return assess(_for_election(facts), facts.voter_sets[-1]).spare >= 0
 
 
-def out_of_sync(facts: Facts) -> dict[int, str]:
-    """Return the members that a majority cannot rely on, each with the reason."""
-    found = {member: f"takes no writes: {why.text}" for member, why in facts.refusals.items()}
-    found |= dict.fromkeys(facts.incomplete, _INCOMPLETE)
-    found |= {member: lag.text for member, lag in facts.lagging.items()}
-    found |= {member: f"is not reachable: {why}" for member, why in facts.missing.items()}
-    # Voters that cannot reach each other may be unable to elect the next leader.
-    while broken := [link for link in _broken_links(facts) if found.keys().isdisjoint(link)]:
-        counts = Counter(member for link in broken for member in link)
-        worst = max(counts, key=lambda member: (counts[member], member != facts.leader, member))
-        other = next(a + b - worst for a, b in broken if worst in (a, b))
-        found[worst] = f"has no link with node {other}"
-    return found
-
-
-def _broken_links(facts: Facts) -> list[tuple[int, int]]:
-    """Return the pairs of connected voters that cannot reach each other."""
-    voters = {*facts.config.voters, *facts.config.voters_outgoing} - facts.missing.keys()
-    # A lagging member may not know about the other one yet.
-    reporters = voters - facts.lagging.keys()
-    return sorted(
-        {
-            (min(member, other), max(member, other))
-            for member in reporters & facts.unreached.keys()
-            for other in voters.intersection(facts.unreached[member])
-        }
+def _for_election(facts: Facts) -> Facts:
+    """Return the facts that matter without a leader: nobody can catch up, but everyone can vote."""
+    return (
+        facts if facts.leader and facts.leader not in facts.missing else replace(facts, lagging={})
     )
+
+
+def _way_out(facts: Facts) -> str:
+    """Return how to get a majority of voters that can serve; empty if there is one."""
+    judged = _for_election(facts)
+    halves = [assess(judged, voters) for voters in facts.voter_sets]
+    short = [one for one in halves if one.spare < 0]
+    if not short and (both := assess(judged, *facts.voter_sets)).spare < 0:
+        short = [both]
+    if not short:
+        return ""
+    repair = repairs(dict(sorted(item for one in short for item in one.problems.items())))
+    if can_roll_back(facts):
+        return f"undo the change with `raftctl member abort`, or {repair}"
+    if any(len(up) < majority(len(voters)) for voters, up in _majorities(facts)):
+        return f"{repair}; only if a majority is lost permanently, follow raftctl-recover(1)"
+    return repair
 
 
 def _majorities(facts: Facts) -> list[tuple[list[int], list[int]]]:
     """Return (all voters, connected voters) for the configuration, or both halves if joint."""
-    return [
-        (sorted(voters), [v for v in sorted(voters) if v not in facts.missing])
-        for voters in (facts.config.voters, facts.config.voters_outgoing)
-        if voters
-    ]
+    return [(sorted(voters), sorted(voters - facts.missing.keys())) for voters in facts.voter_sets]
 
 
 def _working_leader(facts: Facts) -> int:
@@ -190,22 +133,20 @@ def _working_leader(facts: Facts) -> int:
 
 def _commit_blocker(facts: Facts) -> Reason | None:
     """Return why a leader that is connected to a majority cannot commit; None if it can."""
-    behind = {member: lag.text for member, lag in facts.lagging.items() if lag.blocks_commits}
+    behind = {member for member, lag in facts.lagging.items() if lag.blocks_commits}
     # The leader may reach members that this node does not.
     lost = facts.missing.keys() & facts.unreached.get(facts.leader, facts.missing)
-    for voters, _ in _majorities(facts):
-        lagging = [voter for voter in voters if voter in behind and voter != facts.leader]
-        available, needed = len({*voters} - lost - {*lagging}), majority(len(voters))
+    for voters in facts.voter_sets:
+        lagging = (voters & behind) - {facts.leader}
+        available, needed = len(voters - lost - lagging), majority(len(voters))
         if lagging and available < needed:
-            why = [f"node {voter} {behind[voter]}" for voter in lagging]
-            why += [f"node {voter} is not reachable" for voter in voters if voter in lost]
+            problems = own_problems(facts)
+            why = problems_in_words({k: problems[k] for k in sorted(lagging | (voters & lost))})
             return Reason(
                 "no_quorum",
                 State.UNHEALTHY,
-                f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed; "
-                + "; ".join(why),
-                "writes wait until a majority has caught up: stop no member, start those that are "
-                "down, and follow it with `raftctl progress`",
+                f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed; {why}",
+                _way_out(facts),
             )
     if facts.stalled_index:
         return Reason(
@@ -221,30 +162,26 @@ def _commit_blocker(facts: Facts) -> Reason | None:
 def _lag_reasons(facts: Facts) -> Iterator[Reason]:
     for member, lag in facts.lagging.items():
         own = member == facts.node_id
+        refusal = facts.refusals.get(member)
         yield Reason(
             "catching_up" if own else "member_lagging",
             State.UNHEALTHY if own else State.DEGRADED,
             f"node {member} {lag.text}",
-            "stop no other member until it has caught up; follow it with `raftctl progress`. If "
-            "it makes no progress, check its disk and link, and --snapshot-rate on the leader",
+            # A member that takes no writes does not catch up, however long one waits.
+            lag_advice(facts, member) if refusal is None else refusal.advice,
         )
 
 
 def _link_reasons(facts: Facts) -> Iterator[Reason]:
-    for one, other in _broken_links(facts):
-        yield Reason(
-            "link_down",
-            State.DEGRADED,
-            f"nodes {one} and {other} do not reach each other",
-            f"`raftctl status` on nodes {one} and {other} says why; check the firewall and their "
-            "addresses",
-        )
+    voters = frozenset(facts.future_voters).union(*facts.voter_sets)
+    for one, other in broken_links(facts, voters | {*facts.config.awaiting_promotion}):
+        text = f"node {other} has no link with node {one}"
+        yield Reason("link_down", State.DEGRADED, text, link_advice(one, other))
 
 
 def _non_member_reason(facts: Facts) -> Reason:
     node, config = facts.node_id, facts.config
-    voters = ", ".join(map(str, sorted(config.voters)))
-    since = f"since entry {config.config_index} the voters are {voters}"
+    since = f"since entry {config.config_index} the voters are {ids_in_prose(config.voters)}"
     if facts.status is MemberStatus.REMOVED:
         return Reason(
             "removed",
@@ -259,6 +196,16 @@ def _non_member_reason(facts: Facts) -> Reason:
             State.UNHEALTHY,
             f"node {node} is not a member any more: {since}",
             f"add it again, on a member: raftctl member add {node}; or stop it",
+        )
+    if refusal := facts.refusals.get(node):
+        text = f"node {node} takes no writes: {refusal.text}"
+        return Reason("joining", State.UNHEALTHY, text, refusal.advice)
+    if facts.leader:  # A leader speaks only to its members.
+        return Reason(
+            "joining",
+            State.UNHEALTHY,
+            f"node {node} has been added, and waits for a snapshot from leader {facts.leader}",
+            "follow it on a member: raftctl member status",
         )
     return Reason(
         "joining",
@@ -276,8 +223,8 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield from _lag_reasons(facts)
         yield from _link_reasons(facts)
         for member in facts.incomplete:
-            advice = "stop no other member until it has received them again from the leader"
-            yield Reason("log_incomplete", State.DEGRADED, f"node {member} {_INCOMPLETE}", advice)
+            text = f"node {member} {INCOMPLETE.text}"
+            yield Reason("log_incomplete", State.DEGRADED, text, INCOMPLETE.advice)
     for member in facts.differing:
         yield Reason(
             "data_differs",
@@ -285,18 +232,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
             f"the data of node {member} differs from that of node {facts.node_id}",
             "`raftctl verify` compares all members, and says which one to replace",
         )
-    for member, why in sorted(facts.missing.items()):
-        advice = _remedy(facts, [member]) or (
-            f"start node {member}, or check its address and the network; if its data is lost: "
-            f"raftctl member replace {member} NEW_ID=HOST:PORT"
-        )
-        if "certificate" in why:
-            advice = (
-                "check the clocks of both hosts, and the certificates with `raftctl tls show`; to "
-                f"renew one, where the CA's key is: raftctl tls issue {member} --renew"
-            )
-        text = f"node {member} is not reachable: {why}"
-        yield Reason("member_unreachable", State.DEGRADED, text, advice)
+    yield from _missing_reasons(facts, leader)
     if facts.config.voters_outgoing:
         yield Reason(
             "joint",
@@ -322,6 +258,18 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         )
 
 
+def _missing_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+    problems = own_problems(facts)
+    for member in sorted(facts.missing):
+        problem = problems[member]
+        advice = repairs({member: problem})
+        # Without a leader, or during another change, the replacement would be refused.
+        changing = facts.config.voters_outgoing or facts.future_voters
+        if not problem.advice and leader and not changing:
+            advice += f"; if its data is lost: raftctl member replace {member} NEW_ID=HOST:PORT"
+        yield Reason("member_unreachable", State.DEGRADED, f"node {member} {problem.text}", advice)
+
+
 def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
     """Report members with a full disk, and whether they stop the cluster's writes."""
     full = facts.refusals
@@ -343,11 +291,6 @@ def in_words(missing: Mapping[int, str]) -> str:
     return ", ".join(f"{member} ({why})" for member, why in missing.items())
 
 
-def _remedy(facts: Facts, members: Iterable[int]) -> str:
-    """Return the first advice known for any of ``members``; empty if none."""
-    return next((facts.remedies[member] for member in members if member in facts.remedies), "")
-
-
 def _waits_for_all_voters(facts: Facts) -> Reason | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     incomplete = set(facts.incomplete)
@@ -359,7 +302,7 @@ def _waits_for_all_voters(facts: Facts) -> Reason | None:
                 "log_incomplete",
                 State.UNHEALTHY,
                 "no leader is elected: "
-                + ", ".join(f"node {voter} {_INCOMPLETE}" for voter in restricted)
+                + ", ".join(f"node {voter} {INCOMPLETE.text}" for voter in restricted)
                 + "; the only copy may be on "
                 + ", ".join(f"node {voter}" for voter in absent),
                 "start all voters; only if one is lost permanently, accept the possible loss: stop "
@@ -375,12 +318,13 @@ def why_no_leader(facts: Facts) -> Reason:
         return _non_member_reason(facts)
     if facts.unmet:
         waits_for = {peer: facts.missing.get(peer, "connected") for peer in facts.unmet}
+        remedies = (facts.remedies[peer] for peer in facts.unmet if peer in facts.remedies)
         return Reason(
             "first_start",
             State.UNHEALTHY,
             f"a new cluster starts when all its first members have met; missing: "
             f"{in_words(waits_for)}",
-            _remedy(facts, facts.unmet)
+            next(remedies, "")
             or "start the missing members; if this cluster existed before, the data of this node "
             "is lost, or its disk is not mounted: check --data-dir",
         )
@@ -397,18 +341,13 @@ def why_no_leader(facts: Facts) -> Reason:
         if facts.leader in facts.missing:
             text = f"leader {facts.leader} is not reachable: {facts.missing[facts.leader]}"
         return Reason(
-            "no_leader",
-            State.UNHEALTHY,
-            text,
-            "an election takes a few seconds; if it does not end, check that every member can "
-            "connect to every other: raftctl status on each",
+            "no_leader", State.UNHEALTHY, text, _way_out(facts) or _election_advice(facts)
         )
     missing = {
         member: why
         for member, why in sorted(facts.missing.items())
         if any(member in voters for voters, _ in without_quorum)
     }
-    gone = ", ".join(map(str, missing))
     joint = len(majorities) == 2
     counts = " and ".join(
         f"{len(up)} of {len(voters)} {name}voters"
@@ -420,16 +359,13 @@ def why_no_leader(facts: Facts) -> Reason:
         f"unreachable: {in_words(missing)}"
     )
     if joint and without_quorum == majorities[:1]:
-        return Reason(
-            "no_quorum",
-            State.UNHEALTHY,
-            f"{text}; the new voters of a membership change are down",
-            f"undo the change with `raftctl member abort`, or start nodes {gone}",
-        )
-    return Reason(
-        "no_quorum",
-        State.UNHEALTHY,
-        text,
-        _remedy(facts, missing)
-        or f"start nodes {gone}; only if a majority is lost permanently, follow raftctl-recover(1)",
-    )
+        text += "; the new voters of a membership change are missing"
+    return Reason("no_quorum", State.UNHEALTHY, text, _way_out(facts))
+
+
+def _election_advice(facts: Facts) -> str:
+    """Return the advice when the voters that this node knows of could elect a leader."""
+    # The others may have applied a later configuration, which needs other members.
+    repair = repairs({k: v for k, v in own_problems(facts).items() if k in facts.missing})
+    check = "check that every member can connect to every other: raftctl status on each"
+    return f"an election takes a few seconds; if it does not end, {repair or check}"

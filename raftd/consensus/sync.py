@@ -28,6 +28,7 @@ class Lag(NamedTuple):
 
     text: str
     blocks_commits: bool = True  # False if it has the entries, or may have them.
+    advice: str = ""  # Empty if it catches up by itself.
 
 
 class SnapshotFailure(NamedTuple):
@@ -173,6 +174,8 @@ class Sync:
         progress, report = self._raft.prs.progress[member], self._reports.get(member)
         committed = self._raft.raft_log.committed
         held = max(progress.matched, 0 if report is None else report.applied)
+        if held < committed and (failure := self.snapshot_failure(member)):
+            return Lag(f"cannot catch up: {failure.text}", advice=failure.advice)
         if progress.state is ProgressState.Snapshot and held < committed:
             return Lag(f"is receiving a snapshot; it has entry {held} of {committed}")
         first = committed if report is None else report.first_committed

@@ -1,13 +1,16 @@
 """Status reports between members, and the leadership transfers that follow from them.
 
 Once a second, each member reports whether it refuses writes, its wall clock, a digest of its
-applied state, and which members it reaches. These reports are used in three ways:
+applied state, and which members it reaches. These reports are used in four ways:
 
 * One full disk does not stop the cluster. A full leader hands over leadership, and a full follower
   still forwards its clients' writes.
 * In a partial partition, a member that reaches more members than the leader takes over, so that
   fewer members are left without a leader.
 * Health reports members whose digests differ.
+* Before a step of a membership change the leader calls the roll. Each member that hears of it
+  reports to all others at once, and then names those whose reports have arrived. That tests every
+  link in both directions, whereas silence reveals a broken one only after seconds.
 """
 
 from collections.abc import Callable, Container
@@ -15,13 +18,13 @@ from typing import Final, NamedTuple
 
 from raft import majority
 from raftd.consensus.context import Timer
-from raftd.consensus.health import Refusal
+from raftd.consensus.facts import Refusal
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.quota import Quota
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
-from raftwire.proto.peer_pb2 import Condition
+from raftwire.proto.peer_pb2 import Condition, RollCall
 
 _SMOOTHING: Final = 0.25
 """Weight of the newest sample in the moving average of the round-trip time."""
@@ -31,6 +34,8 @@ _EXTRA_REPORT_SECONDS: Final = 0.05
 """First delay between the extra reports after a change; it doubles each time."""
 _HANDOVER_CHECKS: Final = 3
 """Checks to wait before handing over, because peers connect to a restarted node one by one."""
+_ROLL_CALL_VERSION: Final = 3
+"""The cluster version from which all members answer a roll call."""
 
 
 class _Report(NamedTuple):
@@ -40,6 +45,10 @@ class _Report(NamedTuple):
     at: float = 0.0  # In loop time.
     round_trip: float = 0.0  # Average round-trip time in seconds; 0 if unknown.
     ahead: float = 0.0  # Seconds that its wall clock is ahead of this node's.
+
+
+def _roll_call_of(condition: Condition) -> tuple[int, int]:
+    return condition.roll_call.term, condition.roll_call.number
 
 
 class Conditions:
@@ -62,6 +71,9 @@ class Conditions:
         )
         self._reports: dict[int, _Report] = {}
         self._differing: set[int] = set()
+        # The latest roll call, as term and number, and the members whose reports have named it.
+        self._roll_call = (0, 0)
+        self._present: set[int] = set()
         self._extra_report: Timer | None = None
         self._stopped = False
         self.send_reports: Callable[[], None] = lambda: None
@@ -80,7 +92,39 @@ class Conditions:
             if condition.applied == self._applier.index:
                 self._compare(peer_id, condition.digest)
             self._node.cluster.sync.heard(peer_id, condition.applied, condition.stalled_index)
+            if condition.HasField("roll_call"):
+                self._heard_roll_call(peer_id, _roll_call_of(condition))
             self._node.wake()
+
+    def call_roll(self) -> None:
+        """As leader, have all members test their links now."""
+        if self._applier.settings.cluster_version >= _ROLL_CALL_VERSION:
+            term, (last_term, number) = self._node.raft.term, self._roll_call
+            self._answer_roll_call((term, number + 1 if last_term == term else 1))
+
+    def roll_answers(self) -> dict[int, set[int]]:
+        """Return for each member that has answered the roll call the others that it has heard.
+
+        If the members are too old to answer one, their regular reports stand in.
+        """
+        conditions = {peer_id: one.condition for peer_id, one in self._fresh_reports().items()}
+        if self._roll_call[0] != self._node.raft.term:
+            return {peer_id: {*one.reaches} for peer_id, one in conditions.items()}
+        return {k: {*one.present} for k, one in conditions.items() if k in self._present}
+
+    def _heard_roll_call(self, peer_id: int, roll_call: tuple[int, int]) -> None:
+        node = self._node
+        if roll_call > self._roll_call and roll_call[0] == node.raft.term and not node.is_leader:
+            self._answer_roll_call(roll_call)
+        if roll_call >= self._roll_call and peer_id not in self._present:
+            self._present.add(peer_id)
+            if not node.is_leader:
+                self.report_soon()
+
+    def _answer_roll_call(self, roll_call: tuple[int, int]) -> None:
+        self._roll_call, self._present = roll_call, set()
+        if self._check_disk():
+            self.send_reports()
 
     def report_soon(self) -> None:
         """Send extra reports during the next second, so that health reflects a change quickly."""
@@ -139,6 +183,11 @@ class Conditions:
         since = self._loop.time() - REPORT_SECONDS
         return {peer_id: report for peer_id, report in self._reports.items() if report.at > since}
 
+    def heard_of(self, member: int, since: float) -> bool:
+        """Return whether another member has reported after ``since`` that it reaches ``member``."""
+        reports = self._fresh_reports().values()
+        return any(one.at > since and member in one.condition.reaches for one in reports)
+
     @property
     def disk_hangs(self) -> bool:
         """Whether the disk has been busy with one flush for two seconds or more."""
@@ -147,28 +196,35 @@ class Conditions:
     def start(self) -> None:
         """Check this node's disk and links now, and then once a second."""
         self._timer = self._loop.call_at(self._loop.time() + _CHECK_SECONDS, self.start)
-        try:
-            self._quota.update()
-        except Exception as error:
-            self._node.fail(error)
+        self._check_flushes()
+        if not self._check_disk():
             return
         self._node.cluster.sync.sample()
         self._node.wake()  # Health also changes with time alone.
-        self._check_flushes()
-        full = self._quota.error
-        self._own_refusal = None
-        if full is not None:
-            self._own_refusal = Refusal(full.message, full.hint)
-        elif self.disk_hangs:
-            self._own_refusal = Refusal("its disk does not answer", "see the kernel's log: dmesg")
         refusals = self.refusals()
-        self._node.proposals.refusal = full or self._majority_full(refusals)
+        self._node.proposals.refusal = self._quota.error or self._majority_full(refusals)
         better = self._better_connected() if self._node.is_leader else set()
         self._outranked_checks = self._outranked_checks + 1 if better else 0
         if self._own_refusal is not None and self._node.is_leader:
             self._hand_over(self._own_refusal.text, self._fresh_reports().keys() - refusals.keys())
         elif self._outranked_checks >= _HANDOVER_CHECKS:
             self._hand_over("it reaches more members", better - refusals.keys())
+
+    def _check_disk(self) -> bool:
+        """Find out whether this node refuses writes; return False if it has failed."""
+        try:
+            self._quota.update()
+        except Exception as error:
+            self._node.fail(error)
+            return False
+        self._own_refusal = None
+        if (full := self._quota.error) is not None:
+            self._own_refusal = Refusal(full.message, full.hint)
+        elif self.disk_hangs:
+            self._own_refusal = Refusal("its disk does not answer", "see the kernel's log: dmesg")
+        elif failure := self._node.cluster.sync.snapshot_failure(self._node.id):
+            self._own_refusal = Refusal(failure.text, failure.advice)
+        return True
 
     def _better_connected(self) -> set[int]:
         """Return the members that reach a strict superset of the members this node reaches."""
@@ -198,6 +254,7 @@ class Conditions:
         )
         report = self._last_report(peer_id)
         last_us = report.condition.sent_us
+        term, number = self._roll_call
         return Condition(
             now_ms=self._wall_ms(),
             applied=applier.index,
@@ -205,6 +262,8 @@ class Conditions:
             refusal=refusal.text,
             advice=refusal.advice,
             reaches=filter(self._node.cluster.reachable, self._node.raft.prs.ids()),
+            roll_call=RollCall(term=term, number=number) if term else None,
+            present=sorted(self._present) if term else (),
             stalled_index=self._node.cluster.sync.stalled_index() if self._node.is_leader else 0,
             sent_us=int(now * 1e6),
             echo_us=last_us and last_us + int((now - report.at) * 1e6),

@@ -66,6 +66,10 @@ class AddressBook:
             k: v for k, v in self._recent_announcements(now).items() if k not in self.replicated
         }
 
+    def of(self, ids: Iterable[int]) -> dict[int, str]:
+        """Return the agreed addresses of those among ``ids`` that have one."""
+        return {node_id: self.replicated[node_id] for node_id in self.replicated.keys() & ids}
+
     def find(self, node_id: int, now: float) -> str:
         """Return a node's preferred address; empty if unknown."""
         if node_id == self.own_id:

@@ -1,27 +1,35 @@
-"""Membership requests: the leader validates and records them, and any member can await them.
+"""Membership requests on the leader: it checks them, and records them in the log.
 
-`raftd.membership.planned` carries out a recorded change.
+`raftd.membership.planned` carries out a recorded change, and `raftd.membership.outcome` awaits it.
 """
 
 import asyncio
-import contextlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
-from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped, majority
+from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped
 from raft.eraftpb import ConfState, member_ids
-from raftd.consensus.health import MemberStatus, out_of_sync
+from raftd.consensus.facts import Facts
+from raftd.consensus.health import can_roll_back
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.sync import Lag
+from raftd.consensus.tolerance import obstacles, own_problems, problems_in_words, repairs
 from raftd.membership.addresses import AddressBook
-from raftd.membership.planned import POLL_SECONDS, PlannedChange, win_for_rollback
-from raftd.membership.reach import Probe, Reachability, quorum_of, require_majority
+from raftd.membership.outcome import Outcomes
+from raftd.membership.planned import PlannedChange
+from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
+from raftd.membership.reach import Probe, Reachability, require_majority
+from raftd.membership.roll_call import POLL_SECONDS
+from raftd.membership.rollback import win_for_rollback
+from raftd.membership.status import phase_of
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import change_in_words, ids_in_words
 from raftd.transport.dial import in_words
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
-from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, MemberChangeRequest
+from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _CODES: Final = {
     ConfChangeReason.CONF_PENDING: Code.CONF_PENDING,
@@ -63,13 +71,12 @@ class Membership:
         self._book = book
         self._reach = Reachability(node, book, probe)
         self._checking = asyncio.Lock()
+        self.outcomes = Outcomes(node, planned, book)
 
     @property
     def phase(self) -> str:
         """The phase of the current change, as in ``MemberStatusReply``."""
-        # A removed node never receives the end of the change that removed it.
-        member = self._node.cluster.status is MemberStatus.MEMBER
-        return phase_of(self._node, member and self.planned.request is not None)
+        return phase_of(self._node, self.planned)
 
     def describe(self, request: MemberChangeRequest) -> MemberChangeReply:
         """Return the expected result of a change: a dry run.
@@ -84,23 +91,29 @@ class Membership:
         now = self._node.raft.prs.to_conf_state()
         joint = bool(now.voters_outgoing)
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
+        facts, proposed = self._node.cluster.facts(), frozenset[int]()
         if request.kind == Kind.ABORT and self.planned.request and not joint:
             _check_expected_config(request, now)
-            reply = self._with_current_state(MemberChangeReply())
+            reply = self.outcomes.with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
-            reply = self._preview_end(request, self._require_joint(request))
+            reply = self.outcomes.preview_end(request, self._require_joint(request))
+            proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
         elif _is_begun(request, now):
-            reply = self._with_current_state(MemberChangeReply(unchanged=reached(request, now)))
+            reply = self.outcomes.with_current_state(
+                MemberChangeReply(unchanged=reached(request, now))
+            )
         elif request.kind == Kind.SET_ADDR:
             _check_expected_config(request, now)
             _require_member(request.id, now)
-            reply = self._with_current_state(MemberChangeReply())
+            reply = self.outcomes.with_current_state(MemberChangeReply())
         else:
             target = self._target(request, now)
             addresses = self._addresses(request, target.ids - member_ids(now))
-            missing = self._node.cluster.missing()
-            unreachable = {k: why for k, why in missing.items() if k in target.future_voters}
-            reply = self._preview(request, now, target, addresses, unreachable)
+            reply = self._preview(request, now, target, facts)
+            reply.addrs.update(addresses)
+            proposed = target.voters
+        if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
+            reply.warnings.append(f"the change would wait: {problems_in_words(waits)}")
         reply.dry_run = True
         return reply
 
@@ -152,19 +165,21 @@ class Membership:
         if _is_begun(request, before):
             for node_id, address in (await self._check_addresses(request, known)).items():
                 await self._replicate_address(node_id, address, deadline)
-            return self._with_current_state(MemberChangeReply(unchanged=reached(request, before)))
+            return self.outcomes.with_current_state(
+                MemberChangeReply(unchanged=reached(request, before))
+            )
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             return await self._finalize(end, deadline)
         target = self._target(request, before)
         moved = await self._check_addresses(request, known)
-        if request.kind == Kind.PROMOTE and not request.wait:
+        if request.kind == Kind.PROMOTE and not request.wait and not request.unsafe:
             await self._require_caught_up(request.id, deadline)
         addresses = self._addresses(request, target.ids - known)
-        unreachable = await self._reach.unreachable(
-            {*target.future_voters, *addresses}, addresses | moved
-        )
-        reply = self._preview(request, before, target, addresses | moved, unreachable)
+        probed = {*target.voters, *addresses}
+        unreachable = await self._reach.unreachable(probed, addresses | moved)
+        reply = self._preview(request, before, target, self._facts(probed, unreachable))
+        reply.addrs.update(addresses | moved)
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
             await self._replicate_address(node_id, address, deadline)
@@ -173,7 +188,22 @@ class Membership:
         for node_id, address in addresses.items():
             plan.addrs[node_id] = address
         reply.index = await self.planned.record(plan, _seconds_left(deadline))
+        voters, present = target.voters_after(request), frozenset(before.voters)
+        # What the reply promises must not rest on a member that has just frozen.
+        if voters != present and not request.unsafe:
+            facts = await self._roll_call(voters | present, deadline)
+            _judge(reply, request, target, replace(facts, missing={**facts.missing, **unreachable}))
+        if absent := unreachable.keys() & (addresses.keys() - voters):
+            reply.warnings.extend(f"node {k} does not answer: {unreachable[k]}" for k in absent)
         return reply
+
+    async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
+        """Return the facts after a roll call. If another node leads by then, no voter counts."""
+        facts = await self.planned.roll_call.take(voters, deadline)
+        if facts is None:
+            unknown = dict.fromkeys(voters, Lag("was not checked, because the leader changed"))
+            facts = replace(self._node.cluster.facts(), lagging=unknown)
+        return facts
 
     def _target(self, request: MemberChangeRequest, before: ConfState) -> Target:
         """Return the configuration that a request asks for; AdminError if it is not possible."""
@@ -194,74 +224,68 @@ class Membership:
         return target
 
     def _preview(
-        self,
-        request: MemberChangeRequest,
-        before: ConfState,
-        target: Target,
-        addresses: Mapping[int, str],
-        unreachable: Mapping[int, str],
+        self, request: MemberChangeRequest, before: ConfState, target: Target, facts: Facts
     ) -> MemberChangeReply:
-        """Build the reply that previews a change; raise AdminError if the change is unsafe."""
-        facts = self._node.cluster.facts()
-        not_in_sync = out_of_sync(facts)
-        # A new voter catches up before it votes, unless the request skips that.
-        lagging = {k: why for k, why in not_in_sync.items() if k in before.voters or request.unsafe}
-        unproven = target.voters - member_ids(before) if request.unsafe else ()
+        """Build the reply that previews a change; raise AdminError if it needs absent nodes."""
+        # A recorded change continues anyway, and waits for the nodes that it needs.
+        if not request.unsafe and not self.planned.is_recorded(request):
+            hint = f"{_repair_missing(target.voters, facts)}; --force skips this check"
+            require_majority(target.voters, facts.missing, hint)
+            _require_new_voters(target.voters - {*before.voters}, facts)
         reply = MemberChangeReply(
             phase=self.phase,
             before=configuration_message(before),
             after=configuration_message(target.state()),
-            quorum_before=quorum_of(before.voters, facts.missing, not_in_sync),
-            quorum_after=quorum_of(target.future_voters, unreachable, {*lagging, *unproven}),
             leader_leaves=self._node.id not in target.voters,
+            addrs=self._book.of(target.ids),
         )
-        _add_warnings(reply, target.future_voters, unreachable, lagging)
-        # A recorded change continues anyway, and waits for the nodes that it needs.
-        if not request.unsafe and not self._is_planned(request):
-            require_majority(target.voters, unreachable)
-            _require_new_voters(target.voters - {*before.voters}, unreachable)
-        self._set_addresses(reply, target.ids, addresses)
+        _judge(reply, request, target, facts)
         return reply
+
+    def _facts(self, probed: Collection[int], unreachable: Mapping[int, str]) -> Facts:
+        """Return this node's facts, in which the nodes ``probed`` are as the probes found them."""
+        facts = self._node.cluster.facts()
+        missing = {k: why for k, why in facts.missing.items() if k not in probed}
+        # A member that answers a probe, but not on its link, is still of no use.
+        unlinked = {k: Lag(f"is not connected: {why}") for k, why in facts.missing.items()}
+        return replace(
+            facts, missing={**missing, **unreachable}, lagging={**facts.lagging, **unlinked}
+        )
 
     def _is_in_progress(self, request: MemberChangeRequest) -> bool:
         """Return whether this change is already in progress; raise AdminError if another is."""
         planned = self.planned.request
-        if planned is None or self._is_planned(request):
+        if planned is None or self.planned.is_recorded(request):
             return planned is not None
+        waits = problems_in_words(self.planned.waits_for())
         raise AdminError(
             Code.CONF_PENDING,
             f"another change is being carried out: {change_in_words(planned)}"
-            f"{self.planned.waits_in_words()}",
+            f"{f'; it waits: {waits}' if waits else ''}",
             hint="wait for it with `raftctl wait stable-config`, or give it up with "
             "`raftctl member abort`",
             retryable=False,
         )
 
-    def _is_planned(self, request: MemberChangeRequest) -> bool:
-        """Return whether this is the recorded change, ignoring addresses and safety flags."""
-        planned = self.planned.request
-        return planned is not None and change_in_words(planned) == change_in_words(request)
-
     async def _require_caught_up(self, node_id: int, deadline: float) -> None:
-        """Raise LEARNER_LAGGING if a learner is too far behind to be promoted.
+        """Raise LEARNER_LAGGING if a learner cannot be promoted now.
 
-        Waits up to an election timeout, because a new leader does not know its progress yet.
+        Waits a moment, because it may just have been added, or this node just elected.
         """
-        node = self._node
-        wait_until = min(deadline, asyncio.get_running_loop().time() + node.election_timeout)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(wait_until):
-                while node.is_leader and self.planned.lag(node_id):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_SECONDS)
+        node, roll_call = self._node, self.planned.roll_call
+        give_up = min(deadline, node.loop.time() + roll_call.patience)
+        while node_id in own_problems(node.cluster.facts()) and node.loop.time() < give_up:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        facts = await self._roll_call(frozenset((node_id,)), deadline)
         self._require_leader()
-        lag = self.planned.lag(node_id)
-        if lag:
-            matched, last = node.raft.prs.progress[node_id].matched, node.raft.raft_log.last_index()
+        problem, progress = own_problems(facts).get(node_id), node.raft.prs.get(node_id)
+        if problem is not None and progress is not None:
+            matched, last = progress.matched, node.raft.raft_log.last_index()
             raise AdminError(
                 Code.LEARNER_LAGGING,
-                f"node {node_id} {lag}; at most {self.planned.lag_max} entries may be missing",
-                hint=f"wait for it with `raftctl member promote {node_id} --wait`, and watch it "
-                "with `raftctl progress`",
+                f"node {node_id} {problem.text}",
+                hint=f"{repairs({node_id: problem})}; `raftctl member promote {node_id} --wait` "
+                "waits until it is ready",
                 retryable=False,
                 details={"lag": last - matched, "matched": matched, "last_index": last},
             )
@@ -323,26 +347,20 @@ class Membership:
             raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member any more")
         return applied.index
 
-    def _set_addresses(
-        self, reply: MemberChangeReply, ids: Iterable[int], more: Mapping[int, str]
-    ) -> None:
-        known = {**self._book.replicated, **more}
-        reply.addrs.update({node_id: known[node_id] for node_id in known.keys() & ids})
-
     # --- ending a joint configuration -----------------------------------------------------------
 
     async def _finalize(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         before = self._require_joint(request)
+        voters = frozenset(before.voters)
         if not request.unsafe and not request.wait:
-            # A finalize cannot be undone once it is in the log.
-            require_majority(
-                before.voters,
-                await self._reach.unreachable(before.voters, {}),
-                hint="bring them back, or go back with `raftctl member abort`; --unsafe skips this "
-                "check, and then there is no way back",
-            )
-        reply = self._preview_end(request, before)
+            facts = self._facts(voters, await self._reach.unreachable(voters, {}))
+            undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
+            require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
+        reply = self.outcomes.preview_end(request, before)
         reply.index = await self.planned.record(request, _seconds_left(deadline))
+        if not request.unsafe and voters != {*before.voters_outgoing}:
+            facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
+            reply.quorum_after.CopyFrom(quorum_of(facts, voters))
         return reply
 
     async def _abort(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
@@ -357,11 +375,11 @@ class Membership:
                     "committed",
                 )
             index = await self.planned.record(None, _seconds_left(deadline))
-            return self._with_current_state(MemberChangeReply(index=index))
+            return self.outcomes.with_current_state(MemberChangeReply(index=index))
         before = self._require_joint(request)
-        reply = self._preview_end(request, before)
+        reply = self.outcomes.preview_end(request, before)
         node.call(node.raw.propose_rollback)
-        await self._until_ended(reply, deadline)
+        await self.outcomes.until_ended(reply, deadline)
         return reply
 
     async def abort_by_force(self, deadline: float) -> MemberChangeReply:
@@ -373,9 +391,9 @@ class Membership:
         """
         request = MemberChangeRequest(kind=Kind.ABORT)
         before = self._require_joint(request)
-        reply = self._preview_end(request, before)
+        reply = self.outcomes.preview_end(request, before)
         await win_for_rollback(self._node, before.voters_outgoing, deadline)
-        await self._until_ended(reply, deadline)
+        await self.outcomes.until_ended(reply, deadline)
         return reply
 
     def _require_joint(self, request: MemberChangeRequest) -> ConfState:
@@ -385,143 +403,21 @@ class Membership:
         _check_expected_config(request, before)
         return before
 
-    def _preview_end(self, request: MemberChangeRequest, before: ConfState) -> MemberChangeReply:
-        """Describe the configuration after finalizing or aborting the joint change."""
-        after = ConfState(voters=before.voters, learners=[*before.learners, *before.learners_next])
-        if request.kind == Kind.ABORT:
-            after = ConfState(voters=before.voters_outgoing, learners=before.learners_outgoing)
-        facts = self._node.cluster.facts()
-        return MemberChangeReply(
-            phase=self.phase,
-            before=configuration_message(before),
-            after=configuration_message(after),
-            quorum_after=quorum_of(after.voters, facts.missing, out_of_sync(facts)),
-            leader_leaves=self._node.id not in after.voters,
-        )
 
-    # --- waiting for the outcome, on any member -------------------------------------------------
-
-    async def complete(
-        self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
-    ) -> None:
-        """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
-        if request.kind == Kind.FINALIZE:
-            await self._until_ended(reply, deadline)
-        elif request.kind == Kind.SET_ADDR:
-            await self._until(lambda: self._has_applied(reply.index), deadline)
-            self._with_current_state(reply)
-        elif request.kind != Kind.ABORT:
-            await self._until(lambda: self._is_complete(request, reply), deadline)
-            now = self._node.cluster.configuration()
-            if not reached(request, now):
-                self._require_removed_by(reply, now)
-            self._with_current_state(reply)
-            if request.kind == Kind.ADD and request.wait and reply.HasField("quorum_after"):
-                self._update_quorum(reply, now)
-
-    async def ended(
-        self, request: MemberChangeRequest, before: ConfState, deadline: float
-    ) -> MemberChangeReply:
-        """Wait for a finalize or an abort to take effect, and return its reply; see `complete`."""
-        reply = self._preview_end(request, before)
-        await self._until_ended(reply, deadline)
-        return reply
-
-    def _has_applied(self, index: int) -> bool:
-        return self._node.raft.raft_log.applied >= index
-
-    def _is_complete(self, request: MemberChangeRequest, reply: MemberChangeReply) -> bool:
-        node = self._node
-        if node.cluster.outside:
-            return True
-        if not self._has_applied(reply.index) or self._is_planned(request):
-            return False
-        now = node.raft.prs.to_conf_state()
-        if request.kind == Kind.ADD and request.wait and request.id in now.awaiting_promotion:
-            return False
-        return not now.voters_outgoing or reached(request, now)
-
-    async def _until_ended(self, reply: MemberChangeReply, deadline: float) -> None:
-        """Wait until this node sees the joint configuration end.
-
-        A removed node may never learn that the last entry is committed. Being refused by its peers
-        as a former member counts as well.
-        """
-        node, prs = self._node, self._node.raft.prs
-        await self._until(
-            lambda: (
-                node.cluster.status is MemberStatus.REMOVED
-                or (
-                    prs.config_index > reply.before.index
-                    and not prs.is_in_membership_change()
-                    and not self._is_planned(Kind(kind=Kind.FINALIZE))
-                )
-            ),
-            deadline,
-        )
-        now = node.cluster.configuration()
-        expected = {*reply.after.voters}, {*reply.after.learners}
-        if ({*now.voters}, {*now.learners}) != expected:
-            self._require_removed_by(reply, now)
-        self._with_current_state(reply)
-
-    def _require_removed_by(self, reply: MemberChangeReply, now: ConfState) -> None:
-        """Raise AdminError for a change that is not in force here, unless it removed this node.
-
-        A removed node may not receive the last entry of the change, so its removal is the evidence.
-        That holds only for a change that leaves this node out.
-        """
-        node, after = self._node, reply.after
-        if node.cluster.status is not MemberStatus.REMOVED:
-            raise _superseded(now)
-        if node.id in (*after.voters, *after.learners, *after.learners_next):
-            raise AdminError(
-                Code.NOT_MEMBER,
-                f"node {node.id} was removed by another request, and cannot tell whether this "
-                "change will be completed",
-                hint="ask a member: raftctl member status",
-                outcome=Outcome.UNKNOWN,
-                retryable=False,
-            )
-
-    async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
-        if not await self._node.until(holds, deadline):
-            raise AdminError(
-                Code.TIMEOUT_UNKNOWN,
-                "the change is recorded but not complete yet; the cluster continues it without "
-                f"this request{self.planned.waits_in_words()}",
-                hint="follow it with `raftctl member status`; give it up with "
-                "`raftctl member abort`",
-                outcome=Outcome.UNKNOWN,
-            )
-
-    def _with_current_state(self, reply: MemberChangeReply) -> MemberChangeReply:
-        """Put the current configuration into ``reply``, and return it."""
-        node = self._node
-        state, reply.phase = node.raft.prs.to_conf_state(), self.phase
-        if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
-            # This node was removed by the change, and will not receive its last entry.
-            state = node.cluster.reported_config or ConfState(
-                voters=state.voters, learners=state.learners
-            )
-            reply.phase = "stable"
-        reply.index, reply.term = state.config_index or reply.index, node.raft.term
-        reply.after.CopyFrom(configuration_message(state))
-        if not reply.HasField("before"):
-            reply.before.CopyFrom(reply.after)
-        self._set_addresses(reply, member_ids(state), {})
-        return reply
-
-    def _update_quorum(self, reply: MemberChangeReply, state: ConfState) -> None:
-        """Recompute the quorum, because a node may have been started only after it was added."""
-        facts = self._node.cluster.facts()
-        voters = {*state.voters, *state.awaiting_promotion}
-        # The leader has just seen the new voters catch up; their reports may not be here yet.
-        lagging = {k: why for k, why in out_of_sync(facts).items() if k in reply.before.voters}
-        missing = {k: why for k, why in facts.missing.items() if k in voters}
-        reply.quorum_after.CopyFrom(quorum_of(voters, missing, lagging))
-        del reply.warnings[:]
-        _add_warnings(reply, voters, missing, lagging)
+def _judge(
+    reply: MemberChangeReply, request: MemberChangeRequest, target: Target, facts: Facts
+) -> None:
+    """Put into ``reply`` what the voters tolerate before and after a change."""
+    present, voters = frozenset(reply.before.voters), target.voters_after(request)
+    awaited = voters - present
+    if request.unsafe and request.kind != Kind.ADD:
+        # Nothing is known of a node that is not a member yet, and it votes at once.
+        unknown = dict.fromkeys(awaited - {*reply.before.learners}, Lag("has no entries yet"))
+        facts, awaited = replace(facts, lagging={**facts.lagging, **unknown}), frozenset()
+    elif request.kind == Kind.ADD and not request.wait:
+        awaited -= facts.missing.keys()
+    reply.quorum_before.CopyFrom(quorum_of(facts, present))
+    judge_outcome(reply, facts, voters, awaited)
 
 
 def _seconds_left(deadline: float) -> float:
@@ -547,90 +443,29 @@ def _require_member(node_id: int, now: ConfState) -> None:
         raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member")
 
 
-def _superseded(now: ConfState) -> AdminError:
-    return AdminError(
-        Code.CANCELLED,
-        f"the change was ended by another request: the voters are {ids_in_words(now.voters)} since "
-        f"entry {now.config_index}",
-        hint="see `raftctl member status`",
-    )
-
-
 def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
     return AdminError(
         Code.MEMBER_UNREACHABLE,
         f"node {node_id} does not answer at {address} ({in_words(error)}); "
         "its address was not changed",
-        hint="start it there first, or use `raftctl member set-addr --unsafe`",
+        hint="start it there first, or use `raftctl member set-addr --force`",
         retryable=False,
     )
 
 
-def _require_new_voters(new: Collection[int], unreachable: Mapping[int, str]) -> None:
+def _require_new_voters(new: Collection[int], facts: Facts) -> None:
     """Raise UNSAFE_RECONFIG if a new voter is unreachable: the change would wait for it."""
-    missing = min(new & unreachable.keys(), default=0)
+    missing = min(facts.missing.keys() & new, default=0)
     if missing:
+        hint = f"start it if it is down (raftd --id {missing} --join ...), or check its address"
         raise AdminError(
             Code.UNSAFE_RECONFIG,
-            f"node {missing} does not answer ({unreachable[missing]}), so it cannot become a "
+            f"node {missing} does not answer ({facts.missing[missing]}), so it cannot become a "
             "voter; nothing was changed",
-            hint=f"start it first (raftd --id {missing} --join ...), then repeat the command",
+            hint=f"{own_problems(facts)[missing].advice or hint}; then repeat the command",
         )
 
 
-def _add_warnings(
-    reply: MemberChangeReply,
-    ids: Collection[int],
-    unreachable: Mapping[int, str],
-    lagging: Mapping[int, str],
-) -> None:
-    voters = len(ids)
-    if voters - majority(voters) == 0:
-        reply.warnings.append(
-            f"{voters} voter{'s' if voters > 1 else ''}: the new configuration tolerates no failure"
-        )
-    elif voters % 2 == 0:
-        reply.warnings.append(f"{voters} voters tolerate no more failures than {voters - 1} would")
-    if reply.leader_leaves:
-        reply.warnings.append("the leader leaves: leadership is handed over first")
-    reply.warnings.extend(
-        f"node {node_id} does not answer: {why}" for node_id, why in unreachable.items()
-    )
-    reply.warnings.extend(
-        f"node {node_id} {why}"
-        for node_id, why in sorted(lagging.items())
-        if node_id in ids and node_id not in unreachable
-    )
-
-
-def configuration_message(state: ConfState) -> Configuration:
-    """Convert a ConfState to the admin protocol's Configuration."""
-    return Configuration(
-        joint=bool(state.voters_outgoing),
-        voters=sorted(state.voters),
-        learners=sorted(state.learners),
-        voters_outgoing=sorted(state.voters_outgoing),
-        learners_next=sorted(state.learners_next),
-        auto_leave=state.auto_leave,
-        index=state.config_index,
-        promotable=sorted(state.awaiting_promotion),
-        removed=sorted(state.removed),
-        learners_outgoing=sorted(state.learners_outgoing),
-        begin_index=state.begin_index,
-        successor=state.successor,
-    )
-
-
-def phase_of(node: RaftLoop, planned: bool = False) -> str:
-    """Return the phase of a change. ``planned`` means that one is recorded but has not begun."""
-    raft, reported = node.raft, node.cluster.reported_config
-    if reported is not None:
-        return "joint" if reported.voters_outgoing else "stable"
-    kinds = {change.kind.name for change in raft.membership_log}
-    if raft.prs.is_in_membership_change():
-        if "ROLLBACK" in kinds or raft.campaigns_for_rollback:
-            return "aborting"
-        return "leaving" if "FINALIZE" in kinds or raft.leave_joint.requested else "joint"
-    if kinds:
-        return "entering"
-    return "preparing" if planned else "stable"
+def _repair_missing(voters: Collection[int], facts: Facts) -> str:
+    missing = facts.missing.keys() & voters
+    return repairs({k: problem for k, problem in own_problems(facts).items() if k in missing})

@@ -10,8 +10,9 @@ from typing import Final, Protocol
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.values import is_ip_address
-from raftd.consensus.health import MemberStatus
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.tolerance import link_advice
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import Versions
 from raftd.membership.addresses import AddressBook
@@ -390,7 +391,16 @@ class Peers:
         if peer_id in self.absent:
             return self.absent[peer_id][1]
         link = self.outbound.link(peer_id)
-        return "" if link is None else link.state.advice
+        if link is None:
+            return ""
+        if link.state.advice:
+            return f"for node {peer_id}: {link.state.advice}"
+        # The others notice the end of a process as soon as this node does, give or take a check.
+        since = link.state.since + _CHECK_SECONDS
+        connects = peer_id in self.connections and self.heard.get(peer_id, 0.0) > since
+        if connects or self.conditions.heard_of(peer_id, since):
+            return f"node {peer_id} runs: {link_advice(self.node.id, peer_id)}"
+        return ""
 
     def why_unreachable(self, peer_id: int) -> str:
         """Return the reason why the link to a peer is down, and since when."""

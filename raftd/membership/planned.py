@@ -1,33 +1,41 @@
-"""Carries out a planned membership change, on whichever node leads.
+"""Carries out membership changes, on whichever node leads.
 
 A change is recorded by one control entry (``PlanChange``). From then on, each leader takes the next
-step: new voters join as learners and catch up, one joint change moves to the target, and the core
-then leaves the joint configuration and hands over leadership if the leader is leaving.
+step: new voters join as learners and catch up, Begin enters the joint configuration, a leader that
+leaves hands over, and Finalize ends the change. A node that `member add` has made a learner is
+promoted by one entry.
+
+No step that changes the voters is taken before `raftd.consensus.tolerance.obstacles` finds it safe,
+and still does after a roll call. The core's own automatic steps are off for that reason.
 """
 
-import asyncio
 import math
-import random
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, NamedTuple
 
-from raft import ConfChangeError, ConfChangeReason, Error, ProgressState, majority
-from raft.eraftpb import BeginMembershipChange, ConfChange, ConfState, member_ids
+from raft import ConfChangeError, ConfChangeReason, Error, majority
+from raft.eraftpb import AddNode, BeginMembershipChange, ConfChange, ConfState, member_ids
 from raftd.consensus.context import Timer
+from raftd.consensus.facts import Facts
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.tolerance import Problem, assess, obstacles, own_problems
 from raftd.failpoints import hit
+from raftd.membership.roll_call import POLL_SECONDS, RollCall
 from raftd.membership.target import Kind, Target, reached, target_of
 from raftd.state_machine.applier import Applier
-from raftd.storage.entry_text import ids_in_words
+from raftd.storage.entry_text import change_in_words
 from raftwire.envelope import CONTROL, pack_origin
-from raftwire.errors import AdminError, Code
-from raftwire.limits import CAUGHT_UP_LAG_MAX
+from raftwire.errors import AdminError
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo, PlanChange
 
-POLL_SECONDS: Final = 0.02
-"""Interval for polling the members' progress while a change waits for them."""
+_WAITING_POLL_SECONDS: Final = 0.1
+"""Interval of the checks while a step waits for an obstacle to go, which may take hours."""
+
+_HANDOVER_PAUSE_ELECTIONS: Final = 4
+"""Election timeouts between two attempts to hand over, each of which holds up the clients."""
 
 _PERMANENT: Final = frozenset(
     {ConfChangeReason.REMOVED_ID, ConfChangeReason.INVALID, ConfChangeReason.UNKNOWN_MEMBER}
@@ -35,32 +43,42 @@ _PERMANENT: Final = frozenset(
 """Refusals of the core that retrying cannot fix."""
 
 
+class _Step(NamedTuple):
+    """A step that is due as soon as it is safe."""
+
+    voters: frozenset[int]  # The voters that it leads to.
+    take: Callable[[Facts], None]
+    forced: bool = False
+
+
 class PlannedChange:
-    """Carries out the planned change while this node leads.
+    """Takes the steps of membership changes while this node leads.
 
     Args:
         applier: Its settings hold the planned change.
         cluster_id: A change planned in another cluster, before a restore or recovery, is ignored.
-        lag_max: How many entries a new voter may lag behind.
     """
 
-    def __init__(
-        self, node: RaftLoop, applier: Applier, cluster_id: bytes, lag_max: int = CAUGHT_UP_LAG_MAX
-    ) -> None:
+    def __init__(self, node: RaftLoop, applier: Applier, cluster_id: bytes) -> None:
         self._node, self._loop, self._log = node, node.loop, node.log
         self._applier = applier
         self._cluster_id = cluster_id
         self._timer: Timer | None = None
-        self._cleared_at = -math.inf
+        self._cleared_at = self._handed_over_at = -math.inf
         # Plans in flight. No step is taken meanwhile, since they may cancel the current one.
         self._recording = 0
-        self.lag_max = lag_max
-        # The members that the change waits for, with reasons; known only on the leader.
-        self.waits_for: dict[int, str] = {}
+        self.roll_call = RollCall(node)
+        self.recorded_at = -math.inf  # When this node first saw the latest plan, in loop time.
+        self._seen = (0, 0, "")  # The term that this node leads, the configuration, and the plan.
+        # The voters of a forced change that this leader has begun. Its plan ends with its Begin, so
+        # a later leader does not know of the force, and waits until the rest is safe.
+        self._forced: frozenset[int] = frozenset()
+        self._note_changes()
 
     def consider(self) -> None:
-        """Start on the planned change if this node leads. Called after entries are applied."""
-        if self._timer is None and self._node.is_leader and self._applier.settings.planned_change:
+        """Start on the next step if this node leads. Called after entries are applied."""
+        self._note_changes()
+        if self._timer is None and self._has_work():
             self._timer = self._loop.call_at(self._loop.time(), self._poll)
 
     def close(self) -> None:
@@ -68,22 +86,49 @@ class PlannedChange:
         if self._timer is not None:
             self._timer.cancel()
 
+    def _has_work(self) -> bool:
+        prs = self._node.raft.prs
+        unfinished = prs.auto_leave if prs.is_in_membership_change() else prs.awaiting_promotion
+        return self._node.is_leader and bool(unfinished or self.request)
+
+    def _note_changes(self) -> None:
+        node, (term, _, plan) = self._node, self._seen
+        seen = (
+            node.leading_term,
+            node.raft.prs.config_index,
+            self._applier.settings.planned_change,
+        )
+        if seen == self._seen:
+            return
+        self._seen = seen
+        self.roll_call.reset()
+        if node.leading_term != term:
+            self._forced = frozenset()
+        if self._applier.settings.planned_change not in ("", plan):
+            self.recorded_at = self._loop.time()
+        target = self.target()
+        node.cluster.future_voters = () if target is None else frozenset(target.voters)
+
     def _poll(self) -> None:
         self._timer = None
-        request = self.request if self._node.is_leader else None
-        if request is None:
-            self.waits_for = {}
+        self._note_changes()
+        if not self._has_work():
             return
+        raft = self._node.raft
         try:
-            if self.is_settled() and not self._recording:
-                self._step(request, self._node.raft.prs.to_conf_state())
+            if self.is_settled() and not self._recording and not raft.lead_transferee:
+                self._advance()
         except ConfChangeError as error:
             if error.reason in _PERMANENT:
                 self._clear_plan(str(error))
         except (AdminError, Error) as error:
             # For example during an election. This leader or the next one retries the step.
             self._log.debug("a change of membership waits", reason=str(error))
-        self._timer = self._loop.call_at(self._loop.time() + POLL_SECONDS, self._poll)
+        soon = self.roll_call.running or raft.membership_log
+        pause = POLL_SECONDS if soon else _WAITING_POLL_SECONDS
+        self._timer = self._loop.call_at(self._loop.time() + pause, self._poll)
+
+    # --- the plan -------------------------------------------------------------------------------
 
     @property
     def request(self) -> MemberChangeRequest | None:
@@ -93,6 +138,11 @@ class PlannedChange:
         if not text or plan.cluster_id != self._cluster_id:
             return None
         return MemberChangeRequest.FromString(plan.request)
+
+    def is_recorded(self, request: MemberChangeRequest) -> bool:
+        """Return whether this is the recorded change, ignoring addresses and safety flags."""
+        planned = self.request
+        return planned is not None and change_in_words(planned) == change_in_words(request)
 
     def target(self) -> ConfState | None:
         """Return the target configuration of the planned change; None if there is none."""
@@ -113,6 +163,8 @@ class PlannedChange:
             applied = await self._node.proposals.control(self.command(request), seconds, local=True)
         finally:
             self._recording -= 1
+        self._note_changes()
+        self.roll_call.reset()  # Also if the same plan was recorded again.
         return applied.index
 
     def command(self, request: MemberChangeRequest | None) -> ControlCommand:
@@ -133,30 +185,6 @@ class PlannedChange:
             self._log.warning("a change of membership became impossible", reason=reason)
         self._node.proposals.submit(self.command(None), patience, local=True)
 
-    def lag(self, node_id: int) -> str:
-        """Return why a member lags too much to count as a voter; empty if it does not."""
-        raft = self._node.raft
-        if node_id == raft.id:
-            return ""
-        progress = raft.prs.get(node_id)
-        if progress is None:
-            return "is not a member yet"
-        last = raft.raft_log.last_index()
-        behind = last - progress.matched
-        replicating = progress.state is ProgressState.Replicate and progress.recent_active
-        if replicating and behind <= self.lag_max:
-            return ""
-        doing = ", and takes a snapshot" if progress.state is ProgressState.Snapshot else ""
-        silent = "" if progress.recent_active else ", and has not been heard from lately"
-        return (
-            f"is {behind} entries behind the leader ({progress.matched} of {last}){doing}{silent}"
-        )
-
-    def waits_in_words(self) -> str:
-        """Describe what the change waits for, as a suffix for a message; empty if unknown."""
-        words = "; ".join(f"node {node_id} {why}" for node_id, why in self.waits_for.items())
-        return f"; it waits: {words}" if words else ""
-
     def is_settled(self) -> bool:
         """Return whether all entries of earlier leaders and all membership entries are applied.
 
@@ -169,41 +197,113 @@ class PlannedChange:
             and not raft.membership_log
         )
 
-    def _step(self, request: MemberChangeRequest, now: ConfState) -> None:
-        node = self._node
+    # --- the steps ------------------------------------------------------------------------------
+
+    def waits_for(self) -> dict[int, Problem]:
+        """Return the members that the next steps wait for. The leader knows a little more."""
+        facts, found = self.roll_call.facts(), dict[int, Problem]()
+        for step in self._steps(self._node.raft.prs.to_conf_state()):
+            found |= self._obstacles(step, facts)
+        return dict(sorted(found.items()))
+
+    def _advance(self) -> None:
+        """Take the first step that is safe."""
+        now, request = self._node.raft.prs.to_conf_state(), self.request
+        if request is not None and not now.voters_outgoing:
+            try:
+                if reached(request, now):
+                    self._clear_plan("")
+                else:
+                    target_of(request, now)
+            except AdminError as error:
+                self._clear_plan(error.message)
+        facts, present = self._node.cluster.facts(), frozenset(now.voters_outgoing or now.voters)
+        for step in self._steps(now):
+            if self._obstacles(step, facts):
+                continue
+            if step.forced or step.voters == present:
+                step.take(facts)
+                return
+            confirmed = self.roll_call.poll(step.voters | present)
+            if confirmed is None:
+                return
+            if not self._obstacles(step, confirmed):
+                step.take(confirmed)
+                return
+
+    def _obstacles(self, step: _Step, facts: Facts) -> dict[int, Problem]:
+        if not step.forced:
+            return obstacles(facts, step.voters)
+        # Even a forced promotion lets the learner catch up, as `member add` has promised.
+        waiting = step.voters & {*facts.config.awaiting_promotion} if not self.request else ()
+        return {k: problem for k, problem in own_problems(facts).items() if k in waiting}
+
+    def _steps(self, now: ConfState) -> Iterator[_Step]:
+        """Yield the steps that are due in the configuration ``now``."""
+        request, voters = self.request, frozenset(now.voters)
         if now.voters_outgoing:
-            ready = self._caught_up(frozenset(now.voters), frozenset()) or request.unsafe
-            if request.kind == Kind.FINALIZE and ready and not node.raft.leave_joint.requested:
-                context = self._context(MemberInfo(ends_plan=True))
-                node.call(lambda: node.raw.propose_finalize(context))
+            asked = request is not None and request.kind == Kind.FINALIZE
+            raft = self._node.raft
+            if (asked or now.auto_leave) and not (
+                raft.membership_log or raft.leave_joint.requested
+            ):
+                forced = voters == self._forced or (
+                    asked and request is not None and request.unsafe
+                )
+                yield _Step(voters, partial(self._finalize, ends_plan=asked, forced=forced), forced)
             return
-        if reached(request, now):
-            self._clear_plan("")
-            return
-        try:
-            target = target_of(request, now)
-        except AdminError as error:
-            self._clear_plan(error.message)
-            return
-        new = target.voters - {*now.voters}
-        non_members = new - member_ids(now)
+        if request is not None and not reached(request, now) and self.target() is not None:
+            yield self._planned_step(request, now)
+        for learner in sorted(now.awaiting_promotion):
+            promoted = voters | {learner}
+            yield _Step(promoted, partial(self._promote, learner), promoted == self._forced)
+
+    def _planned_step(self, request: MemberChangeRequest, now: ConfState) -> _Step:
+        target, voters = target_of(request, now), frozenset(now.voters)
+        non_members = target.voters - member_ids(now)
         if non_members and not request.unsafe:
-            first = Target(frozenset(now.voters), frozenset(now.learners) | non_members)
-            self._propose(first, MemberInfo(addrs={k: request.addrs[k] for k in non_members}))
-            return
-        if self._caught_up(target.voters, new) or request.unsafe:
+            first = Target(voters, frozenset(now.learners) | non_members)
+            addresses = MemberInfo(addrs={k: request.addrs[k] for k in non_members})
+            return _Step(voters, lambda _: self._propose(first, addresses))
+
+        def begin(_: Facts) -> None:
             info = MemberInfo(addrs=request.addrs, ends_plan=True)
             self._propose(target, info, request.successor)
+            forces = request.unsafe and not target.hold
+            self._forced = target.voters_after(request) if forces else frozenset()
 
-    def _caught_up(self, voters: frozenset[int], new: frozenset[int]) -> bool:
-        """Return whether all new voters and a majority have caught up; update ``waits_for``."""
-        lags = {node_id: lag for node_id in sorted(voters) if (lag := self.lag(node_id))}
-        ready = len(voters) - len(lags) >= majority(len(voters))
-        self.waits_for = {k: lag for k, lag in lags.items() if k in new or not ready}
-        return not self.waits_for
+        return _Step(target.voters, begin, request.unsafe)
+
+    def _promote(self, learner: int, _: Facts) -> None:
+        node = self._node
+        change = ConfChange(change_type=AddNode, node_id=learner)
+        node.call(lambda: node.raw.propose_conf_change(b"", change))
+
+    def _finalize(self, facts: Facts, *, ends_plan: bool, forced: bool) -> None:
+        """Append Finalize, or hand over to a new voter that will."""
+        node, prs = self._node, self._node.raft.prs
+        new = facts.voter_sets[0]
+        # Finalize ends the rollback, and it cannot be committed without these voters anyway.
+        if sum(prs.progress[k].matched >= prs.begin_index for k in new) < majority(len(new)):
+            return
+        joint = assess(facts, *facts.voter_sets)
+        if node.id not in new and joint.spare >= 0 and not forced:
+            # A successor that wins both majorities has shown that the new voters can elect one.
+            self._hand_over(new & joint.counted)
+            return
+        context = self._context(MemberInfo(ends_plan=True)) if ends_plan else b""
+        node.call(lambda: node.raw.propose_finalize(context, hand_over=forced))
+
+    def _hand_over(self, candidates: frozenset[int]) -> None:
+        node, now = self._node, self._loop.time()
+        if now >= self._handed_over_at + _HANDOVER_PAUSE_ELECTIONS * node.election_timeout:
+            self._handed_over_at, named = now, node.raft.prs.successor
+            node.transfer_leader(
+                named if named in candidates else node.cluster.best_successor(candidates)
+            )
 
     def _propose(self, target: Target, info: MemberInfo, successor: int = 0) -> None:
-        """Propose a joint change. The core finalizes it automatically unless it is held."""
+        """Propose a joint change, which is finalized without another request unless it is held."""
         node = self._node
         change = ConfChange(
             change_type=BeginMembershipChange,
@@ -217,45 +317,3 @@ class PlannedChange:
     def _context(self, info: MemberInfo) -> bytes:
         origin = pack_origin(CONTROL, self._node.id, self._node.incarnation, 0)
         return origin + info.SerializeToString(deterministic=True)
-
-
-_CAMPAIGN_ELECTIONS: Final = 6
-"""How many election timeouts a node campaigns for a rollback."""
-
-
-async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
-    """Campaign until a rollback is in this node's log; AdminError if it is not elected."""
-    loop, prs = asyncio.get_running_loop(), node.raft.prs
-    give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
-
-    def decided() -> bool:
-        in_log = any(change.kind.name == "ROLLBACK" for change in node.raft.membership_log)
-        return in_log or not prs.is_in_membership_change()
-
-    while not decided():
-        try:
-            if node.is_leader:
-                node.call(node.raw.propose_rollback)
-            else:
-                node.call(node.raw.campaign_for_rollback)
-        except ConfChangeError as error:
-            if error.reason is not ConfChangeReason.UNAPPLIED:
-                raise
-        # Retry: others may have voted in this term already, or still follow a dead leader.
-        patience = min(give_up, loop.time() + random.uniform(0.5, 1.0) * node.election_timeout)  # noqa: S311
-        if not await node.until(decided, patience) and loop.time() >= give_up:
-            raise _not_elected(node, old)
-
-
-def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
-    missing = {k: why for k, why in node.cluster.missing().items() if k in old}
-    words = ", ".join(f"{k} ({why})" for k, why in missing.items()) or "none"
-    others = ids_in_words({*old} - missing.keys() - {node.id})
-    return AdminError(
-        Code.CAMPAIGN_LOST,
-        f"node {node.id} campaigned to take the change back and was not elected: "
-        f"{majority(len(old))} votes of {ids_in_words(old)} are needed; unreachable: {words}",
-        hint=f"campaign at a node whose log is longer: {others}"
-        if others
-        else "bring back a majority of the old voters",
-    )

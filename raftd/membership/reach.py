@@ -8,7 +8,6 @@ from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.transport.dial import in_words
 from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
-from raftwire.proto.admin_pb2 import Quorum
 
 Probe = Callable[[int, str], Awaitable[object]]
 """Connects to (id, address). Raises OSError if nothing answers, RemoteError if another node does.
@@ -63,37 +62,17 @@ class Reachability:
         }
 
 
-def quorum_of(
-    voters: Collection[int], unreachable: Collection[int], out_of_sync: Collection[int] = ()
-) -> Quorum:
-    """Return the majority size, and how many voters are reachable and in sync."""
-    count = len(voters)
-    needed, reachable = majority(count), len({*voters} - {*unreachable})
-    in_sync = len({*voters} - {*unreachable} - {*out_of_sync})
-    return Quorum(
-        voters=count,
-        needed=needed,
-        reachable=reachable,
-        in_sync=in_sync,
-        tolerance=max(0, in_sync - needed),
-    )
-
-
-def require_majority(
-    voters: Collection[int], unreachable: Mapping[int, str], hint: str | None = None
-) -> None:
+def require_majority(voters: Collection[int], unreachable: Mapping[int, str], hint: str) -> None:
     """Raise UNSAFE_RECONFIG if no majority of ``voters`` is reachable."""
-    quorum = quorum_of(voters, unreachable)
-    if quorum.reachable >= quorum.needed:
+    missing = {node_id: why for node_id, why in unreachable.items() if node_id in voters}
+    reachable, needed = len(voters) - len(missing), majority(len(voters))
+    if reachable >= needed:
         return
-    missing = {
-        node_id: failure_of for node_id, failure_of in unreachable.items() if node_id in voters
-    }
-    listed = ", ".join(f"{node_id} ({failure_of})" for node_id, failure_of in missing.items())
+    listed = ", ".join(f"{node_id} ({why})" for node_id, why in missing.items())
     raise AdminError(
         Code.UNSAFE_RECONFIG,
-        f"the new majority is not reachable: {quorum.reachable} of {quorum.voters} new voters "
-        f"answer, {quorum.needed} are needed; unreachable: {listed}",
+        f"the new majority is not reachable: {reachable} of {len(voters)} new voters answer, "
+        f"{needed} are needed; unreachable: {listed}",
         hint=hint,
         details={f"unreachable_{node_id}": failure_of for node_id, failure_of in missing.items()},
     )

@@ -26,10 +26,9 @@ class Target:
         """All members."""
         return self.voters | self.learners
 
-    @property
-    def future_voters(self) -> frozenset[int]:
-        """The voters once the learners that are to be promoted have caught up."""
-        return self.voters | self.promotable
+    def voters_after(self, request: MemberChangeRequest) -> frozenset[int]:
+        """Return the voters once ``request``, which has this target, is complete."""
+        return self.voters | {request.id} if request.kind == Kind.ADD else self.voters
 
     def state(self) -> ConfState:
         """Return the target as a ConfState."""

@@ -17,7 +17,7 @@ class Advice:
     reconnect: set[int]
     free_space: set[int]
     wait_for: set[int]  # They lag.
-    commands: list[str]  # Such as "abort" for `raftctl member abort`.
+    commands: list[str]  # Such as "abort" or "remove 4", for `raftctl member ...`.
 
     @property
     def repairs(self):
@@ -34,7 +34,7 @@ def read_advice(text):
         start=nodes(f"start {_NODES}"),
         inspect=nodes(f"{_NODES}: on its host"),
         reconnect=nodes(f"check the firewall between {_NODES}"),
-        free_space=nodes(f"{_NODES}: free space"),
+        free_space=nodes(f"on {_NODES}(?:: free space|, its disk)"),
         wait_for=nodes(f"until {_NODES} has caught up"),
-        commands=re.findall(r"`raftctl member (abort|finalize)`", text),
+        commands=re.findall(r"`raftctl member (abort|finalize|remove \d+)`", text),
     )

@@ -18,7 +18,7 @@ from raft.eraftpb import (
     MsgSnapshot,
 )
 from raftd.consensus.cluster_view import ClusterView
-from raftd.consensus.health import MemberStatus
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.pending import Proposal
 from raftwire import kv
 from raftwire.envelope import CONTROL, PROPOSAL, pack_origin

@@ -59,7 +59,7 @@ class MembershipService(HandlerGroup):
                 raise
             reply = await self._abort_without_leader(caller, change, end, error)
         if not (change.no_wait or reply.unchanged):
-            await self._member.membership.complete(change, reply, end)
+            await self._member.membership.outcomes.complete(change, reply, end)
         reply.took_ms = int((node.loop.time() - started) * 1000)
         return reply
 
@@ -102,7 +102,8 @@ class MembershipService(HandlerGroup):
                 raise error_from_message(response.error)
             except AdminError as error:
                 if lost and error.code == Code.NOT_JOINT and before.voters_outgoing:
-                    return await self._member.membership.ended(request.member_change, before, end)
+                    outcomes = self._member.membership.outcomes
+                    return await outcomes.ended(request.member_change, before, end)
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
                     if lost:
@@ -167,12 +168,14 @@ class MembershipService(HandlerGroup):
     async def _campaign(self, caller: Caller, request: Request) -> Message:
         node, view = self._node, self._view
         started = node.loop.time()
-        if node.is_leader:
+        if unchanged := node.is_leader:
             await self._confirm_leadership(seconds_of(request))
         else:
             await self._win_election(request)
         took_ms = int((node.loop.time() - started) * 1000)
-        return pb.CampaignReply(won=True, leader=view.last_leader, term=view.term, took_ms=took_ms)
+        return pb.CampaignReply(
+            won=True, leader=view.last_leader, term=view.term, took_ms=took_ms, unchanged=unchanged
+        )
 
     async def _win_election(self, request: Request) -> None:
         """Stand for election and return once it is won; raise the reason if it is not."""

@@ -5,15 +5,16 @@ They come from this node's memory, so they can be made without a leader or a quo
 
 import os
 import resource
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 from typing import Final
 
 from raft import ProgressState, majority
+from raft.eraftpb import member_ids
 from raftd.config.options import BY_KEY
 from raftd.consensus import health
-from raftd.consensus.health import MemberStatus
 from raftd.member import Member
-from raftd.membership.change import configuration_message
+from raftd.membership.preview import configuration_message
+from raftd.membership.status import next_step
 from raftd.telemetry.timing import now_ms
 from raftd.version import __version__
 from raftwire import admin, peer
@@ -232,12 +233,17 @@ def progress_reply(member: Member) -> pb.ProgressReply:
 
 
 def member_list_reply(member: Member) -> pb.MemberListReply:
+    """Return the members, and this node's links to them."""
     node = member.consensus
-    members = node.cluster.members
-    state = members.to_conf_state()
+    state = node.cluster.configuration()
     now = member.loop.time()
     reply = pb.MemberListReply(config=configuration_message(state))
-    for node_id in members.ids():
+    if node.cluster.outside:
+        reply.outdated = (
+            f"node {node.id} is not a member any more, and learns of no changes: this is the last "
+            "configuration that it knows of; ask a member for the current one"
+        )
+    for node_id in sorted(member_ids(state)):
         link = member.outbound.link(node_id)
         row = pb.Member(
             id=node_id,
@@ -245,7 +251,7 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
             role=admin.member_role(reply.config, node_id),
             leader=node_id == node.cluster.leader,
             reachable=node_id == node.id,
-            promotable=node_id in members.awaiting_promotion,
+            promotable=node_id in state.awaiting_promotion,
             self=node_id == node.id,
         )
         if node_id == node.id:
@@ -264,10 +270,13 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     node = member.consensus
     members = node.cluster.members
     state = node.cluster.configuration()
-    phase = member.membership.phase
+    phase, planned = member.membership.phase, member.membership.planned
+    since = member.peers.changed_at
+    if phase in ("preparing", "entering"):
+        since = planned.recorded_at if planned.request is not None else since
     reply = pb.MemberStatusReply(
         phase=phase,
-        since_ms=int((member.loop.time() - member.peers.changed_at) * 1000),
+        since_ms=int((member.loop.time() - since) * 1000),
         config=configuration_message(state),
     )
     pending = max(node.cluster.unapplied_changes(), default=0)
@@ -277,7 +286,7 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         groups.append(("outgoing", state.voters_outgoing))
     # Without a leader nobody can catch up, and a member that is connected can vote.
     lags = node.cluster.facts().lagging if node.cluster.leader else {}
-    lagging = {node_id: lag.text for node_id, lag in lags.items() if lag.blocks_commits}
+    lagging = {node_id for node_id, lag in lags.items() if lag.blocks_commits}
     for name, voters in groups:
         acked = [v for v in sorted(voters) if _acked(member, v, pending, lagging)]
         needed = majority(len(voters)) if voters else 0
@@ -294,18 +303,13 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
     if node.is_leader:
         learners = members.learner_ids()
         reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in learners)
-    planned = member.membership.planned
     target = planned.target()
     if target is not None:
         reply.planned.CopyFrom(configuration_message(target))
-    for node_id in members.awaiting_promotion if node.is_leader else ():
-        reply.waits_for[node_id] = planned.lag(node_id) or "is about to be promoted"
-    reply.waits_for.update(planned.waits_for)
-    if node.cluster.status is MemberStatus.MEMBER:
-        reply.advice = _advice(phase, reply, lagging)
-    else:
-        reason = member.health().reasons[0]
-        reply.advice = f"{reason.text}; {reason.advice}"
+    if node.is_leader:
+        reply.waits_for.update(dict.fromkeys(state.awaiting_promotion, "is about to be promoted"))
+        reply.waits_for.update({k: problem.text for k, problem in planned.waits_for().items()})
+    reply.advice = "; ".join(filter(None, next_step(node, planned)))
     reply.addrs.update({**member.book.waiting(member.loop.time()), **member.book.replicated})
     return reply
 
@@ -316,39 +320,3 @@ def _acked(member: Member, node_id: int, pending: int, lagging: Container[int]) 
         progress = node.cluster.members.get(node_id)
         return progress is not None and progress.matched >= pending
     return node_id not in lagging and (node_id == node.id or node.cluster.reachable(node_id))
-
-
-def _advice(phase: str, reply: pb.MemberStatusReply, lagging: Mapping[int, str]) -> str:
-    """Return the next step; ``lagging``: the members that run, but do not count."""
-    stuck = [m for m in reply.majorities if not m.satisfied]
-    missing = sorted({member for m in stuck for member in m.missing})
-    names = ", ".join(map(str, missing))
-    if late := [f"node {member} {lagging[member]}" for member in missing if member in lagging]:
-        down = ", ".join(str(member) for member in missing if member not in lagging)
-        steps = ["wait, and follow it with `raftctl progress`"]
-        steps += [f"start nodes {down}"] if down else []
-        steps += ["undo the change with `raftctl member abort`"] if phase == "joint" else []
-        return f"a majority is missing: {'; '.join(late)}; {', or '.join(steps)}"
-    if phase == "joint" and not stuck:
-        return "finish it with `raftctl member finalize`, or undo it with `raftctl member abort`"
-    if phase == "joint" and stuck:
-        return (
-            f"nodes {names} are missing from a majority: start them, or undo the change with "
-            "`raftctl member abort`"
-        )
-    if phase == "leaving" and stuck:
-        return (
-            f"nodes {names} are missing from a majority: start them; if they are lost "
-            "permanently, try `raftctl member abort --campaign` on each other old voter: one that "
-            "does not have the last entry of the change yet can still undo it"
-        )
-    if stuck:
-        return f"no majority: start nodes {names}"
-    if phase == "preparing":
-        waits = "; ".join(f"node {node_id} {lag}" for node_id, lag in reply.waits_for.items())
-        return f"the change waits: {waits or 'for its leader'}; `raftctl member abort` gives it up"
-    return {
-        "entering": "the change has begun; wait for it",
-        "leaving": "the change is being finished; wait for it",
-        "aborting": "the change is being undone; wait for it",
-    }.get(phase, "")

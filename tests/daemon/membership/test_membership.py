@@ -14,7 +14,6 @@ from raftctl.ports import free_port
 from raftwire import AdminError, Client, Code
 from raftwire.admin import MemberKind
 from raftwire.errors import ExitCode, Outcome
-from raftwire.limits import CAUGHT_UP_LAG_MAX
 from tests.daemon.membership.reshaping import (
     change,
     configuration,
@@ -208,8 +207,7 @@ def test_a_learner_that_lags_is_not_promoted_before_it_has_caught_up(cluster: Cl
     done(ctl(cluster, 1, "member", "add-learner", "4"), "ADDED 4 as a learner")
     cluster[4].signal(signal.SIGSTOP)
     with cluster[1].client() as client:
-        more = [b"%d" % n for n in range(CAUGHT_UP_LAG_MAX + 100)]
-        assert all(one.error is None for one in client.propose_many(more))
+        client.propose(b"one entry is enough")
     lags = ctl(cluster, 2, "member", "promote", "4", "--json")
     assert lags.json["error"]["code"] == Code.LEARNER_LAGGING
     assert "promote 4 --wait" in lags.json["error"]["hint"]

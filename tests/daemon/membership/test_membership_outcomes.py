@@ -6,6 +6,7 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.consensus.tolerance import Problem
 from raftd.membership.planned import PlannedChange
 from raftwire import AdminError
 from raftwire.errors import Code
@@ -25,6 +26,12 @@ def on_a_leader(tmp_path, test):
     asyncio.run(main())
 
 
+def hold_steps(monkeypatch, held):
+    """Let every step of a change wait, or none."""
+    waits = {1: Problem("is held by the test", "")} if held else {}
+    monkeypatch.setattr(PlannedChange, "_obstacles", lambda *_: waits)
+
+
 def unused():
     return f"127.0.0.1:{free_port()}"
 
@@ -40,17 +47,17 @@ async def carry_out(member, **request):
 
 async def complete(member, reply, **request):
     deadline = asyncio.get_running_loop().time() + PATIENCE
-    await member.membership.complete(Change(**request), reply, deadline)
+    await member.membership.outcomes.complete(Change(**request), reply, deadline)
 
 
 def test_a_change_that_becomes_ready_during_its_abort_is_not_made(tmp_path, monkeypatch):
     async def test(member):
         planned = member.membership.planned
-        monkeypatch.setattr(planned, "_caught_up", lambda *_: False)
+        hold_steps(monkeypatch, True)
         await record(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
 
         def command(request):
-            monkeypatch.setattr(planned, "_caught_up", lambda *_: True)
+            hold_steps(monkeypatch, False)
             planned.close()
             asyncio.get_running_loop().call_soon(planned._poll)
             return PlannedChange.command(planned, request)
@@ -68,7 +75,7 @@ def test_a_change_that_becomes_ready_during_its_abort_is_not_made(tmp_path, monk
 def test_a_finalize_that_was_rolled_back_fails_although_the_voters_match(tmp_path, monkeypatch):
     async def test(member):
         await carry_out(member, kind=Change.BEGIN, voters=[1], learners=[2], addrs={2: unused()})
-        monkeypatch.setattr(member.membership.planned, "_caught_up", lambda *_: False)
+        hold_steps(monkeypatch, True)
         finalizing = await record(member, kind=Change.FINALIZE)
         await record(member, kind=Change.ABORT)
         with pytest.raises(AdminError, match="ended by another request"):
@@ -80,7 +87,7 @@ def test_a_finalize_that_was_rolled_back_fails_although_the_voters_match(tmp_pat
 @pytest.mark.parametrize("kind", [Change.ABORT, Change.SET_ADDR])
 def test_the_expected_configuration_is_always_checked(tmp_path, monkeypatch, kind):
     async def test(member):
-        monkeypatch.setattr(member.membership.planned, "_caught_up", lambda *_: False)
+        hold_steps(monkeypatch, True)
         await record(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
         request = {"kind": kind, "id": 1, "addr": unused(), "unsafe": True, "expect_config": 999}
         with pytest.raises(AdminError, match="not 999"):
@@ -106,13 +113,12 @@ def test_a_refused_change_changes_no_address(tmp_path):
 
 def test_the_address_of_a_member_that_is_removed_meanwhile_is_not_set(tmp_path, monkeypatch):
     async def test(member):
-        planned = member.membership.planned
         await carry_out(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
-        monkeypatch.setattr(planned, "_caught_up", lambda *_: False)
+        hold_steps(monkeypatch, True)
         removing = await record(member, kind=Change.REMOVE, id=2)
 
         async def slow_probe(node_id, address):
-            monkeypatch.setattr(planned, "_caught_up", lambda *_: True)
+            hold_steps(monkeypatch, False)
             await complete(member, removing, kind=Change.REMOVE, id=2)
 
         monkeypatch.setattr(member.membership._reach, "check", slow_probe)

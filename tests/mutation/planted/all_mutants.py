@@ -3,6 +3,7 @@
 from tests.mutation.planted import (  # noqa: F401
     mutants_daemon,
     mutants_found,
+    mutants_membership,
     mutants_raft,
     rollback_mutants,
 )

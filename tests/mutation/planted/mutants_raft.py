@@ -658,9 +658,9 @@ plant(
     "a planned change counts new voters in the majority before they have the log",
     "membership",
     (
-        "raftd.membership.planned:PlannedChange._step",
-        "if self._caught_up(target.voters, new) or request.unsafe:",
-        "if True:",
+        "raftd.membership.planned:PlannedChange._planned_step",
+        "_Step(target.voters, begin, request.unsafe)",
+        "_Step(target.voters, begin, True)",
     ),
     needs=_PLANS,
 )
@@ -669,9 +669,9 @@ plant(
     "a new leader does not continue the recorded change of an earlier one",
     "liveness",
     (
-        "raftd.membership.planned:PlannedChange.consider",
-        "and self._applier.settings.planned_change:",
-        "and self._timer:",
+        "raftd.membership.planned:PlannedChange._has_work",
+        "bool(unfinished or self.request)",
+        "bool(unfinished)",
     ),
     needs=_PLANS,
 )

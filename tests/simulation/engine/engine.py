@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from tests.harness.cluster import Op, World
 
 _SECONDS = 1000.0
-_LAG_MAX = 10
-"""How many entries a new voter may lack when a planned change makes it a voter."""
 
 
 class Timer:
@@ -208,15 +206,22 @@ class WatchedChange(PlannedChange):
     """Planned changes, each step of which is checked."""
 
     count: Callable[[str], None]
+    _known = 0
+    """The applied index when this node learned of the present plan and configuration."""
+
+    def _note_changes(self) -> None:
+        seen = self._seen
+        super()._note_changes()
+        if self._seen != seen:
+            self._known = self._applier.index
 
     def _propose(self, target: Target, info: MemberInfo, successor: int = 0) -> None:
         raft = self._node.raft
         for node_id in sorted(target.voters - raft.prs.configuration.voters):
             progress = raft.prs.get(node_id)
-            behind = raft.raft_log.last_index() - (progress.matched if progress else 0)
-            if node_id != raft.id and (progress is None or behind > _LAG_MAX):
+            if node_id != raft.id and (progress is None or progress.matched < self._known):
                 raise Violation(
-                    "membership", f"node {node_id} would become a voter and lacks {behind} entries"
+                    "membership", f"node {node_id} would become a voter without entry {self._known}"
                 )
         super()._propose(target, info, successor)
         self.count("planned_change" if info.ends_plan else "planned_learners")
@@ -328,7 +333,7 @@ class EngineNode(DaemonNode, Wiring):
             wall_ms=lambda: int(world.time) + wrong,
             flusher=TurnFlusher,
             outbound=partial(SimLinks, node=self),
-            planned=PlannedChange if settings.profile else partial(WatchedChange, lag_max=_LAG_MAX),
+            planned=PlannedChange if settings.profile else WatchedChange,
             duties=LeaderDuties if settings.profile else SimDuties,
             lease_second=LEASE_MS / _SECONDS,
         )

@@ -51,7 +51,7 @@ class SimLink(Link):
     def __init__(self, outbound: Any, peer_id: int, addresses: tuple[str, ...]) -> None:
         self._node, self._owner = outbound.node, outbound.owner
         self.peer_id, self.addresses = peer_id, addresses
-        self.state = LinkState()
+        self.state = LinkState(since=self._node.loop.time())
         self.dialed, self._tried = "", ()
         self._accepted: Accepted | None = None
         self._waits = False
@@ -105,6 +105,7 @@ class SimLink(Link):
             linked and end is not None and end.open and end in peer.accepted
         ):
             self.silent, state.reachable, state.error, state.advice = False, False, "cut off", ""
+            state.since = self._node.loop.time()
             self._owner.link_lost(self.peer_id)
         if not linked or self.silent or peer.paused or peer.address not in self.addresses:
             return

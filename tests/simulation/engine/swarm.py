@@ -120,6 +120,7 @@ class Settings:
             max_uncommitted_size=self.max_uncommitted_size,
             max_committed_size_per_ready=self.max_committed_size_per_ready,
             max_apply_unpersisted_log_limit=self.max_apply_unpersisted,
+            automatic_changes=self.mode != "engine",
             disable_proposal_forwarding=not self.forwarding or self.mode == "engine",
         )
 

@@ -6,10 +6,7 @@ connected to the leader. The member that promises most is then taken at its word
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from raft.eraftpb import MsgAppend, MsgSnapshot
-from raftd.consensus.health import judge
 from raftd.consensus.sync import REPORT_SECONDS
 from tests.harness.checkers import Violation
 from tests.harness.disk import KEEP_ALL
@@ -54,12 +51,6 @@ def _wait(run, milliseconds):
     run.loop(lambda: run.now > end)
 
 
-def _health(node):
-    consensus = node.consensus
-    commits = not consensus.is_leader or consensus.raft.committed_in_own_term()
-    return judge(replace(consensus.cluster.facts(), commits=commits))
-
-
 def check_tolerance(run, share=SHARE):
     """Stop as many voters as health tolerates; Violation unless a write succeeds then."""
     world, rng, settings = run.world, run.rng, run.settings
@@ -89,7 +80,7 @@ def check_tolerance(run, share=SHARE):
     window = max(world.nodes[n].consensus.cluster.sync.window for n in members if world.nodes[n].up)
     _wait(run, 1000 * (window + REPORT_SECONDS))
 
-    said = {n: _health(world.nodes[n]) for n in members if world.nodes[n].up}
+    said = {n: world.nodes[n].health() for n in members if world.nodes[n].up}
     promises = {node_id: health.tolerance for node_id, health in said.items() if health.ready}
     if not promises:
         return

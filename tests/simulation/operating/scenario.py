@@ -6,7 +6,8 @@
 ``change_serves``
     A cluster that served before a command serves after it, whether the change is done or not.
 ``change_advice``
-    A cluster that does not serve does so once the operator has followed ``member status``.
+    Following ``member status`` makes a cluster serve, and ends its change. No command that it
+    advises is refused, and no node that it says to start is connected.
 ``change_rollback``
     No Finalize is appended before a majority of the new voters has stored its Begin.
 
@@ -20,6 +21,7 @@ from itertools import permutations
 
 from raft import majority
 from raftd.storage.entry_text import change_in_words
+from raftwire.errors import Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
 from tests.harness.advice import read_advice
 from tests.harness.checkers import Violation
@@ -51,13 +53,18 @@ class OperatorRun(HandicappedRun):
         state = random.getstate()
         random.seed(self.seed)  # The daemon draws the pauses between campaigns for a rollback.
         try:
-            self.world.operate(1, "campaign")
-            self._require_service("change_advice", _ELECTIONS_MAX, "in a new cluster")
+            self.elect(1)
             self.wait(self.between((0.0, 1500.0)))
             for _ in range(self.rng.choice((1, 1, 2, 3))):
                 self._round()
         finally:
             random.setstate(state)
+
+    def elect(self, node_id):
+        """Have a node of the new cluster campaign, and wait until the cluster serves."""
+        self.wait(50.0)
+        self.world.operate(node_id, "campaign")
+        self.require_service("change_advice", _ELECTIONS_MAX, "in a new cluster")
 
     @property
     def _conf(self):
@@ -80,7 +87,7 @@ class OperatorRun(HandicappedRun):
         for _ in range(rng.choice((0, 1, 1, 1, 2, 3))):
             self._fault(newcomers)
             self.wait(rng.choice((0.0, 0.0, 0.0, 30.0, 700.0, _NOTICE_MS)))
-        served = self._serves(200.0) and not self._majority_full()
+        served = self.serves(200.0) and not self._majority_full()
         before = self._conf
         command, answer = self._command(newcomers)
         disturbed = rng.random() < 0.25
@@ -98,7 +105,7 @@ class OperatorRun(HandicappedRun):
             if done and command.kind != Change.ABORT and self._conf.quorums() != before.quorums():
                 self._check_done(answer.response.member_change)
             elif served:
-                self._require_service("change_serves", 2, "after the command, but one did before")
+                self.require_service("change_serves", 2, "after the command, but one did before")
         self._check_advice()
         self._tidy_up()
 
@@ -158,7 +165,7 @@ class OperatorRun(HandicappedRun):
 
     # -- Properties ----------------------------------------------------------------------------
 
-    def _serves(self, milliseconds):
+    def serves(self, milliseconds):
         """Return whether some member acknowledges a new write within this time."""
         world, end, ops = self.world, self.now + milliseconds, []
         while self.now < end:
@@ -173,15 +180,15 @@ class OperatorRun(HandicappedRun):
                 return True
         return False
 
-    def _require_service(self, check, elections, when):
-        if not self._serves(elections * self.election_ms):
+    def require_service(self, check, elections, when):
+        if not self.serves(elections * self.election_ms):
             raise self._violation(check, f"no write succeeds {when}")
 
     def _majority_full(self):
         return any(len(v - self.full) < majority(len(v)) for v in self._conf.quorums())
 
     def _check_done(self, reply):
-        self._require_service("change_done", 2, "after a change that is reported done")
+        self.require_service("change_done", 2, "after a change that is reported done")
         promised = reply.quorum_after.tolerance
         if reply.after.joint:
             promised = min(promised, reply.quorum_before.tolerance)
@@ -200,43 +207,60 @@ class OperatorRun(HandicappedRun):
             self.kill(node_id)
         self.world.checker.count("promise_checked")
         when = f"after {promised} failures, which the reply promised to tolerate"
-        self._require_service("change_done", _ELECTIONS_MAX, when)
+        self.require_service("change_done", _ELECTIONS_MAX, when)
         for node_id in stopped:
             self.world.start(node_id)
 
     def _check_advice(self):
+        """Follow the advice until the cluster serves, and sometimes until there is no more."""
+        if self.rng.random() < 0.2:
+            self.settle(lambda: self.rng.random() < 0.5)
         for _ in range(_ADVICE_MAX):
-            if self._serves(_NOTICE_MS):
+            if self.serves(_NOTICE_MS):
                 return
-            members = sorted(self._conf.members())
-            running = self.responsive(members)
-            if not running:
-                self.revive(self.rng.choice(members))
-                continue
-            node_id = self.rng.choice(running)
-            answer = ask(self.world, node_id, 2.0, member_status=MemberStatusRequest())
-            self.wait(2500.0, answer.has_come)
-            if answer.response is None:
-                raise self._violation("change_advice", f"member status fails: {answer.error}")
-            self._follow(node_id, answer.response.member_status.advice)
-        self._require_service("change_advice", _ELECTIONS_MAX, "although all advice was followed")
+            self.follow(*self.advice(), by_command=self.rng.random() < 0.6)
+        self.require_service("change_advice", _ELECTIONS_MAX, "although all advice was followed")
 
-    def _follow(self, asked, text):
-        """Do what the advice says; if it offers a choice, take either way."""
+    def settle(self, by_command):
+        """Follow the advice until the cluster serves and has no unfinished change."""
+        for _ in range(2 * _ADVICE_MAX):
+            if self.wait(_NOTICE_MS, self._is_stable) and self.serves(_NOTICE_MS):
+                return
+            self.follow(*self.advice(), by_command=by_command())
+        raise self._violation("change_advice", "the advice does not lead to the end of the change")
+
+    def _is_stable(self):
+        leader = self.world.leader()
+        stable = leader is not None and leader.membership.phase == "stable"
+        return stable and not self._conf.joint and not self._conf.marked
+
+    def advice(self):
+        """Return some member that runs, and the advice of its ``member status``."""
+        members = sorted(self._conf.members())
+        if not self.responsive(members):
+            self.revive(self.rng.choice(members))
+            self.wait(_NOTICE_MS)
+        node_id = self.rng.choice(self.responsive(members))
+        answer = self.request(node_id, 2.0, member_status=MemberStatusRequest())
+        if answer.response is None:
+            raise self._violation("change_advice", f"member status fails: {answer.error}")
+        return node_id, answer.response.member_status.advice
+
+    def request(self, node_id, seconds, **body):
+        """Send a request to a node, and wait for its answer."""
+        answer = ask(self.world, node_id, seconds, **body)
+        self.wait(1000 * seconds + 500.0, answer.has_come)
+        return answer
+
+    def follow(self, asked, text, *, by_command):
+        """Do what the advice says. If it offers a choice, run a command or else repair nodes."""
         self._tell(f"node {asked} advises: {text}")
         advice, world = read_advice(text), self.world
         for node_id in advice.start:
-            link = world.nodes[asked].outbound
-            if world.nodes[node_id].up and link.connected(node_id):
+            if world.nodes[node_id].up and world.nodes[asked].outbound.connected(node_id):
                 raise self._violation("change_advice", f"node {node_id} runs and is connected")
-        if "abort" in advice.commands and (not advice.repairs or self.rng.random() < 0.6):
-            world.checker.count("advice_abort")
-            answer = ask(world, asked, 20.0, member_change=Change(kind=Change.ABORT))
-            self.wait(20_000.0, answer.has_come)
-            self._tell(f"abort: {answer.error or 'done'}")
-            # The cluster may have recovered since the advice was given.
-            if answer.response is None and not self._serves(2 * self.election_ms):
-                raise self._violation("change_advice", "the abort that was advised fails")
+        if advice.commands and (by_command or not advice.repairs):
+            self._run_advised(asked, self.rng.choice(advice.commands))
             return
         world.checker.count("advice_repair")
         for node_ids, repair in (
@@ -247,6 +271,17 @@ class OperatorRun(HandicappedRun):
         ):
             for node_id in sorted(node_ids):
                 repair(node_id)
+
+    def _run_advised(self, asked, words):
+        kind, _, node_id = words.partition(" ")
+        self.world.checker.count(f"advice_{kind}")
+        command = Change(kind=kind.upper(), id=int(node_id or 0))
+        before = self._conf
+        error = self.request(asked, 20.0, member_change=command).error
+        self._tell(f"{words}: {error or 'done'}")
+        # The change may have gone on by itself since the advice was given.
+        if error is not None and error.outcome is Outcome.NOT_APPLIED and self._conf == before:
+            raise self._violation("change_advice", "a command that was advised is refused")
 
     def _send(self, node, m):
         if any(entry.entry_type for entry in m.entries):

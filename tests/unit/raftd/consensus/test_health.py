@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from raft.eraftpb import ConfState
-from raftd.consensus.health import Facts, MemberStatus, Refusal, judge
+from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.health import judge
 
 THREE = ConfState(voters=[1, 2, 3], config_index=5)
 JOINT = ConfState(voters=[1, 4, 5], voters_outgoing=[1, 2, 3], begin_index=9)
@@ -53,7 +54,12 @@ CASES: list[tuple[str, dict[str, Any], str, str, str]] = [
     ("full majority", {"refusals": {2: FULL, 3: FULL}}, "read_only", "writes_refused", "free"),
     ("removed", {"status": MemberStatus.REMOVED}, "unhealthy", "removed", "stop this node"),
     ("left out", {"status": MemberStatus.LEFT_OUT}, "unhealthy", "left_out", "member add 1"),
-    ("waiting", {"status": MemberStatus.WAITING}, "unhealthy", "joining", "member add 1"),
+    ("waiting", {"status": MemberStatus.WAITING, "leader": 0}, "unhealthy", "joining",
+     "member add 1"),
+    ("added", {"status": MemberStatus.WAITING, "leader": 2}, "unhealthy", "joining",
+     "member status"),
+    ("added and full", {"status": MemberStatus.WAITING, "leader": 2, "refusals": {1: FULL}},
+     "unhealthy", "joining", "free space"),
     ("old certificate", {"expiring": {"certificate": -2}}, "degraded", "certificate",
      "raftctl tls issue 1 --renew"),
     ("its certificate", {"missing": {3: "the certificate has expired"}}, "degraded",
@@ -83,7 +89,7 @@ def test_all_missing_nodes_are_named() -> None:
     reason = judge(facts(config=JOINT, leader=0, missing=missing(2, 3, 4, 5))).reasons[0]
     assert "1 of 3 new voters and 1 of 3 old voters reachable" in reason.text
     assert "unreachable: 2 (connection refused), 3 (" in reason.text
-    assert reason.advice.startswith("start nodes 2, 3, 4, 5;")
+    assert reason.advice.startswith("start nodes 2, 3, 4, 5 if")
 
 
 def test_a_healthy_cluster_and_its_tolerance() -> None:

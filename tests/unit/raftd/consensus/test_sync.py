@@ -6,7 +6,8 @@ import pytest
 
 from raft import Config, MemStorage, ProgressState, RawNode, StateRole
 from raft.eraftpb import ConfState
-from raftd.consensus.health import Facts, MemberStatus, Refusal, judge
+from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.health import judge
 from raftd.consensus.sync import Lag, Sync
 
 

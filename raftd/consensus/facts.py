@@ -1,0 +1,71 @@
+"""One node's knowledge of its cluster, from which health and the safety of a change are judged."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from raft.eraftpb import ConfState
+from raftd.consensus.sync import Lag
+
+
+class MemberStatus(Enum):
+    """Whether this node is a member of its cluster."""
+
+    MEMBER = "member"
+    WAITING = "waiting"  # It has not been added yet.
+    LEFT_OUT = "left out"
+    """A later configuration, which this node has not applied, does not contain it. It can be added
+    again."""
+    REMOVED = "removed"  # It was removed. Its id cannot be used again.
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """Why a member refuses writes, and how to fix that."""
+
+    text: str
+    advice: str
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """One node's knowledge of the cluster: the input of `raftd.consensus.health.judge`."""
+
+    node_id: int
+    term: int
+    status: MemberStatus
+    config: ConfState  # The latest known configuration.
+    leader: int = 0  # 0 if unknown.
+    commits: bool = True  # If this node leads: whether it has committed an entry of its term.
+    # Disconnected members, each with the reason.
+    missing: Mapping[int, str] = field(default_factory=dict)
+    # The connected members that do not keep up with the leader, this node included.
+    lagging: Mapping[int, Lag] = field(default_factory=dict)
+    # For each other member, the members that it reports as unreachable.
+    unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
+    stalled_index: int = 0  # An entry that has been uncommitted for too long; 0 if none.
+    changing: bool = False  # An unapplied entry in the log will change the majorities.
+    ending: bool = False  # A Finalize or a Rollback is in the log, so no rollback can begin.
+    # The nodes that a recorded change will make voters.
+    future_voters: Collection[int] = ()
+    # Advice for disconnected members that are known to run.
+    remedies: Mapping[int, str] = field(default_factory=dict)
+    # The first members that a new cluster waits for; empty if it has started.
+    unmet: tuple[int, ...] = ()
+    # The connected members whose log may lack acknowledged entries; their votes are restricted.
+    incomplete: Sequence[int] = ()
+    # The members that refuse writes.
+    refusals: Mapping[int, Refusal] = field(default_factory=dict)
+    # The members whose data differs from this node's.
+    differing: Sequence[int] = ()
+    # The number of committed but unapplied entries, and its limit (0 for none).
+    apply_lag: int = 0
+    apply_lag_max: int = 0
+    # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
+    expiring: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def voter_sets(self) -> list[frozenset[int]]:
+        """The voters; in a joint configuration the new ones, then the old ones."""
+        halves = (self.config.voters, self.config.voters_outgoing)
+        return [frozenset(voters) for voters in halves if voters]

@@ -1,0 +1,149 @@
+"""Answers what a set of voters would tolerate now, be it the present one or a proposed one.
+
+"Tolerates N failures" is a promise: whichever N voters stop now, the others still accept writes. So
+a member counts only if it is connected, is in sync (``raftd.consensus.sync``), has free space, and
+reaches the other voters that count.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Set
+from typing import Final, NamedTuple
+
+from raft import majority
+from raftd.consensus.facts import Facts
+
+
+class Problem(NamedTuple):
+    """Why a majority cannot rely on a member, phrased to follow "node N", and how to fix that."""
+
+    text: str
+    advice: str  # Empty for a disconnected member of which nothing more is known; see `repairs`.
+
+
+INCOMPLETE: Final = Problem(
+    "may have lost acknowledged entries from the end of its log",
+    "stop no other member until it has received them again from the leader",
+)
+
+
+class Assessment(NamedTuple):
+    """The result of `assess`."""
+
+    counted: frozenset[int]  # The voters that a majority can rely on.
+    problems: dict[int, Problem]  # Of the other voters.
+    spare: int  # How many of the counted ones may fail; negative if they are no majority.
+
+
+def assess(facts: Facts, *voter_sets: Set[int]) -> Assessment:
+    """Judge voters that decide by a majority of each of ``voter_sets``."""
+    voters = frozenset().union(*voter_sets)
+    problems = {k: problem for k, problem in own_problems(facts).items() if k in voters}
+    # Voters that cannot reach each other may be unable to elect the next leader.
+    while broken := broken_links(facts, voters - problems.keys()):
+        counts = Counter(member for link in broken for member in link)
+        worst = max(counts, key=lambda m: (counts[m], m != facts.leader, m not in voter_sets[0], m))
+        other = next(a + b - worst for a, b in broken if worst in (a, b))
+        problems[worst] = Problem(f"has no link with node {other}", link_advice(worst, other))
+    counted = voters - problems.keys()
+    spare = min(len(counted & one) - majority(len(one)) for one in voter_sets)
+    return Assessment(counted, dict(sorted(problems.items())), spare)
+
+
+def obstacles(facts: Facts, proposed: Set[int]) -> dict[int, Problem]:
+    """Return what makes a change to the voters ``proposed`` unsafe now; empty if it is safe.
+
+    The new voters must be able to serve. Each of them that does not vote yet must add to their
+    strength, and the joint configuration must not be weaker than both of its halves.
+    """
+    present = facts.voter_sets[-1]
+    if proposed == present:
+        return {}
+    after = assess(facts, proposed)
+    if after.spare < 0:
+        return after.problems
+    if facts.config.voters_outgoing:
+        return {}  # The new voters alone tolerate at least as much as both halves together.
+    staying = assess(facts, proposed & present)
+    if len(after.counted) < len(staying.counted) + len(proposed - present):
+        return {k: problem for k, problem in after.problems.items() if k not in staying.problems}
+    joint = assess(facts, proposed, present)
+    return joint.problems if joint.spare < min(after.spare, assess(facts, present).spare) else {}
+
+
+def own_problems(facts: Facts) -> dict[int, Problem]:
+    """Return the members that no set of voters can rely on, each with its deepest cause."""
+    found = dict.fromkeys(facts.incomplete, INCOMPLETE)
+    found |= {k: Problem(lag.text, lag_advice(facts, k)) for k, lag in facts.lagging.items()}
+    for member, refusal in facts.refusals.items():
+        advice = f"on node {member}: {refusal.advice}"
+        found[member] = Problem(f"takes no writes: {refusal.text}", advice)
+    for member, why in facts.missing.items():
+        advice = facts.remedies.get(member, "")
+        if "certificate" in why:
+            advice = (
+                "check the clocks of both hosts, and the certificates with `raftctl tls show`; to "
+                f"renew one, where the CA's key is: raftctl tls issue {member} --renew"
+            )
+        found[member] = Problem(f"is not reachable: {why}", advice)
+    return found
+
+
+def broken_links(facts: Facts, among: Set[int]) -> list[tuple[int, int]]:
+    """Return the pairs of connected members that cannot reach each other."""
+    connected = {*among} - facts.missing.keys()
+    # A lagging member may not know about the other one yet.
+    reporters = connected - facts.lagging.keys()
+    return sorted(
+        {
+            (min(member, other), max(member, other))
+            for member in reporters & facts.unreached.keys()
+            for other in connected.intersection(facts.unreached[member])
+        }
+    )
+
+
+# --- problems and their repair in words -----------------------------------------------------------
+
+
+def lag_advice(facts: Facts, member: int) -> str:
+    """Return the advice for a member that lags."""
+    if advice := facts.lagging[member].advice:
+        return f"on node {member}: {advice}"
+    return (
+        f"stop no other member until node {member} has caught up; if `raftctl progress` shows no "
+        "progress, check its disk and link, and --snapshot-rate on the leader"
+    )
+
+
+def link_advice(one: int, other: int) -> str:
+    """Return the advice for two running members that do not reach each other."""
+    one, other = sorted((one, other))
+    return (
+        f"check the firewall between nodes {one} and {other}, and their addresses; `raftctl "
+        "status` on each shows its error"
+    )
+
+
+def problems_in_words(problems: Mapping[int, Problem]) -> str:
+    """Return ``node 2 is ...; node 3 has ...``."""
+    return "; ".join(f"node {member} {problem.text}" for member, problem in problems.items())
+
+
+def repairs(problems: Mapping[int, Problem]) -> str:
+    """Return the advice for all of ``problems``, each step once."""
+    steps = [problem.advice for problem in problems.values() if problem.advice]
+    if unexplained := [member for member, problem in problems.items() if not problem.advice]:
+        steps.insert(0, _start_advice(unexplained))
+    return "; ".join(dict.fromkeys(steps))
+
+
+def _start_advice(members: Collection[int]) -> str:
+    ids = ids_in_prose(members)
+    if len(members) == 1:
+        return f"start node {ids} if it is down, or check its address and the network"
+    return f"start nodes {ids} if they are down, or check their addresses and the network"
+
+
+def ids_in_prose(ids: Iterable[int]) -> str:
+    """Return ``1, 2, 3``."""
+    return ", ".join(map(str, sorted(ids)))

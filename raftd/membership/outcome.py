@@ -1,0 +1,191 @@
+"""Waits for the outcome of a recorded membership change, on whichever member was asked.
+
+It goes by what this member applies, because a leader that leaves is often cut off before it can
+answer.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from raft.eraftpb import ConfState, member_ids
+from raftd.consensus.facts import MemberStatus
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.sync import REPORT_SECONDS
+from raftd.membership.addresses import AddressBook
+from raftd.membership.planned import PlannedChange
+from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
+from raftd.membership.status import next_step, phase_of
+from raftd.membership.target import Kind, reached
+from raftd.storage.entry_text import ids_in_words
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
+
+_NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
+"""After this time, every member has noticed the absences that the leader's roll call found."""
+
+
+class Outcomes:
+    """Completes the replies to membership requests."""
+
+    def __init__(self, node: RaftLoop, planned: PlannedChange, book: AddressBook) -> None:
+        self._node = node
+        self._planned = planned
+        self._book = book
+
+    async def complete(
+        self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
+    ) -> None:
+        """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
+        recorded_at = self._node.loop.time()
+        if request.kind == Kind.FINALIZE:
+            await self.until_ended(reply, deadline)
+        elif request.kind == Kind.SET_ADDR:
+            await self._until(lambda: self._has_applied(reply.index), deadline)
+            self.with_current_state(reply)
+        elif request.kind != Kind.ABORT:
+            await self._until(lambda: self._is_complete(request, reply), deadline)
+            now = self._node.cluster.configuration()
+            if not reached(request, now):
+                self._require_removed_by(reply, now)
+            self.with_current_state(reply)
+        # Otherwise the reply is about voters that nobody has waited for.
+        if not request.unsafe and (request.wait or request.kind != Kind.ADD):
+            self._judge_again(reply, recorded_at)
+
+    async def ended(
+        self, request: MemberChangeRequest, before: ConfState, deadline: float
+    ) -> MemberChangeReply:
+        """Wait for a finalize or an abort to take effect, and return its reply; see `complete`."""
+        reply = self.preview_end(request, before)
+        await self.until_ended(reply, deadline)
+        return reply
+
+    def _has_applied(self, index: int) -> bool:
+        return self._node.raft.raft_log.applied >= index
+
+    def _is_complete(self, request: MemberChangeRequest, reply: MemberChangeReply) -> bool:
+        node = self._node
+        if node.cluster.outside:
+            return True
+        if not self._has_applied(reply.index) or self._planned.is_recorded(request):
+            return False
+        now = node.raft.prs.to_conf_state()
+        if request.kind == Kind.ADD and request.wait and request.id in now.awaiting_promotion:
+            return False
+        return not now.voters_outgoing or reached(request, now)
+
+    async def until_ended(self, reply: MemberChangeReply, deadline: float) -> None:
+        """Wait until this node sees the joint configuration end.
+
+        A removed node may never learn that the last entry is committed. Being refused by its peers
+        as a former member counts as well.
+        """
+        node, prs = self._node, self._node.raft.prs
+        await self._until(
+            lambda: (
+                node.cluster.status is MemberStatus.REMOVED
+                or (
+                    prs.config_index > reply.before.index
+                    and not prs.is_in_membership_change()
+                    and not self._planned.is_recorded(Kind(kind=Kind.FINALIZE))
+                )
+            ),
+            deadline,
+        )
+        now = node.cluster.configuration()
+        expected = {*reply.after.voters}, {*reply.after.learners}
+        if ({*now.voters}, {*now.learners}) != expected:
+            self._require_removed_by(reply, now)
+        self.with_current_state(reply)
+
+    def _require_removed_by(self, reply: MemberChangeReply, now: ConfState) -> None:
+        """Raise AdminError for a change that is not in force here, unless it removed this node.
+
+        A removed node may not receive the last entry of the change, so its removal is the evidence.
+        That holds only for a change that leaves this node out.
+        """
+        node, after = self._node, reply.after
+        if node.cluster.status is not MemberStatus.REMOVED:
+            raise _superseded(now)
+        if node.id in (*after.voters, *after.learners, *after.learners_next):
+            raise AdminError(
+                Code.NOT_MEMBER,
+                f"node {node.id} was removed by another request, and cannot tell whether this "
+                "change will be completed",
+                hint="ask a member: raftctl member status",
+                outcome=Outcome.UNKNOWN,
+                retryable=False,
+            )
+
+    async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
+        if not await self._node.until(holds, deadline):
+            state, advice = next_step(self._node, self._planned)
+            raise AdminError(
+                Code.TIMEOUT_UNKNOWN,
+                "the change is recorded but not complete yet; the cluster continues it without "
+                f"this request{f'; {state}' if state else ''}",
+                hint="; ".join(filter(None, (advice, "`raftctl member status` follows it"))),
+                outcome=Outcome.UNKNOWN,
+            )
+
+    def with_current_state(self, reply: MemberChangeReply) -> MemberChangeReply:
+        """Put the current configuration into ``reply``, and return it."""
+        node = self._node
+        state, reply.phase = node.raft.prs.to_conf_state(), phase_of(node, self._planned)
+        if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
+            # This node was removed by the change, and will not receive its last entry.
+            state = node.cluster.reported_config or ConfState(
+                voters=state.voters, learners=state.learners
+            )
+            reply.phase = "stable"
+        reply.index, reply.term = state.config_index or reply.index, node.raft.term
+        reply.after.CopyFrom(configuration_message(state))
+        if not reply.HasField("before"):
+            reply.before.CopyFrom(reply.after)
+        reply.addrs.update(self._book.of(member_ids(state)))
+        return reply
+
+    def preview_end(self, request: MemberChangeRequest, before: ConfState) -> MemberChangeReply:
+        """Describe the configuration after finalizing or aborting the joint change."""
+        node = self._node
+        after = ConfState(voters=before.voters, learners=[*before.learners, *before.learners_next])
+        if request.kind == Kind.ABORT:
+            after = ConfState(voters=before.voters_outgoing, learners=before.learners_outgoing)
+        reply = MemberChangeReply(
+            phase=phase_of(node, self._planned),
+            before=configuration_message(before),
+            after=configuration_message(after),
+            leader_leaves=node.id not in after.voters,
+        )
+        reply.quorum_after.CopyFrom(quorum_of(node.cluster.facts(), {*after.voters}))
+        return reply
+
+    def _judge_again(self, reply: MemberChangeReply, recorded_at: float) -> None:
+        """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
+        node, voters = self._node, {*reply.after.voters}
+        if node.cluster.outside or not reply.HasField("quorum_after"):
+            return
+        again = MemberChangeReply(leader_leaves=reply.leader_leaves)
+        # The leader has just seen the new voters answer. Their reports may not be here yet.
+        facts, new = node.cluster.facts(), voters - {*reply.before.voters}
+        known = replace(
+            facts,
+            missing={k: why for k, why in facts.missing.items() if k not in new},
+            unreached={k: {*ids} - new for k, ids in facts.unreached.items() if k not in new},
+        )
+        judge_outcome(again, known, voters, new)
+        noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
+        if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
+            reply.quorum_after.CopyFrom(again.quorum_after)
+            if reply.HasField("quorum_before"):
+                reply.warnings[:] = again.warnings
+
+
+def _superseded(now: ConfState) -> AdminError:
+    return AdminError(
+        Code.CANCELLED,
+        f"the change was ended by another request: the voters are {ids_in_words(now.voters)} since "
+        f"entry {now.config_index}",
+        hint="see `raftctl member status`",
+    )

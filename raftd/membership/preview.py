@@ -1,0 +1,65 @@
+"""Describes a membership change in its reply: the configurations, and what they tolerate."""
+
+from collections.abc import Set
+
+from raft import majority
+from raft.eraftpb import ConfState
+from raftd.consensus.facts import Facts
+from raftd.consensus.tolerance import assess
+from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, Quorum
+
+
+def configuration_message(state: ConfState) -> Configuration:
+    """Convert a ConfState to the admin protocol's Configuration."""
+    return Configuration(
+        joint=bool(state.voters_outgoing),
+        voters=sorted(state.voters),
+        learners=sorted(state.learners),
+        voters_outgoing=sorted(state.voters_outgoing),
+        learners_next=sorted(state.learners_next),
+        auto_leave=state.auto_leave,
+        index=state.config_index,
+        promotable=sorted(state.awaiting_promotion),
+        removed=sorted(state.removed),
+        learners_outgoing=sorted(state.learners_outgoing),
+        begin_index=state.begin_index,
+        successor=state.successor,
+    )
+
+
+def quorum_of(facts: Facts, voters: Set[int], awaited: Set[int] = frozenset()) -> Quorum:
+    """Return what ``voters`` tolerate. The ``awaited`` ones count: the change waits for them."""
+    needed = majority(len(voters))
+    in_sync = len(assess(facts, voters - awaited).counted) + len(voters & awaited)
+    return Quorum(
+        voters=len(voters),
+        needed=needed,
+        reachable=len({*voters} - facts.missing.keys()),
+        in_sync=in_sync,
+        tolerance=max(0, in_sync - needed),
+    )
+
+
+def judge_outcome(
+    reply: MemberChangeReply, facts: Facts, voters: Set[int], awaited: Set[int] = frozenset()
+) -> None:
+    """Put into ``reply`` what the new ``voters`` tolerate, and the warnings about them."""
+    reply.quorum_after.CopyFrom(quorum_of(facts, voters, awaited))
+    del reply.warnings[:]
+    count = len(voters)
+    if count == majority(count):
+        plural = "s" if count > 1 else ""
+        reply.warnings.append(f"{count} voter{plural}: the new configuration tolerates no failure")
+    elif count % 2 == 0:
+        reply.warnings.append(f"{count} voters tolerate no more failures than {count - 1} would")
+    if reply.leader_leaves:
+        reply.warnings.append("the leader leaves: leadership is handed over first")
+    # That a new voter has yet to catch up, and to learn whom to connect to, needs no warning.
+    starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.advice}
+    problems = assess(facts, voters - (starting - facts.refusals.keys())).problems
+    reply.warnings.extend(
+        f"node {member} does not answer: {facts.missing[member]}"
+        if member in facts.missing
+        else f"node {member} {problem.text}"
+        for member, problem in problems.items()
+    )

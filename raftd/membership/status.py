@@ -1,0 +1,59 @@
+"""Says how far a membership change has come, and what the operator should do next."""
+
+from raftd.consensus.facts import MemberStatus
+from raftd.consensus.health import can_roll_back, judge
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.tolerance import obstacles, problems_in_words, repairs
+from raftd.membership.planned import PlannedChange
+
+
+def phase_of(node: RaftLoop, planned: PlannedChange) -> str:
+    """Return the phase of the current change, as in ``MemberStatusReply``."""
+    raft, reported = node.raft, node.cluster.reported_config
+    if reported is not None:
+        return "joint" if reported.voters_outgoing else "stable"
+    kinds = {change.kind.name for change in raft.membership_log}
+    if raft.prs.is_in_membership_change():
+        if "ROLLBACK" in kinds or raft.campaigns_for_rollback:
+            return "aborting"
+        return "leaving" if "FINALIZE" in kinds or raft.leave_joint.requested else "joint"
+    if kinds:
+        return "entering"
+    # A removed node never receives the end of the change that removed it.
+    member = node.cluster.status is MemberStatus.MEMBER
+    return "preparing" if member and planned.request is not None else "stable"
+
+
+def next_step(node: RaftLoop, planned: PlannedChange) -> tuple[str, str]:
+    """Return what stands in the way, and the advice. Each is empty if there is none."""
+    facts, phase = node.cluster.facts(), phase_of(node, planned)
+    health = judge(facts)
+    if not health.ready:
+        return health.reasons[0].text, health.reasons[0].advice
+    undo = "undo it with `raftctl member abort`" if can_roll_back(facts) else ""
+    if phase == "joint" and not facts.config.auto_leave and planned.request is None:
+        blocked = obstacles(facts, facts.voter_sets[0])
+        if not blocked:
+            return "", _either("finish it with `raftctl member finalize`", undo)
+        why = f"the change cannot be finished yet: {problems_in_words(blocked)}"
+        return why, _either(repairs(blocked), undo)
+    waits = planned.waits_for()
+    if not waits or phase in ("entering", "leaving", "aborting"):
+        return "", {
+            "preparing": "the change is about to begin; wait for it",
+            "entering": "the change has begun; wait for it",
+            "joint": "the change is being finished; wait for it",
+            "leaving": "the change is being finished; wait for it",
+            "aborting": "the change is being undone; wait for it",
+        }.get(phase, "")
+    if phase == "preparing":
+        undo = "give it up with `raftctl member abort`"
+    elif phase == "stable":
+        learners = facts.config.awaiting_promotion
+        learner = min(waits.keys() & learners or learners)
+        undo = f"give it up with `raftctl member remove {learner}`"
+    return f"the change waits: {problems_in_words(waits)}", _either(repairs(waits), undo)
+
+
+def _either(step: str, other: str) -> str:
+    return f"{step}; or {other}" if other else step
