@@ -323,6 +323,7 @@ class EngineNode(DaemonNode, Wiring):
             history_age=0,
             max_cluster_version=int(settings.holds_version == self.id and self.incarnation == 1),
             insecure_clients=True,
+            admits_plaintext=lambda host: True,
         )
         # At each start the wall clock is wrong by a different number of years.
         wrong = self.id * self.incarnation * YEAR_MS
