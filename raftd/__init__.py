@@ -5,6 +5,7 @@ Each folder is one subject. It imports only those before it in this list:
 version.py        the version
 failpoints.py     crash points for tests
 telemetry/        log lines, named events, durations
+open_files.py     the limit of open files, and the reserve for storage and peers
 storage/          the log, the key-value store below it, the identity of the data
 config/           options, their values, the daemon's settings, reloading them
 state_machine/    the interface for plug-ins, applying entries, idempotency keys, ``kv``, ``log``

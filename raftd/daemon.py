@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from raft import InvariantViolation
+from raftd import open_files
 from raftd.bootstrap import StartRefused, open_member, will_join
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
@@ -27,6 +28,7 @@ from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
 from raftd.process.systemd import Notifier
 from raftd.process.watchdog import Watchdog
+from raftd.service.capacity import places
 from raftd.service.handlers.process import ProcessService
 from raftd.service.remote import RemoteConnection
 from raftd.service.service import is_fatal
@@ -87,6 +89,7 @@ class StartFailed(Exception):
 def run(config: DaemonConfig) -> int:
     """Run the daemon until it ends; return its exit status."""
     os.umask(0o077)  # Files are private to this user.
+    open_files.raise_limit()
     heap.set_up()
     try:
         return _run(config)
@@ -103,6 +106,13 @@ def _run(config: DaemonConfig) -> int:
     log = log.bind(node=config.node_id)
     for text in config.warnings:
         log.warning("setting adjusted", reason=text)
+    if (files := open_files.first_reserved()) <= config.max_clients:
+        log.warning(
+            "few open files",
+            limit=open_files.limit(),
+            reason=f"fewer than {files} clients can connect, not {config.max_clients}",
+            advice="raise the hard limit: LimitNOFILE in the unit, or ulimit -Hn",
+        )
     stacks = nonblocking_stderr()
     faulthandler.enable(stacks)  # When a watchdog aborts the process, its stacks are logged.
     with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
@@ -307,7 +317,11 @@ class Daemon:
         logging.set_context(lambda: {"term": view.term, "index": view.position().applied})
         ports: list[_Port] = []
         if config.metrics_listen is not None:
-            server = HttpServer(pages.answer, Limits(), self.log)
+            limits = Limits()
+            capacity = places(
+                "metrics_connections", limits.connections, admin.service.capacity.over
+            )
+            server = HttpServer(pages.answer, limits, self.log, capacity=capacity)
             ports.append(("--metrics-listen", config.metrics_listen, server))
         if config.client_listen is not None:
             server = etcd_server(admin.service, self.log)

@@ -72,7 +72,7 @@ ADMIN_TASKS_MAX: Final = 4_096
 ADMIN_TASKS_READER_MAX: Final = 128
 #: Admin connections of one user with read-only access. Refused with OVERLOADED.
 ADMIN_CONNECTIONS_READER_MAX: Final = 64
-#: Admin connections that are reserved for root and the daemon's own user.
+#: Further admin connections, beyond ``--max-clients``, for root and the daemon's own user.
 ADMIN_CONNECTIONS_RESERVED: Final = 16
 #: Leases that one request may renew.
 LEASES_PER_REQUEST_MAX: Final = 1_000

@@ -448,7 +448,7 @@ class DaemonConfig:
         "limits.max_clients",
         _COUNT,
         4096,
-        "Maximum number of raftctl and raftwire connections, on admin socket and client port.",
+        "Maximum number of connections to the admin socket and the client port, in all protocols.",
         reload=True,
     )
     dedup_entries: int = _option(

@@ -100,6 +100,11 @@ def from_admin(error: AdminError) -> EtcdError:
     return EtcdError(*_BY_CODE.get(error.code, TIMED_OUT), error.message)
 
 
+def no_place(error: AdminError) -> EtcdError:
+    """Convert the refusal of a connection. etcd has no such limit, so the text is the node's."""
+    return EtcdError(Status.RESOURCE_EXHAUSTED, f"{error.code}: {error.message}")
+
+
 def from_refusal(error: CommandRefused) -> EtcdError:
     """Convert a refusal of ``kv`` to the matching etcd error."""
     return _from_reason(error.reason, str(error))

@@ -235,6 +235,11 @@ class _Stream(_Exchange):
             self._call.cancel()
 
 
+def no_place(error: AdminError) -> Answer:
+    """Return the answer to a client whose connection is over a limit."""
+    return _refusal(errors.no_place(error))
+
+
 def _refusal(error: EtcdError) -> Answer:
     fields = {"error": error.text, "code": error.status, "message": error.text}
     reason = {"reason": error.reason} if error.reason else {}

@@ -73,6 +73,8 @@ class GrpcConnection(Http2Server):
             account = backend.service.gate.account(self.user)
         except AdminError as error:
             self.refusal = errors.from_admin(error)
+        if connection.refusal is not None:
+            self.user, self.refusal = None, errors.no_place(connection.refusal)
         super().__init__(backend.service, connection, account)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -5,15 +5,16 @@ from functools import partial
 from typing import Final
 
 from raftd.etcd.call import Backend
-from raftd.etcd.gateway import Gateway
+from raftd.etcd.gateway import Gateway, no_place
 from raftd.service.service import Service
 from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.logger import Log
 from raftd.web.server import HTTP1, HTTP2, Connection, Http1, HttpServer, Limits
 from raftwire.limits import MIB
 
-LIMITS: Final = Limits(connections=1024, body_bytes=6 * MIB, idle=300.0)
-"""A body can hold the largest proposal that can be configured, in base64."""
+LIMITS: Final = Limits(body_bytes=6 * MIB, idle=300.0, grace=2.0, write=30.0)
+"""A body can hold the largest proposal that can be configured, in base64. A slow reader behind a
+proxy opens its window only once in many seconds."""
 
 
 def etcd_server(service: Service, log: Log) -> HttpServer:
@@ -29,7 +30,13 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
 
     member, gateway = service.member, Gateway(backend)
     server = HttpServer(
-        gateway.answer, LIMITS, log, member.security, member.config.admits_plaintext
+        gateway.answer,
+        LIMITS,
+        log,
+        member.security,
+        member.config.admits_plaintext,
+        capacity=service.capacity,
+        no_place=no_place,
     )
     server.protocols[HTTP1] = partial(Http1, gateway.answer, log, too_large=gateway.too_large)
     server.protocols[HTTP2] = grpc_protocol

@@ -56,6 +56,15 @@ class AdminConnection(Caller, PacedProtocol):
         """Set the user at the other end."""
         self.user, self.account = user, account
 
+    def take_place(self, user: User) -> AdminError | None:
+        """Take one of the node's places for clients, or return why there is none."""
+        assert self._transport is not None
+        descriptor = self._transport.get_extra_info("socket").fileno()
+        refusal = self._service.capacity.take(self, descriptor, operator=is_owner(user.uid))
+        if refusal is not None:
+            self._service.capacity.over.note(refusal, f"user {user.uid}")
+        return refusal
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Admit the client, or send it the refusal and close."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
@@ -256,11 +265,14 @@ class Connections:
 
     @property
     def count(self) -> int:
-        return len(self._connections)
+        """Connections to the admin socket and the client port, in all protocols."""
+        return len(self.service.capacity)
 
     def refusals(self) -> dict[str, int]:
         """Return how many clients and frames were refused, by name."""
+        over = self.service.capacity.over.counts
         return {
+            **{f"refused_over_{limit}": count for limit, count in sorted(over.items())},
             "refused_clients": self.service.audit.refusals,
             "refused_client_connections": self.service.member.security.refused_clients,
             "slow_requests": self.service.rounds.slow_steps,
@@ -289,16 +301,14 @@ class Connections:
 
     def admit(self, connection: AdminConnection, user: User, account: Account) -> None:
         """Add a client; AdminError if there are too many."""
-        most, count = self._config.max_clients, len(self._connections)
-        if user.name or not is_owner(user.uid):
-            # An operator gets in however many others are connected.
-            most -= min(limits.ADMIN_CONNECTIONS_RESERVED, most // 4)
-        if count >= most:
-            raise over_limit("max_clients", count, most, f"{count} clients are connected")
         count, most = account.connections, limits.ADMIN_CONNECTIONS_READER_MAX
         if account.limited and count >= most:
             words = f"{count} clients of user {user.name or user.uid} are connected"
-            raise over_limit("connections of one user", count, most, words)
+            error = over_limit("connections of one user", count, most, words)
+            self.service.capacity.over.note(error, user.name or f"user {user.uid}")
+            raise error
+        if (refusal := connection.take_place(user)) is not None:
+            raise refusal
         account.connections += 1
         connection.admitted(user, account)
         self._connections.add(connection)
@@ -306,6 +316,7 @@ class Connections:
     def forget(self, connection: AdminConnection) -> None:
         if connection in self._connections:
             self._connections.discard(connection)
+            self.service.capacity.release(connection)
             connection.account.connections -= 1
 
     def flush_soon(self, connection: AdminConnection) -> None:

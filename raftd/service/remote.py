@@ -31,6 +31,7 @@ class PortConnection(Protocol):
 
     host: str
     busy: bool
+    refusal: AdminError | None
     on_shutdown: Callable[[], None] | None
 
     @property
@@ -51,7 +52,7 @@ class RemoteConnection(AdminConnection):
         port.on_shutdown = lambda: None
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._held = 0
+        self._held = self._unread = 0  # Bytes of a partial request, and of answers.
         self._served = 0
         self._served_before = 0
         self._busy_at = self._frame_began_at = self._loop.time()
@@ -62,6 +63,22 @@ class RemoteConnection(AdminConnection):
         user = gate.client(self._port.certificate, self._port.host)
         self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)
         return user, gate.account(user)
+
+    def take_place(self, user: User) -> AdminError | None:
+        """Return the port's refusal; the port has taken a place if there was one."""
+        return self._port.refusal
+
+    def pause_writing(self) -> None:
+        """Count the answers that the client does not read against the port's memory."""
+        super().pause_writing()
+        if self._transport is not None and not self._unread:
+            self._unread = self._transport.get_write_buffer_size()
+            self._port.hold(self._unread)
+
+    def resume_writing(self) -> None:
+        unread, self._unread = self._unread, 0
+        self._port.hold(-unread)
+        super().resume_writing()
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)

@@ -17,6 +17,7 @@ from raftd.service.access import group_id, is_owner
 from raftd.service.connection import AdminConnection as AdminConnection, Connections
 from raftd.service.service import Service
 from raftd.telemetry.logger import Log
+from raftd.transport.listen import serve
 from raftwire import limits
 
 _KEEP_SECONDS: Final = 1.0
@@ -33,14 +34,15 @@ class AdminServer(Connections):
     def __init__(self, config: DaemonConfig, service: Service, log: Log) -> None:
         super().__init__(config, service)
         self._log = log
-        self._server: asyncio.Server | None = None
+        self._accepting: asyncio.Task[None] | None = None
+        self._connecting: set[asyncio.Task[object]] = set()
         self._inode: tuple[int, int] | None = None
         self._keeper: asyncio.Task[None] | None = None
         self._path = Path(os.path.abspath(config.admin_socket))
 
     async def listen(self) -> None:
         """Make the socket and listen; make it again whenever its file has been removed."""
-        await self._make_socket()
+        self._make_socket()
         self._keeper = asyncio.create_task(self._keep_socket(), name="admin socket")
 
     async def _keep_socket(self) -> None:
@@ -49,13 +51,13 @@ class AdminServer(Connections):
             if self._file_exists():
                 continue
             try:
-                former = self._server
-                await self._make_socket()
+                former = self._accepting
+                self._make_socket()
             except (OSError, SocketInUse) as error:
                 self._log.warning("admin socket missing", path=str(self._path), reason=str(error))
             else:
                 if former is not None:
-                    former.close()
+                    former.cancel()
                 self._log.warning("admin socket made again", path=str(self._path))
 
     def _file_exists(self) -> bool:
@@ -65,7 +67,7 @@ class AdminServer(Connections):
             return False
         return self._inode == (found.st_dev, found.st_ino)
 
-    async def _make_socket(self) -> None:
+    def _make_socket(self) -> None:
         path = self._path
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         require_safe(path.parent)
@@ -84,13 +86,25 @@ class AdminServer(Connections):
             temporary.replace(path)
             found = path.lstat()
             self._inode = (found.st_dev, found.st_ino)
-            self._server = await asyncio.get_running_loop().create_unix_server(
-                lambda: AdminConnection(self), sock=sock, backlog=limits.ADMIN_BACKLOG
-            )
+            # Not by create_unix_server, which accepts a whole backlog before one can be refused,
+            # and from Python 3.13 on looks up the name that was bound, which is gone.
+            self._accepting = serve(sock, self._accepted)
         except BaseException:
             sock.close()
             temporary.unlink(missing_ok=True)
             raise
+
+    def _accepted(self, sock: socket.socket, _address: object) -> None:
+        def ended(task: asyncio.Task[object]) -> None:
+            self._connecting.discard(task)
+            if task.cancelled() or task.exception() is not None:
+                sock.close()
+
+        task = asyncio.create_task(
+            self._loop.connect_accepted_socket(lambda: AdminConnection(self), sock)
+        )
+        self._connecting.add(task)
+        task.add_done_callback(ended)
 
     def _give_to_group(self, path: Path) -> None:
         name = self._config.admin_group
@@ -109,11 +123,9 @@ class AdminServer(Connections):
 
     def close(self) -> None:
         """Stop listening, send queued answers, close all connections, remove the socket."""
-        if self._keeper is not None:
-            self._keeper.cancel()
-        if self._server is not None:
-            self._server.close()
-            self._server = None
+        for task in (self._keeper, self._accepting, *self._connecting):
+            if task is not None:
+                task.cancel()
         super().close()
         if self._file_exists():
             self._path.unlink(missing_ok=True)

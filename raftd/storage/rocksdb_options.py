@@ -6,6 +6,7 @@ from typing import Final
 
 import rocksdict
 
+from raftd import open_files
 from raftd.storage.kvstore import ColumnFamily
 from raftwire.limits import KIB, MIB
 
@@ -84,7 +85,8 @@ def options_for(
     # This one refuses a wrong checksum. A torn tail is removed before: see `raftd.storage.wal`.
     options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.tolerate_corrupted_tail_records())
     options.set_paranoid_checks(True)
-    options.set_max_open_files(_OPEN_FILES_MAX)
+    options.set_max_open_files(open_files.share(_OPEN_FILES_MAX, 8))
+    options.set_table_cache_num_shard_bits(2)  # Each shard rounds its part of that number up.
     options.set_max_background_jobs(_BACKGROUND_JOBS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
     options.set_writable_file_max_buffer_size(128 * KIB)

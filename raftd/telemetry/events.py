@@ -96,6 +96,7 @@ _BY_KIND: Final = {
     "refused": {
         "client connection refused": "A client's TLS handshake failed, or its address is not in "
         "--plaintext-clients; logged once a minute.",
+        "client over a limit": "Its connection was refused or closed; logged once a minute.",
         "peer connection refused": "Logged once for each reason, then every 100th time.",
         "admin client refused": "A client is denied or lacks a right; logged once a minute.",
     },
@@ -117,6 +118,7 @@ _BY_KIND: Final = {
     "limit": {
         "disk full": "Proposals are refused: the quota or the free space is used up.",
         "disk has room again": "Proposals are accepted again.",
+        "few open files": "The limit of open files does not allow --max-clients connections.",
         "log lines dropped": "The log was not read, or could not be written; it works again.",
         "the event loop stood still": "The process was suspended, or got no CPU time.",
     },

@@ -13,6 +13,7 @@ import socket
 from collections import Counter
 from typing import Final, Protocol, cast
 
+from raftd import open_files
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import tune
 from raftd.transport.listen import listen
@@ -396,7 +397,7 @@ class Inbound:
         Refusing the newest instead would let a few idle connections lock out every peer.
         """
         self._before_hello[connection] = asyncio.get_running_loop().time()
-        if len(self._before_hello) > limits.UNAUTHENTICATED_CONNECTIONS_MAX:
+        if len(self._before_hello) > open_files.share(limits.UNAUTHENTICATED_CONNECTIONS_MAX, 32):
             oldest = next(iter(self._before_hello))
             self.count("strangers", "too many connections without a hello", oldest.peer)
             del self._before_hello[oldest]

@@ -1,55 +1,71 @@
-"""Listening TCP sockets, whose connections are accepted one by one."""
+"""Listening sockets, whose connections are accepted one by one."""
 
 import asyncio
 import errno
+import itertools
 import socket
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
+from raftd import open_files
 from raftwire.values import split_address
 
 _BACKLOG: Final = 1024
 _ACCEPT_RETRY: Final = 1.0
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Errors of accept() that persist until a descriptor or memory is freed."""
+_BATCH: Final = 16
+"""Connections accepted in one round of the loop, in which none of them can be refused yet."""
+_RESERVE_PAUSE: Final = 0.001
+
+Accepted = Callable[[socket.socket, Any], float | None]
+"""Takes a new socket and its peer's address; may return seconds to wait before the next one."""
 
 
 async def listen(
     address: str,
-    accepted: Callable[[socket.socket, object], None],
+    accepted: Accepted,
     failed: Callable[[OSError], None] = lambda error: None,
 ) -> list[asyncio.Task[None]]:
     """Listen on ``host:port``, and return the tasks that accept connections until cancelled.
 
     Args:
-        accepted: Called with each new socket and its peer's address.
         failed: Called with each error of accept().
 
     Raises:
         OSError: The address cannot be bound.
     """
-    loop = asyncio.get_running_loop()
-    return [
-        loop.create_task(_accept(listener, accepted, failed), name="accept")
-        for listener in await _listeners(*split_address(address))
-    ]
+    return [serve(each, accepted, failed) for each in await _listeners(*split_address(address))]
+
+
+def serve(
+    listener: socket.socket,
+    accepted: Accepted,
+    failed: Callable[[OSError], None] = lambda error: None,
+) -> asyncio.Task[None]:
+    """Return a task that accepts connections until it is cancelled, and then closes the socket."""
+    listener.setblocking(False)
+    task = asyncio.create_task(_accept(listener, accepted, failed), name="accept")
+    task.add_done_callback(lambda _: listener.close())  # It may be cancelled before it has begun.
+    return task
 
 
 async def _accept(
-    listener: socket.socket,
-    accepted: Callable[[socket.socket, object], None],
-    failed: Callable[[OSError], None],
+    listener: socket.socket, accepted: Accepted, failed: Callable[[OSError], None]
 ) -> None:
     loop = asyncio.get_running_loop()
     with listener:
-        while True:
+        for number in itertools.count(1):
             try:
                 sock, peer = await loop.sock_accept(listener)
             except OSError as error:
                 failed(error)
                 await asyncio.sleep(_ACCEPT_RETRY if error.errno in _EXHAUSTED else 0)
                 continue
-            accepted(sock, peer)
+            in_reserve = sock.fileno() >= open_files.first_reserved()
+            pause = accepted(sock, peer) or in_reserve * _RESERVE_PAUSE
+            if pause or not number % _BATCH:
+                await asyncio.sleep(pause)
 
 
 async def _listeners(host: str, port: int) -> list[socket.socket]:
@@ -67,7 +83,6 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
         for family, _, _, _, address in dict.fromkeys(found):
             try:
                 made.append(socket.create_server(address, family=family, backlog=_BACKLOG))
-                made[-1].setblocking(False)
             except OSError as error:
                 # A name may also have an IPv6 address that this host does not have.
                 if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):

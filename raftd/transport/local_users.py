@@ -5,6 +5,7 @@ published port is, so that no local socket matches it; or it may be another user
 """
 
 import asyncio
+import errno
 import ipaddress
 import os
 import struct
@@ -30,7 +31,9 @@ def refuse_other_users(transport: asyncio.BaseTransport) -> None:
         raise SecurityError("the connection was reset before its user could be checked", "user")
     try:
         uid = user_at(peer[:2], own[:2]) if peer and own else None
-    except OSError:
+    except OSError as error:
+        if error.errno in (errno.EMFILE, errno.ENFILE):
+            raise SecurityError(f"its user cannot be checked: {error.strerror}", "user") from None
         return  # This system has no /proc/net tables.
     if uid not in (None, 0, os.geteuid()):
         raise SecurityError(

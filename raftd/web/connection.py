@@ -1,19 +1,23 @@
 """The connections of one port, in any protocol, and the limits that they share.
 
-When all connections are taken, a new one replaces one of the client that has the most, so no client
-can keep others out. Each connection has a deadline, and a share of the port's memory.
+When all places are taken, a new connection replaces one of the client that has the most, so no
+client can keep others out. Failing that, its protocol tells it the limit. Each connection has a
+deadline, and a share of the port's memory.
 """
 
 import asyncio
 import math
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, cast
 
+from raftd.consensus.pending import over_limit
+from raftd.service.capacity import Capacity
 from raftd.transport.dial import tune
 from raftd.transport.tls import Admission, Security, SecurityError
+from raftwire.errors import AdminError
 from raftwire.limits import KIB, MIB
+from raftwire.tcp import acknowledged_if_sending
 
 HTTP1: Final = "http/1.1"
 HTTP2: Final = "h2"
@@ -30,74 +34,111 @@ _NOTICE_SECONDS: Final = 0.1
 class Limits:
     """The limits of a server's clients; times are in seconds."""
 
-    connections: int = 64
+    connections: int = 64  # Of a server with a capacity of its own.
     head_bytes: int = 8 * KIB
     body_bytes: int = 0
     request: float = 5.0  # From the first byte of a request, or the connection, to its last.
     body_rate: int = 4 * KIB  # This many bytes of a body extend that time by a second.
     idle: float = 15.0  # Between two requests.
+    grace: float = 0.0  # A connection that has been idle for less counts as busy in an eviction.
     write: float = 10.0  # For the client to read more of its queued answers.
     held_bytes: int = 128 * MIB  # Of requests and answers in flight, of all clients together.
 
 
 class ConnectionPool:
-    """The admitted connections of a port.
+    """The connections of a port.
+
+    Args:
+        no_place: Returns the bytes for a client of HTTP/1.1 that is not admitted.
 
     Attributes:
         protocols: The factory of each protocol, by its name. A `Connection` passes all calls of the
             transport on to its protocol, beginning with ``connection_made``.
         held: Bytes of requests and answers in flight on all connections.
+        refused: The connections that are only told why they have no place, oldest first.
     """
 
-    def __init__(self, limits: Limits, security: Security, full_answer: bytes) -> None:
-        self.limits, self.security = limits, security
-        self.full_answer = full_answer
-        """Sent to a client of HTTP/1.1 that is not admitted."""
+    def __init__(
+        self,
+        limits: Limits,
+        security: Security,
+        capacity: Capacity,
+        no_place: Callable[[AdminError], bytes],
+    ) -> None:
+        self.limits, self.security, self.no_place = limits, security, no_place
+        self._capacity = capacity
         self.protocols: dict[str, Callable[[Connection], asyncio.Protocol]] = {}
         self.held = 0
-        self._connections: dict[Connection, None] = {}
+        self.refused: dict[Connection, None] = {}
+        self._by_client: dict[object, dict[Connection, None]] = {}
 
-    def admit(self, connection: "Connection") -> bool:
-        """Add a connection; if the pool is full, in place of another, preferably an idle one."""
-        if len(self._connections) >= self.limits.connections:
-            greediest = Counter(one.client for one in self._connections).most_common(1)[0][0]
-            candidates = (one for one in self._connections if one.client == greediest)
-            evicted = min(candidates, key=lambda one: (one.busy, one.idle_since))
-            if evicted.busy and greediest == connection.client:
-                return False
-            if evicted.busy:
-                evicted.abort()
-            else:
-                evicted.dismiss()
-            self.forget(evicted)
-        self._connections[connection] = None
+    def _admitted(self) -> list["Connection"]:
+        return [one for connections in self._by_client.values() for one in connections]
+
+    def admit(self, connection: "Connection", descriptor: int) -> AdminError | None:
+        """Add a connection, if need be in place of another; or return why there is no place."""
+        capacity = self._capacity
+        refusal = capacity.take(connection, descriptor)
+        if refusal is not None and self._evict_for(connection, refusal):
+            # If its descriptor is too high it is refused again, but the next one gets a lower.
+            refusal = capacity.take(connection, descriptor)
+        if refusal is not None:
+            capacity.over.note(refusal, connection.host)
+            self.refused[connection] = None
+            return refusal
+        self._by_client.setdefault(connection.client, {})[connection] = None
         connection.admitted = True
+        return None
+
+    def _evict_for(self, connection: "Connection", refusal: AdminError) -> bool:
+        """Close a connection of the client with the most: a busy one only if that is fairer."""
+        most = max(self._by_client.values(), key=len, default=None)
+        if most is None:
+            return False
+        evicted = min(most, key=lambda one: (one.busy, one.idle_since))
+        in_use = evicted.busy or connection.idle_since - evicted.idle_since < self.limits.grace
+        if in_use and len(most) < len(self._by_client.get(connection.client, ())) + 2:
+            return False
+        self._capacity.over.note(refusal, evicted.host, "closed")
+        if evicted.busy:
+            evicted.abort()
+        else:
+            evicted.dismiss()
+        self.forget(evicted)
         return True
 
     def free_memory(self) -> None:
         """Abort the connections that have held memory the longest, until the limit is met."""
-        while self.held > self.limits.held_bytes:
-            holders = (one for one in self._connections if one.held)
+        while self.held > (most := self.limits.held_bytes):
+            holders = (one for one in self._admitted() if one.held)
             slowest = min(holders, key=lambda one: one.held_since)
+            words = f"requests and answers in flight take {self.held} bytes"
+            error = over_limit("held_bytes", self.held, most, words)
+            self._capacity.over.note(error, slowest.host, "closed")
             slowest.abort()
             self.forget(slowest)
 
     def forget(self, connection: "Connection") -> None:
         """Remove a connection that is closed or aborted."""
+        self.refused.pop(connection, None)
         if connection.admitted:
             connection.admitted = False
-            del self._connections[connection]
+            self._capacity.release(connection)
             self.held -= connection.held
+            others = self._by_client[connection.client]
+            del others[connection]
+            if not others:
+                del self._by_client[connection.client]
 
     def wind_down(self) -> None:
         """Tell the clients whose protocol can say so that the server will close."""
-        for connection in list(self._connections):
+        for connection in self._admitted():
             if connection.on_wind_down is not None:
                 connection.on_wind_down()
 
     def close(self) -> None:
         """Shut down all connections."""
-        for connection in list(self._connections):
+        for connection in (*self._admitted(), *self.refused):
             connection.shut_down()
 
 
@@ -107,6 +148,7 @@ class Connection(asyncio.Protocol):
     Attributes:
         host: The client's IP address.
         certificate: As from ``getpeercert``; None without TLS.
+        refusal: Why it has no place, which its protocol tells the client; None if it has one.
         busy: Whether requests are in flight. Idle connections are evicted first.
         held: Bytes of its requests and answers in flight; it has held some since ``held_since``.
         on_idle: Called before the connection is closed for being idle, to tell the client.
@@ -121,6 +163,8 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.certificate: Mapping[str, Any] | None = None
         self.admitted = self.busy = False
+        self.refusal: AdminError | None = None
+        self._acknowledged = 0  # Bytes that the client had taken when a deadline last passed.
         self.idle_since = self._loop.time()
         self.held, self.held_since = 0, 0.0
         self.on_idle: Callable[[], None] | None = None
@@ -139,19 +183,17 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        pool = self._pool
+        pool, self._socket = self._pool, transport.get_extra_info("socket")
         tune(transport, self.limits.write)  # To notice a client whose host is gone.
         tls = transport.get_extra_info("ssl_object")
         name = HTTP1
         if tls is not None:
             self.certificate = tls.getpeercert()
             name = tls.selected_alpn_protocol() or HTTP1
-        if not pool.admit(self):
-            if name == HTTP1:
-                self.transport.write(pool.full_answer)
-            self.close()
-            return
+        self.refusal = pool.admit(self, self._socket.fileno())
         self.abort_after(self.limits.request)
+        if self.refusal is not None:
+            self._loop.call_later(self.limits.request, self._end_refused)
         if tls is not None:
             try:
                 self._admission = pool.security.admit_client(transport, lambda _: self.abort())
@@ -160,7 +202,14 @@ class Connection(asyncio.Protocol):
                 return
             self._start_protocol(name)
 
+    def _end_refused(self) -> None:
+        if self in self._pool.refused:
+            self.dismiss()
+
     def _start_protocol(self, name: str) -> asyncio.Protocol:
+        if name == HTTP1 and self.refusal is not None:
+            self._protocol = _LastAnswer(self.transport, self._pool.no_place(self.refusal))
+            return self._protocol
         if name != HTTP1:
             self.mark_busy()  # The other protocols set their own deadlines.
         protocol = self._protocol = self._pool.protocols[name](self)
@@ -267,11 +316,36 @@ class Connection(asyncio.Protocol):
     def _timer_fired(self) -> None:
         if self._deadline > self._timer_due:
             self._set_timer(self._deadline)
+        elif self._still_reads():
+            self._deadline = self._loop.time() + self.limits.write
+            self._set_timer(self._deadline)
         elif self.busy:
             self.abort()
         else:
             self._set_timer(math.inf)
             self.dismiss()
+
+    def _still_reads(self) -> bool:
+        """Return whether the client is taking answers from the kernel, whose buffer is large."""
+        if not self.admitted:
+            return False
+        before = self._acknowledged
+        self._acknowledged = acknowledged_if_sending(self._socket) or before
+        return self._acknowledged != before
+
+
+class _LastAnswer(asyncio.Protocol):
+    """Answers the first bytes of HTTP/1.1, and drops the rest; a reset could lose the answer."""
+
+    def __init__(self, transport: asyncio.Transport, answer: bytes) -> None:
+        self._transport, self._answer = transport, answer
+
+    def data_received(self, data: bytes) -> None:
+        if self._answer and not self._transport.is_closing():
+            self._transport.write(self._answer)
+            self._answer = b""
+            if self._transport.can_write_eof():
+                self._transport.write_eof()
 
 
 def _protocol_of(first_bytes: bytes) -> str | None:

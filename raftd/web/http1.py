@@ -403,7 +403,7 @@ class Http1(asyncio.Protocol):
     def _send_refusal(self) -> None:
         too_large = self._refusal == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
         if too_large and self._too_large is not None:
-            self._transport.write(_encode_last(self._too_large()))
+            self._transport.write(encode_last(self._too_large()))
         else:
             self._transport.write(last_answer(self._refusal, HTTPStatus(self._refusal).phrase))
         if too_large:
@@ -415,10 +415,11 @@ class Http1(asyncio.Protocol):
 
 def last_answer(status: int, text: str) -> bytes:
     """Return a whole answer of one line, after which the connection is closed."""
-    return _encode_last(Answer(status, f"{text}\n".encode()))
+    return encode_last(Answer(status, f"{text}\n".encode()))
 
 
-def _encode_last(answer: Answer) -> bytes:
+def encode_last(answer: Answer) -> bytes:
+    """Return a whole answer, after which the connection is closed."""
     first, body = _first_lines(answer), answer.body
     assert isinstance(body, bytes)
     return b"%bContent-Length: %d\r\n%b\r\n%b" % (first, len(body), _CLOSE, body)

@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import cProfile
 import gc
+import logging
 import os
 import pstats
 import time
@@ -29,7 +30,10 @@ from raftd.process import memory as heap
 from raftd.service.unix_socket import AdminConnection, AdminServer
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.telemetry import logger as log
+from raftd.transport.dial import ONCE
+from raftd.transport.flow import Flow
 from raftd.transport.inbound import Connection
+from raftd.transport.links import Link
 from raftd.transport.tls import PLAINTEXT
 from raftwire.admin import Request, Response, parse_response
 from raftwire.limits import PEER_FRAME_BYTES_MAX
@@ -47,10 +51,8 @@ _IDLE_ROUNDS: Final = 5
 """Rounds of the event loop within which a message leads to a turn of its receiver."""
 
 
-class _Wire:
+class _Wire(Link):
     """Where the frames of one node to another go."""
-
-    held = False
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, peer_id: int, connection: Connection
@@ -59,6 +61,8 @@ class _Wire:
         self._loop = loop
         self._connection = connection
         self.state = SimpleNamespace(reachable=True)
+        self._dialer = SimpleNamespace(flow=Flow(1.0, lambda patient: None))
+        self._outbound = SimpleNamespace(timeouts=ONCE)
 
     def write(self, frames: Any) -> bool:
         """Deliver them in a later round."""
@@ -148,7 +152,8 @@ class Bench:
             "insecure_peers": True,
         }
         config = load(flags | self._settings, {})
-        told = log.set_up("error", "json").bind(node=node_id)
+        logging.getLogger("raftd").setLevel(logging.ERROR)
+        told = log.new_log(node=node_id)
         return await open_member(config, PLAINTEXT, told, self._failed)
 
     def _failed(self, error: BaseException) -> None:

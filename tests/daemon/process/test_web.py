@@ -26,6 +26,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from man.tools.tables import metric_names
 from raftctl.ports import free_port
+from raftd.service.capacity import places
 from raftd.telemetry.events import Event, EventLog
 from raftd.telemetry.logger import new_log
 from raftd.telemetry.timing import Durations
@@ -316,11 +317,12 @@ def test_bodies_streams_and_limits() -> None:
 
 
 def test_a_client_with_many_busy_connections_keeps_no_other_out() -> None:
-    pool = ConnectionPool(Limits(connections=3), Mock(), b"")
-    names = ("many", "one", "many", "many", "new")
+    pool = ConnectionPool(Limits(), Mock(), places("connections", 3, Mock()), Mock())
+    names = ("many", "one", "many", "many", "new", "another")
     made = [Mock(client=name, busy=True, held=0, idle_since=0) for name in names]
-    assert [pool.admit(each) for each in made] == [True, True, True, False, True]
-    assert [each.abort.called for each in made] == [True, False, False, False, False]
+    admitted = [pool.admit(each, 0) is None for each in made]
+    assert admitted == [True, True, True, False, True, False]
+    assert [each.abort.called for each in made] == [True, False, False, False, False, False]
 
 
 @pytest.mark.parametrize("leaves", [True, False])

@@ -1,0 +1,183 @@
+"""Clients beyond the node's places or open files are told so, and never stop it."""
+
+import contextlib
+import http.client
+import json
+import os
+import resource
+import socket
+import ssl
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import raftd
+from raftctl.ports import free_port
+from raftwire import AdminError, Client, Code
+from tests.harness.host import with_open_files
+from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
+from tests.harness.remote import TlsCluster
+
+WATCH = b'{"create_request":{"key":"dw=="}}'
+
+
+def post(connection, path, body):
+    connection.request("POST", path, body)
+    return connection.getresponse()
+
+
+def crowd(stack, connect, count):
+    """Open connections that each hold a watch; return the texts of the refusals."""
+
+    def watch(_):
+        connection = stack.enter_context(contextlib.closing(connect()))
+        answer = stack.enter_context(post(connection, "/v3/watch", WATCH))
+        if answer.status == 200:
+            return None
+        assert answer.status == 429
+        with contextlib.closing(connection):
+            return json.load(answer)["message"]
+
+    with ThreadPoolExecutor(4) as pool:
+        return [text for text in pool.map(watch, range(count)) if text]
+
+
+def https(cluster):
+    context = ssl.create_default_context(cafile=cluster.files["cacert"])
+    context.load_cert_chain(cluster.files["cert"], cluster.files["key"])
+    port = cluster.ports[1]
+    return lambda: http.client.HTTPSConnection("127.0.0.1", port, timeout=DEADLINE, context=context)
+
+
+GRPC_CALL = """
+import sys, grpc
+from pathlib import Path
+from tests.etcd.grpc_client import GrpcClient
+with GrpcClient(sys.argv[1], [Path(name) for name in sys.argv[2:]]) as client:
+    try:
+        client.call("kv/range", key=b"a")
+    except grpc.RpcError as error:
+        print(error.code().name, error.details())
+"""
+"""In a process of its own, because one that has used grpcio cannot fork."""
+
+
+def test_one_limit_holds_for_all_protocols_and_each_names_it():
+    with TlsCluster(1, "--max-clients", "8") as cluster, contextlib.ExitStack() as stack:
+        cluster.start()
+        operator = stack.enter_context(cluster[1].client(DEADLINE))
+        wait_for("earlier clients to leave", lambda: operator.status().limits.connections == 1)
+        refusals = crowd(stack, https(cluster), 9)
+        assert refusals == ["OVERLOADED: 8 clients are connected; the limit is 8 (max_clients)"] * 2
+        with (
+            cluster.by("tls").client(Client, 1, retries=False, timeout=DEADLINE) as client,
+            pytest.raises(AdminError) as refused,
+        ):
+            client.kv.get("a")
+        assert refused.value.code == Code.OVERLOADED
+        assert refused.value.details["limit"] == "max_clients"
+        arguments = [f"127.0.0.1:{cluster.ports[1]}", *cluster.files.values()]
+        said = subprocess.check_output([sys.executable, "-c", GRPC_CALL, *arguments], text=True)
+        assert said == f"RESOURCE_EXHAUSTED {refusals[0]}\n"
+        # An operator still gets in.
+        status = cluster[1].status()
+        assert status.counters["refused_over_max_clients"] >= 4
+        assert 'raftd_refused_clients_total{what="over_max_clients"}' in operator.metrics()
+        assert cluster[1].log_path.read_text().count('"client over a limit"') == 1
+
+
+@pytest.mark.long
+def test_the_default_number_of_clients_can_connect_despite_a_low_soft_limit():
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    if 0 < hard < 8192:
+        pytest.skip("the hard limit of open files is too low")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (8192, hard))
+    with TlsCluster(1) as cluster, contextlib.ExitStack() as stack:
+        cluster[1].prefix = with_open_files(1024, 8192)
+        cluster.start()
+        assert len(crowd(stack, https(cluster), 4100)) == 4
+
+
+@pytest.mark.parametrize("loop", ["uvloop", pytest.param("asyncio", marks=pytest.mark.long)])
+def test_idle_neighbours_on_every_port_leave_files_for_storage_peers_and_probes(loop):
+    port, metrics = free_port(), free_port()
+    with Cluster(2, "--loop", loop) as cluster, contextlib.ExitStack() as stack:
+        node = cluster[1]
+        node.prefix = with_open_files(128, 256)
+        node.arguments += [f"--client-listen=127.0.0.1:{port}", "--insecure-clients"]
+        node.arguments += [f"--metrics-listen=127.0.0.1:{metrics}"]
+        cluster.start()
+        assert resource.prlimit(node.pid, resource.RLIMIT_NOFILE) == (256, 256)
+        assert '"few open files"' in node.log_path.read_text()
+        refusals = crowd(
+            stack, lambda: http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE), 200
+        )
+        assert 0 < len(refusals) < 100
+        assert all("(open_files)" in text for text in refusals)
+        operator = stack.enter_context(node.client(DEADLINE))
+        operator.status()
+        for _ in range(100):
+            for number in (port, metrics, int(node.address.rpartition(":")[2])):
+                stack.enter_context(socket.create_connection(("127.0.0.1", number)))
+            stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(node.socket))
+        cluster[2].kill()
+        cluster[2].start()
+        for number in range(20):  # Enough for new WAL files and tables.
+            operator.kv.put(f"key-{number}", os.urandom(500_000))
+        operator.snapshot_create()
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", metrics)) as probe:
+            probe.request("GET", "/livez")
+            assert probe.getresponse().status == 200
+        assert operator.status().counters["refused_over_open_files"] > len(refusals)
+
+
+EMBEDDED = """
+import os, sys, raftd
+with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir="data", admin_socket="admin.sock") as node:
+    own = [open(os.devnull) for _ in range(100)]
+    node.kv.put("first", "x")
+    print("ready", flush=True)
+    input()
+    for number in range(20):
+        node.kv.put(f"key-{number}", os.urandom(500_000), timeout=30)
+    print("written", flush=True)
+"""
+
+
+def test_an_embedded_node_keeps_a_reserve_beside_the_files_of_its_program(tmp_path):
+    command = [*with_open_files(256), sys.executable, "-c", EMBEDDED, f"127.0.0.1:{free_port()}"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with (
+        subprocess.Popen(command, cwd=tmp_path, env=environment(), **pipes) as program,
+        contextlib.ExitStack() as stack,
+    ):
+        assert program.stdout.readline() == "ready\n"
+        limits = []
+        for _ in range(200):
+            client = Client(str(tmp_path / "admin.sock"), retries=False, timeout=DEADLINE)
+            try:
+                stack.enter_context(client).status()
+            except AdminError as error:
+                limits.append(error.details.get("limit"))
+        assert set(limits) == {"open_files"}
+        assert program.communicate("\n", 2 * DEADLINE)[0] == "written\n"
+
+
+def test_the_admin_socket_is_not_looked_up_by_the_name_that_was_bound(tmp_path, monkeypatch):
+    """That name has a descriptor in it, which another thread may have reused for a plain file."""
+    stat = os.stat
+
+    def without_descriptors(path, **options):
+        if str(path).startswith("/proc/self/fd/"):
+            raise NotADirectoryError(path)
+        return stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", without_descriptors)
+    peers, path = {1: f"127.0.0.1:{free_port()}"}, tmp_path / "admin.sock"
+    with (
+        raftd.BlockingNode(1, peers, data_dir=tmp_path / "data", admin_socket=path),
+        Client(str(path)) as client,
+    ):
+        assert client.status().id == 1
