@@ -10,6 +10,7 @@ import pytest
 from h2 import events
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
+from hyperframe.frame import ContinuationFrame, HeadersFrame
 
 from raftctl.ports import free_port
 from raftd.etcd import port as client_port
@@ -206,6 +207,12 @@ def far_too_long_headers(peer):
     peer.open(PUT, **{f"x{n}": "0" * 1000 for n in range(HEADER_BYTES_READ_MAX // 1000)})
 
 
+def endless_continuations(peer):
+    peer.flush()
+    frames = [HeadersFrame(1), *[ContinuationFrame(1)] * 100]
+    peer.socket.sendall(b"".join(frame.serialize() for frame in frames))
+
+
 def data_without_a_stream(peer):
     peer.flush()
     peer.socket.sendall(bytes(9))
@@ -216,6 +223,7 @@ def data_without_a_stream(peer):
     [
         (too_many_resets, ErrorCodes.ENHANCE_YOUR_CALM),
         (far_too_long_headers, ErrorCodes.ENHANCE_YOUR_CALM),
+        (endless_continuations, ErrorCodes.ENHANCE_YOUR_CALM),
         (data_without_a_stream, ErrorCodes.PROTOCOL_ERROR),
     ],
 )
@@ -223,6 +231,58 @@ def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
     exceed(peer)
     assert peer.until(events.ConnectionTerminated).error_code == code
     assert "header" in port.post("kv/range", {"key": "aw=="})
+
+
+def test_a_client_that_reads_no_responses_has_to_stop_sending(peer):
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+    stream = peer.open(WATCH)
+    peer.until(events.SettingsAcknowledged)
+    # Each is refused by a response that is larger than itself.
+    refused = framed(pb.WatchRequest(create_request={"key": b"b" * 30, "range_end": b"a"}))
+    body, sent = refused * (16_000 // len(refused)), 0
+    while peer.h2.local_flow_control_window(stream) >= len(body):
+        peer.h2.send_data(stream, body)
+        sent += len(body)
+        assert sent < 2 * WINDOW_BYTES
+        peer.h2.ping(bytes(8))
+        peer.until(events.PingAckReceived)
+    peer.h2.increment_flow_control_window(WINDOW_MAX - 65_535)
+    peer.h2.increment_flow_control_window(WINDOW_MAX, stream)
+    assert peer.until(events.WindowUpdated).stream_id == stream
+
+
+def with_limits(folder, monkeypatch, client, **limits):
+    """Run a blocking client against a port with other limits."""
+    monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limits))
+
+    async def run():
+        async with node_in_this_loop(folder) as node:
+            server = client_port.etcd_server(node.backend.service, new_log())
+            with contextlib.closing(server):
+                await server.listen((port := Port(free_port())).address)
+                await asyncio.to_thread(client, port)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("holds", ["requests", "responses"])
+def test_a_connection_that_holds_too_much_memory_is_closed(short_dir, monkeypatch, holds):
+    def hoard(port):
+        port.post("kv/put", {"key": b64("k"), "value": b64(bytes(10_000))})
+        with contextlib.closing(Peer(port)) as peer:
+            peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
+            for _ in range(4):
+                if holds == "requests":
+                    peer.h2.send_data(peer.open(PUT), framed(bytes(10_000))[:-1])
+                else:
+                    peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+            peer.flush()
+            with contextlib.suppress(ConnectionError):
+                while peer.socket.recv(1 << 16):  # It times out if the connection stays.
+                    pass
+        assert "kvs" in port.post("kv/range", {"key": b64("k")})
+
+    with_limits(short_dir, monkeypatch, hoard, held_bytes=30_000)
 
 
 # --- GOAWAY -----------------------------------------------------------------------------------
@@ -269,10 +329,7 @@ def test_a_long_answer_is_complete_after_the_goaway_of_its_client(port, peer):
 
 @pytest.mark.parametrize("limit", [{"idle": 0.05}, {"connections": 1}])
 def test_an_idle_connection_ends_with_goaway(short_dir, monkeypatch, limit):
-    monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limit))
-    port = Port(free_port())
-
-    def idle():
+    def idle(port):
         with contextlib.closing(Peer(port)) as peer:
             stream = peer.open(PUT, A_PUT)
             peer.outcome()
@@ -280,14 +337,7 @@ def test_an_idle_connection_ends_with_goaway(short_dir, monkeypatch, limit):
                 last = peer.until(events.ConnectionTerminated)
             assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
 
-    async def run():
-        async with node_in_this_loop(short_dir) as node:
-            server = client_port.etcd_server(node.backend.service, new_log())
-            with contextlib.closing(server):
-                await server.listen(port.address)
-                await asyncio.to_thread(idle)
-
-    asyncio.run(run())
+    with_limits(short_dir, monkeypatch, idle, **limit)
 
 
 def test_a_node_that_stops_ends_its_watches_and_says_goaway():

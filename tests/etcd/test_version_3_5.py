@@ -1,5 +1,6 @@
 """What etcd 3.5, the version that raftd reports, has beside keys: probes, metrics and members."""
 
+import contextlib
 import subprocess
 
 import grpc
@@ -9,9 +10,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftd.etcd.port import LIMITS
 from raftd.etcd.proto import etcd_pb2 as pb
 from tests.etcd.grpc_client import GrpcClient
-from tests.etcd.servers import b64, running_raftd
+from tests.etcd.servers import Ports, b64, running_raftd
 from tests.harness.needs import needs
-from tests.harness.processes import wait_for
+from tests.harness.processes import Cluster, wait_for
 
 HEALTH = pb.HealthCheckResponse
 
@@ -81,6 +82,18 @@ def test_the_client_port_has_the_metrics(port):
     names = {family.name for family in text_string_to_metric_families(text)}
     assert status == 200
     assert {"process_resident_memory_bytes", "raftd_has_leader"} <= names
+
+
+def test_a_client_with_a_prefix_gets_the_probes_but_not_the_metrics():
+    with Cluster(1) as cluster:
+        ports = Ports(cluster)
+        ports.issue("scoped", "--prefix", "p/")
+        cluster.start()
+        with contextlib.closing(ports.connect("client-scoped")) as connection:
+            for page, status in (("/readyz", 200), ("/metrics", 403)):
+                connection.request("GET", page)
+                answer = connection.getresponse()
+                assert (answer.status, bool(answer.read())) == (status, True)
 
 
 def test_a_client_may_compress_its_requests(port):
