@@ -34,6 +34,9 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 """Work that yields whenever other work should have its turn."""
 
+Header = tuple[int, int, int, int]
+"""The header of a response: cluster id, member id, revision and term."""
+
 LONG_READS_MAX: Final = 4
 """Reads of one client that hold pairs in memory between their steps. Others wait: they would take
 no less time together."""
@@ -49,11 +52,22 @@ _APPLIED: Final = ApplyOutcome.APPLIED
 _parse_result: Final = KvResult.FromString
 
 
+def header_response(header: Header) -> Message:
+    """Return the response that has nothing but this header."""
+    response = pb.HeaderResponse()
+    found = response.header
+    found.cluster_id, found.member_id, found.revision, found.raft_term = header
+    return response
+
+
 class Responder(Protocol):
     """The protocol's side of a call."""
 
     def send(self, message: Message) -> Iterator[None] | None:
         """Send a response; return the remaining steps if encoding it takes long."""
+
+    def send_header(self, header: Header) -> None:
+        """Send a response that has nothing but its header, as most writes have."""
 
     def end(self, error: EtcdError | None) -> None:
         """End the call after its responses; nothing is called after this."""
@@ -67,6 +81,9 @@ class _NullResponder:
 
     def send(self, message: Message) -> None:
         return
+
+    def send_header(self, header: Header) -> None:
+        self.send(header_response(header))
 
     def end(self, error: EtcdError | None) -> None:
         return
@@ -102,11 +119,16 @@ class Backend:
         """Whether this node is connected to a leader, or is one that reaches a majority."""
         return self.member.consensus.reads.can_ask()
 
+    def header(self, revision: int) -> Header:
+        """Return the header of a response; ``revision`` 0: the newest."""
+        view = self._view
+        return self._cluster_id, view.id, revision or self.machine.revision, view.term
+
     def stamp(self, header: pb.ResponseHeader, revision: int = 0) -> None:
         """Fill in the header of a response; ``revision`` 0: the newest."""
-        view = self._view
-        header.cluster_id, header.member_id, header.raft_term = self._cluster_id, view.id, view.term
-        header.revision = revision or self.machine.revision
+        header.cluster_id, header.member_id, header.revision, header.raft_term = self.header(
+            revision
+        )
 
     def supervise(self, call: "EtcdCall") -> None:
         """End a waiting call if its client is revoked, or this node is removed or has no leader."""
@@ -319,9 +341,8 @@ class EtcdCall(Caller):
 
     def answer_header(self, result: KvResult) -> None:
         """Answer with nothing but the revision of a command's result."""
-        response = pb.HeaderResponse()
-        self.backend.stamp(response.header, result.revision)
-        self.answer(response)
+        self.responder.send_header(self.backend.header(result.revision))
+        self.end()
 
     def answer_in_steps(self, steps: Steps[Message], *, reads: bool = True) -> None:
         """Answer with the result of ``steps``; with ``reads``, within `LONG_READS_MAX`."""

@@ -177,12 +177,16 @@ def encode(message: Message) -> bytes:
     return b"{%b}" % b",".join(parts)
 
 
-def _encode_header(header: pb.ResponseHeader) -> bytes:
-    """Return a header as `encode` would, in a fraction of its time."""
-    fields = header.cluster_id, header.member_id, header.revision, header.raft_term
+def encode_header(fields: tuple[int, int, int, int]) -> bytes:
+    """Return the fields of a header as `encode` would, in a fraction of its time."""
     if all(fields):
         return b'{"cluster_id":"%d","member_id":"%d","revision":"%d","raft_term":"%d"}' % fields
-    return encode(header)
+    named = zip((b"cluster_id", b"member_id", b"revision", b"raft_term"), fields, strict=True)
+    return b"{%b}" % b",".join(b'"%b":"%d"' % pair for pair in named if pair[1])
+
+
+def _encode_header(header: pb.ResponseHeader) -> bytes:
+    return encode_header((header.cluster_id, header.member_id, header.revision, header.raft_term))
 
 
 def encode_in_steps(message: Message, out: bytearray) -> Generator[None]:

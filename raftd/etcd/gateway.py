@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from raftd.etcd import codec, errors, pages
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, EtcdCall
+from raftd.etcd.call import Backend, EtcdCall, Header, header_response
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.pages import JSON_KIND, json_line
 from raftd.service.access import User
@@ -161,6 +161,9 @@ class _Exchange(Pending):
             return self._write_in_steps(message)
         return None
 
+    def send_header(self, header: Header) -> None:
+        self._body += b'{"header":%b}\n' % codec.encode_header(header)
+
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         yield from codec.encode_in_steps(message, self._body)
         self._body += b"\n"
@@ -189,6 +192,9 @@ class _Stream(_Exchange):
             return self._write_in_steps(message)
         self._queue(b'{"result":%b}\n' % codec.encode(message))
         return None
+
+    def send_header(self, header: Header) -> None:
+        self.send(header_response(header))
 
     def _write_in_steps(self, message: Message) -> Iterator[None]:
         line = bytearray(b'{"result":')

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError, Message
 
 from raftd.etcd import errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
-from raftd.etcd.call import Backend, EtcdCall
+from raftd.etcd.call import Backend, EtcdCall, Header, header_response
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.http2 import (
     FIELD_OVERHEAD_BYTES,
@@ -262,6 +262,9 @@ class _Stream:
         if session.queued_body_size(stream_id) > QUEUED_BYTES_MAX:
             self._owner.full[stream_id] = self
         self._owner.write_soon()
+
+    def send_header(self, header: Header) -> None:
+        self.send(header_response(header))
 
     def end(self, error: EtcdError | None) -> None:
         """Send the status. A client that is still sending ends its side when it has read that."""

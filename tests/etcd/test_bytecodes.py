@@ -6,12 +6,12 @@ from tests.etcd.bytecodes import measure
 from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
 
 BYTECODES = {
-    "put": 1970,
-    "put-lease": 2050,
-    "get": 2100,
-    "delete": 2060,
-    "txn": 3530,
-    "keepalive": 2640,
+    "put": 1860,
+    "put-lease": 1940,
+    "get": 2110,
+    "delete": 2100,
+    "txn": 3550,
+    "keepalive": 2650,
 }
 """Of the front ends for one request in JSON. `python -m tests.etcd.bytecodes --top 30` shows where
 they are."""
