@@ -127,8 +127,9 @@ class Search:
         state, first = self._state, request.operations[0]
         if request.way in ("txn", "command"):
             command = request.entry(state, self._scale)
-            yield lambda: self._vet(command)
-            yield lambda: self._apply(command, write)
+            yield lambda: self._vet(command, remote=False)
+            yield lambda: self._vet(command, remote=True)
+            yield lambda: self._apply(command, saves=request.unsaved is None, write=write)
             return
         read = {"query": self._query, "steps": self._read, "watch": self._watch}[request.way]
         steps, left = read(first.range(state)), _STEPS_MAX
@@ -143,18 +144,20 @@ class Search:
         while left:
             yield step
 
-    def _vet(self, command: bytes) -> None:
-        """Do what a node may do with a command before it proposes it."""
+    def _vet(self, command: bytes, *, remote: bool) -> None:
+        """Do what a node whose disk is full does with a command before it proposes it."""
         machine = self._state.machine
-        machine.cluster_version_needed(command)
-        machine.frees_space(command)
-        machine.recorded(command)
         with contextlib.suppress(AdminError):
-            confine(admin.propose_request(command, None, "kv"), b"", "kv")
+            if remote:
+                confine(admin.propose_request(command, None, "kv"), b"", "kv")
+            else:
+                machine.recorded(command)
+            machine.frees_space(command)
 
-    def _apply(self, command: bytes, write: bool) -> None:
+    def _apply(self, command: bytes, *, saves: bool, write: bool) -> None:
         self._outcome = self._state.stage(command)
-        self._state.save(write=write)
+        if saves:  # Otherwise it would be charged for the writes of the command before it.
+            self._state.save(write=write)
 
     # The reads yield after each step whether it counts towards `_STEPS_MAX`.
 

@@ -78,14 +78,14 @@ class Rewind:
         first_changes: For each stored key that has changed, the revision of that change and the
             record before it: None if there was none, empty if the history does not have it, or
             its place in that revision.
-        changes_read, bytes_read: The amount of history read, for all keys.
+        revisions_read, changes_read, bytes_read: The amount of history read, for all keys.
     """
 
     def __init__(self, revision: int, start: bytes, end: bytes, *, keeps_all: bool = False) -> None:
         self.revision, self.start, self.end = revision, start, end
         self.next = revision + 1
         self.first_changes: dict[bytes, tuple[int, bytes | slice | None]] = {}
-        self.changes_read = self.bytes_read = 0
+        self.revisions_read = self.changes_read = self.bytes_read = 0
         self._keeps_all = keeps_all
         # Its keys in sorted lists, which never change: scans may be reading them. A single list
         # would have to be sorted again in each step.
@@ -109,6 +109,7 @@ class Rewind:
                     known[stored] = revision, None if creates(kind, record) else kept
                     new.append(stored)
         self.next = page.next
+        self.revisions_read += len(page.records)
         if new:
             self._add_keys(new)
 

@@ -352,23 +352,29 @@ class Transaction:
             yield pair
 
     def _go_back_to(self, revision: int) -> tuple[Rewind, Scans]:
-        store, stored = self._store, self._stored
+        store, stored, meter = self._store, self._stored, self._meter
         newest = store.revision
         check_revision(store.history, revision, newest)
         rewind = Rewind(revision, KEY, KEY_END, keeps_all=True)
         while rewind.next <= newest:
-            changes, size = rewind.changes_read, rewind.bytes_read
+            revisions, changes, size = rewind.revisions_read, rewind.changes_read, rewind.bytes_read
             rewind.advance(store.history, self._context)
-            self._charge_undo(rewind.changes_read - changes, rewind.bytes_read - size, revision)
+            changes, size = rewind.changes_read - changes, rewind.bytes_read - size
+            self._charge_undo(changes, size, revision)
+            meter.add(
+                work.SEEK + (rewind.revisions_read - revisions + changes) * work.UNDO + 3 * size
+            )
         rewind.sort_keys()
 
         def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
             earlier = earlier_pairs(rewind, newest, start, end, reverse)
             for key, record in overlay(stored.scan(start, end, reverse), earlier, reverse):
-                if record is not None:
+                if record is None:
+                    meter.add(work.SKIP + len(key))
+                else:
                     yield key, record
 
-        return rewind, Scans(source, self._meter)
+        return rewind, Scans(source, meter)
 
     # -- limits ----------------------------------------------------------------------------------
 
@@ -430,7 +436,6 @@ class Transaction:
                 f" {TXN_BYTES_MAX // MIB} MiB to read at earlier revisions, and nothing was"
                 f" changed; read revision {revision} outside the transaction",
             )
-        self._meter.add(work.SEEK + changes * work.UNDO + 2 * size)
 
     def _charge_copy(self, stored: bytes, record: bytes) -> None:
         """Count a pair that is returned, or whose value is stored again."""

@@ -28,8 +28,11 @@ SORT: Final = 400
 """A pair that is sorted, beside its `VISIT`."""
 RETURN: Final = 2_400
 """A pair in the result, beside its `VISIT`; its bytes count once more."""
-UNDO: Final = 6_000
-"""A change that is taken back to read an earlier revision; its bytes count twice."""
+UNDO: Final = 4_000
+"""A change that is taken back to read an earlier revision, and each revision of such changes; their
+bytes count three times."""
+SKIP: Final = 4_000
+"""A key that a range at an earlier revision steps over, because it did not exist yet."""
 WRITE: Final = 6_000
 WRITE_KEY_BYTE: Final = 10
 """A key that is put or deleted, and each of its bytes, which the store and the history copy."""
