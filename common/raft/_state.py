@@ -143,6 +143,11 @@ class UncommittedSize:
                 entries = [entry for entry in entries if entry.term == term]
             self.size = max(0, self.size - sum(map(len, map(_DATA, entries))))
 
+    def restore(self, entries: list[Entry], term: int) -> None:
+        """Undo the `release` of entries that will be released again."""
+        if self.limit != NO_LIMIT:
+            self.size += sum(len(entry.data) for entry in entries if entry.term == term)
+
 
 class State(Generic[StorageT]):
     """The state of one node. Attributes without an underscore may be read by the application."""

@@ -456,6 +456,27 @@ class RawNode(Generic[StorageT]):
         if index > self.raft.raft_log.applied:
             self.raft.commit_apply(index)
 
+    def postpone_apply(self, entries: list[pb.Entry]) -> None:
+        """Give back the last `committed_entries` of the latest Ready; the next one has them again.
+
+        For an application that finds applying slow, and must tick and send in between.
+
+        Raises:
+            ViolatesContract: These are not the last entries that were handed out, or are applied.
+        """
+        raft = self.raft
+        if not entries:
+            return
+        if entries[-1].index != self._handed_out or entries[0].index <= raft.raft_log.applied:
+            raise ViolatesContract(
+                f"entries {entries[0].index} to {entries[-1].index} cannot be postponed: only the "
+                f"last that were handed out can, after {raft.raft_log.applied} and up to "
+                f"{self._handed_out}"
+            )
+        self._handed_out = entries[0].index - 1
+        if raft.state is _LEADER:
+            raft.uncommitted.restore(entries, raft.term)
+
     def advance_apply_to(self, applied: int) -> None:
         """Report that the state machine has applied everything up to `applied`.
 

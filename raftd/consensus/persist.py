@@ -9,15 +9,20 @@ code starts no thread, and its results depend on no clock.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from raft import InvariantViolation, Ready
 from raft.eraftpb import Entry, HardState, SnapshotMetadata
 from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied, Applier
+from raftd.state_machine.kv import KvMachine
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftd.telemetry.timing import Durations
+
+TURN_COST_MAX: Final = 50_000_000
+"""The cost of commands of ``kv`` after which the rest of a Ready's entries wait for the next turn.
+Each command is limited, but a hundred short entries could still take many election timeouts."""
 
 
 class StagedSnapshot(Protocol):
@@ -57,6 +62,11 @@ class Replica:
         self._hard_state: HardState | None = None
         # The batch of the next write. It is empty between calls.
         self._batch = store.new_batch()
+        # The entries that are being applied, and their cost so far.
+        self._applying: list[Entry] = []
+        self._cost = 0
+        if isinstance(kv := applier.lease_holder, KvMachine):
+            kv.on_work.append(self._worked)
 
     def persist(self, ready: Ready) -> Sequence[Applied]:
         """Write a Ready and apply its entries, not flushed; if this fails, the node must stop."""
@@ -67,7 +77,13 @@ class Replica:
             self._install(ready.snapshot.metadata, ready.entries)
         elif ready.entries:
             self.store.append(self._batch, ready.entries)
-        applied = self._apply(ready.committed_entries) if ready.committed_entries else ()
+        applied: Sequence[Applied] = ()
+        if committed := ready.committed_entries:
+            self._applying, self._cost = committed.copy(), 0
+            applied = self._apply(self._applying)
+            if self._cost > TURN_COST_MAX:
+                ready.committed_entries = committed[: self.applier.index + 1 - committed[0].index]
+            self._applying.clear()
         if self.applier.due:
             self.applier.save(self._batch)
             self.saves += 1
@@ -99,6 +115,12 @@ class Replica:
             self._reload()
             return changes + self.applier.stage(self._batch, rest)
         return self.applier.stage(self._batch, entries)
+
+    def _worked(self, cost: int) -> None:
+        """Once the turn has cost enough, make the entry that is being applied its last."""
+        self._cost += cost
+        if self._cost > TURN_COST_MAX and (entries := self._applying):
+            del entries[self.applier.index + 2 - entries[0].index :]
 
     def _reload(self) -> None:
         self.applier.reload()

@@ -39,6 +39,7 @@ class Driver(Generic[AppliedT]):
         persist: Writes a Ready's snapshot, entries, hard state and applied changes as one atomic
             batch, not flushed, and returns what it applied. If it raises, the node must stop: a
             failed write may or may not be on disk, so nothing after it can be trusted.
+            It may replace ``committed_entries`` by their first ones, to get the others later.
     """
 
     def __init__(self, raw: RawNode[Any], persist: Callable[[Ready], Sequence[AppliedT]]) -> None:
@@ -54,8 +55,11 @@ class Driver(Generic[AppliedT]):
             # Before the write, so that the peers' disks work while this one does.
             self.send(ready.messages)
         applied: Sequence[AppliedT] = ()
-        if ready.must_sync or ready.committed_entries or ready.hard_state is not None:
+        committed = ready.committed_entries
+        if ready.must_sync or committed or ready.hard_state is not None:
             applied = self._persist(ready)
+            if ready.committed_entries is not committed:
+                self.raw.postpone_apply(committed[len(ready.committed_entries) :])
         if ready.must_sync or self.unsynced:
             self.unsynced.append(ready)
         elif ready.unsent:

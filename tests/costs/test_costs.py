@@ -1,19 +1,27 @@
 """No legal request is costly. Work is counted in calls of functions, which no load changes."""
 
+import asyncio
+import collections
 import hashlib
 import random
+import subprocess
 from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
+from raftd.consensus import persist
 from raftd.state_machine.kv import paging, ranges, work
-from raftwire import kv
+from raftwire import AdminError, kv
 from raftwire.limits import KIB
 from raftwire.proto import kv_pb2 as pb
 from tests.costs.moves import Operation, Request
 from tests.costs.search import Search, calls
 from tests.costs.states import Region, State
+from tests.etcd.in_process import node_in_this_loop
+from tests.etcd.servers import b64
+from tests.harness.processes import DEADLINE, Cluster, wait_for
+from tests.releases.build import build, clean_environment
 
 SCALE = 0.05
 CALLS_MAX = 150_000
@@ -131,7 +139,7 @@ def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of):
                 state.roll_back()
         found.append((costs, state.applier.digest))
     assert found[0] == found[1]
-    assert hashlib.sha256(repr(found[0][0]).encode()).hexdigest()[:16] == "19d423b92da9b89f"
+    assert hashlib.sha256(repr(found[0][0]).encode()).hexdigest()[:16] == "adb17b04e6fc0775"
 
 
 def test_a_command_above_the_limit_is_refused_from_version_3_on(state_of, monkeypatch):
@@ -163,7 +171,7 @@ def test_a_refused_answer_names_the_limit_from_version_3_on(state_of):
         ),
         (region(50_000, key_bytes=30, value_bytes=50), ranges_of(1)),
         (region(50_000, key_bytes=30), ranges_of(1, sort_target=pb.KvRange.MOD)),
-        (region(19_000), ranges_of(990, revision=0)),
+        (region(19_000, batch=1), ranges_of(1, revision=0)),
         (region(5000), ranges_of(990, span="slice")),
     ],
 )
@@ -171,3 +179,51 @@ def test_commands_at_the_other_limits_stay_legal(state_of, keys, operation):
     state = state_of(keys)
     way = "command" if operation is DELETE else "txn"
     assert state.stage(request(way, operation).entry(state, 1)) == "applied"
+
+
+def test_costly_entries_that_commit_together_are_applied_in_separate_turns(short_dir, monkeypatch):
+    monkeypatch.setattr(persist, "TURN_COST_MAX", work.OPERATION)
+
+    async def run():
+        async with node_in_this_loop(short_dir) as port:
+            await port.post("kv/put", {"key": b64("first")})
+            loop, rounds, applied = asyncio.get_running_loop(), 0, collections.Counter()
+
+            def count_rounds():
+                nonlocal rounds
+                rounds += 1
+                loop.call_soon(count_rounds)
+
+            count_rounds()
+            port.backend.machine.on_work.append(lambda cost: applied.update([rounds]))
+            txns = [{"success": [{"request_put": {"key": b64(f"k{n}")}}]} for n in range(20)]
+            answers = await asyncio.gather(*(port.post("kv/txn", txn) for txn in txns))
+            assert [int(each["header"]["revision"]) for each in answers] == list(range(3, 23))
+            assert max(applied.values()) <= 2
+
+    asyncio.run(run())
+
+
+@pytest.mark.long
+def test_a_costly_entry_of_the_last_release_keeps_its_result():
+    """0.2.0 is killed while it applies the entry, as its watchdog would do."""
+    with Cluster(1) as cluster:
+        node = cluster[1]
+        old = [build("1d5127a").program("raftd"), "--id", "1", *node.arguments]
+        old += ["--data-dir", node.data_dir, "--admin-socket", node.socket]
+        with subprocess.Popen(old, env=clean_environment()) as process:
+            try:
+                with node.client(DEADLINE) as client:
+                    first = client.kv.put("x", "", idempotency_key="first").revision
+                    for command in region(19_000).puts():
+                        client.kv.txn(success=[command])
+                    look = pb.KvCommand(range={"key": b"b", "prefix": True, "revision": first})
+                    steps = [kv.put("y", ""), *[look.SerializeToString()] * 990]
+                    with pytest.raises(AdminError, match="TIMEOUT"):
+                        client.kv.txn(success=steps, timeout=3)
+            finally:
+                process.kill()
+        node.start()
+        with node.client(DEADLINE) as client:
+            wait_for("the node to answer", lambda: node.status() is not None)
+            assert client.kv.get("y").mod_revision == first + 38 + 1
