@@ -28,10 +28,10 @@ def replay(log: Iterable[LogEntry]) -> KvModel:
     for entry in log:
         command = kv_pb2.KvCommand.FromString(entry.data if entry.type == "normal" else b"")
         kind, put, wanted = "put", command.put, b""
-        if command.HasField("txn"):
-            kind, put, wanted = "cas", command.txn.success[0].put, command.txn.compare[0].value
+        if (txn := command.txn).success and txn.compare:
+            kind, put, wanted = "cas", txn.success[0].put, txn.compare[0].value
         if not put.key.startswith(b"k"):
-            continue  # A lock's; see `holders`.
+            continue  # Another client's; see `holders` and `ledger`.
         if not entry.key and (first := state.first.get(put.value)):
             raise Violation("doubled", f"{put.value!r} is at {first} and {entry.index}")
         state.apply(entry.index, entry.term, put.value, (kind, put.key, put.value, wanted), 0.0)

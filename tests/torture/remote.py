@@ -29,6 +29,9 @@ Sockets = Callable[[], list[str]]
 """Returns the admin sockets of the present members."""
 Connect = Callable[..., Client]
 
+_PARTIAL = "partial delete"
+"""The error of a delete that has failed between its steps; its outcome is unknown."""
+
 
 class JsonClient(Client):
     """A client that reaches the nodes of these admin sockets by etcd's JSON API."""
@@ -78,6 +81,8 @@ class JsonClient(Client):
         answer = connection.getresponse()
         if answer.status not in (200, 503):
             told = answer.read().decode()
+            if _PARTIAL in told:
+                raise connection_lost(call, endpoint)
             if answer.status >= 500:
                 raise Violation("port", f"a client port answers {told} to {path} {body}")
             raise AdminError(Code.OVERLOADED if answer.status == 429 else Code.REFUSED, told)
@@ -117,6 +122,8 @@ class GrpcClient(JsonClient):
             status = error.code().name
             if status == "DEADLINE_EXCEEDED":
                 raise timed_out(call, timeout or 0) from None
+            if _PARTIAL in (error.details() or ""):
+                raise connection_lost(call, endpoint) from None
             if status in ("UNKNOWN", "INTERNAL", "DATA_LOSS", "UNIMPLEMENTED"):
                 raise Violation("port", f"gRPC answers {status}: {error.details()}") from None
             if status not in ("UNAVAILABLE", "CANCELLED"):

@@ -22,6 +22,7 @@ from tests.torture.holders import Holders, check_holds
 from tests.torture.jobs import Jobs
 from tests.torture.judge import check_by_search, check_with_log
 from tests.torture.kinds import KINDS
+from tests.torture.ledger import Sweeper, Transfers
 from tests.torture.recovery import STAMP, Recovery, events, linked_at, timeline
 from tests.torture.remote import Watcher
 from tests.torture.scene import Scene
@@ -116,6 +117,9 @@ class Round:
             ExitStack() as stack,
         ):
             witnesses = scene.witnesses(self.seed)
+            witnesses += [
+                kind(scene.sockets, self.seed, scene.remote) for kind in (Transfers, Sweeper)
+            ]
             if self.jobs:
                 witnesses.append(Jobs(scene, self.seed))
             for witness in witnesses:

@@ -47,6 +47,13 @@ class Tally:
     """Writes and reads that were answered by etcd's API."""
     watched: int = 0
     """Changes that a watcher saw, each once and in order."""
+    transactions: int = 0
+    """Transfers between two keys that were acknowledged."""
+    past_reads: int = 0
+    """Ranges that were read at an earlier revision."""
+    ranges_deleted: int = 0
+    large_ranges_deleted: int = 0
+    """Those of them that needed several commands."""
     holds: int = 0
     """How often a client held the lock."""
     jobs: int = 0
@@ -95,6 +102,11 @@ class Tally:
             f"{self.unknown} writes with unknown outcome ({self.unknown_applied} were applied), "
             f"{self.refused} refused; a lock held {self.holds} times, by one client at a time; "
             f"{self.remote} answers by etcd's API; {self.watched} changes seen by a watcher"
+        )
+        yield (
+            f"{self.transactions} transactions and {self.past_reads} reads at earlier revisions "
+            f"checked; {self.ranges_deleted} ranges deleted, {self.large_ranges_deleted} of them "
+            "in several commands"
         )
         yield (
             f"order by the log: {self.rounds - self.partial_logs} rounds whole, "
