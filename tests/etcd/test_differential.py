@@ -442,8 +442,16 @@ def _(ports):
 
 @difference("Keys of one command")
 def _(ports):
+    revisions = fill(ports, "wide", 10_001)
+    answers = [port.post("kv/deleterange", prefix("wide")) for port in ports]
+    assert [each["deleted"] for each in answers] == ["10001"] * 2
+    after = [int(each["header"]["revision"]) for each in answers]
+    assert after == [revisions[0] + 2, revisions[1] + 1]
     fill(ports, "wide", 10_001)
-    assert verdicts(ports, "kv/deleterange", prefix("wide")) == (3, 0)
+    assert verdicts(ports, "kv/txn", {"success": [{"request_delete_range": prefix("wide")}]}) == (
+        3,
+        0,
+    )
 
 
 @difference("Answer size")
@@ -472,14 +480,14 @@ def _(ports):
 
 @difference("Fragments")
 def _(ports):
-    revisions = fill(ports, "parts", 3, 900_000)
+    revisions = fill(ports, "parts", 2, 700_000)
     flags = []
     for port, revision in zip(ports, revisions, strict=True):
         port.post("kv/deleterange", prefix("parts"))
         wanted = prefix("parts") | {"start_revision": revision + 1, "prev_kv": True}
         with port.lines("watch", {"create_request": wanted | {"fragment": True}}) as lines:
             flags.append([next(lines) for _ in range(2)][1]["result"].get("fragment", False))
-    assert flags == [False, True]
+    assert flags == [True, False]
 
 
 @difference("Progress without watches")
