@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+import raftd
 import raftwire
+from raftd.testing.ports import ReservedPort
 
 
 def test_propose_takes_the_idempotency_key_under_both_names(start):
@@ -41,3 +43,18 @@ def test_nodes_have_leases_that_renew_themselves(start):
     # And from another loop, while the node's own has used the client.
     assert asyncio.run(in_its_loop(node._node)) == 1
     assert node.kv.count() == 0
+
+
+def test_a_newcomer_that_adds_itself_is_told_to_ask_a_member(start, short_dir):
+    cluster, port = start(), ReservedPort()
+    options = {"join": [cluster.peers[1]], "listen": port.address, "fsync": "unsafe-never"}
+    with raftd.BlockingNode(2, data_dir=short_dir / "2", **options) as newcomer:
+        with pytest.raises(raftd.AdminError, match="not a member yet") as refused:
+            newcomer.client.member_add(2, port.address)
+        error = refused.value
+        assert (error.code, error.outcome) == ("NOT_MEMBER", "not_applied")
+        assert "on a member" in error.hint
+        cluster.node(1).client.member_add(2, port.address, wait=True, timeout=60)
+        newcomer.ready(timeout=60)
+        assert newcomer.client.member_demote(2, timeout=60).after.learners == [2]
+    port.release()

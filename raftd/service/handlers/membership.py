@@ -7,6 +7,7 @@ from google.protobuf.message import Message
 
 from raft import Error
 from raftd.consensus.cluster_view import OUTSIDE
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.pending import FutureClient
 from raftd.membership.change import error_of
 from raftd.service.handler import Caller, Handler, seconds_of
@@ -45,6 +46,14 @@ class MembershipService(HandlerGroup):
         abort = change.kind == pb.MemberChangeRequest.ABORT
         if node.cluster.status in OUTSIDE:
             raise node.cluster.not_member_error()
+        # Once a leader has contacted it, it is added already, and only its log lags.
+        if node.cluster.status is MemberStatus.WAITING and not (node.cluster.last_leader or abort):
+            raise AdminError(
+                Code.NOT_MEMBER,
+                f"node {node.id} is not a member yet, so it cannot change the members",
+                hint=f"make this call on a member: member_add({node.id}, address) in Python, or "
+                f"`raftctl member add {node.id}` with that member's socket",
+            )
         if change.dry_run:
             return await self._dry_run(caller, request)
         try:
