@@ -146,6 +146,14 @@ class Member(Wiring):
             lambda: len(node.proposals) == 0, min(deadline, self.loop.time() + _DRAIN_SECONDS_MAX)
         )
 
+    def save_state(self) -> None:
+        """Store the effects of the applied entries, so that no start applies them again."""
+        try:
+            if self.applier.unsaved:
+                self._writer.save()
+        except Exception as error:
+            self.consensus.fail(error)
+
     def stop(self) -> None:
         """Stop the node's loop: requests that wait are refused."""
         self._first_start.close()

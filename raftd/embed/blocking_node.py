@@ -119,7 +119,7 @@ class BlockingNode(ClientMethods):
             seconds = _RELOADER_SECONDS
             # uvicorn's child dies of its signal without closing the node. Calls whose effects are
             # not stored yet would be applied again, by the edited methods.
-            node._save_state()
+            node._running().save_state()
             if reloaders.must_hand_over(node._config.data_dir):
                 node._log.info("handing the node over to the child process of the reloader")
                 self._handed_over = True

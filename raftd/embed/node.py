@@ -237,15 +237,6 @@ class Node:
             self._withdraw()
             await self._close(member, clean=False)
 
-    def _save_state(self) -> None:
-        """Store the effects of the applied entries, so that no start applies them again."""
-        member = self._running()
-        try:
-            if member.applier.unsaved:
-                member._writer.save()
-        except Exception as error:
-            member.consensus.fail(error)
-
     def _withdraw(self) -> None:
         self._machines.flush()
         self._access.withdraw()
