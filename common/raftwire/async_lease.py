@@ -51,7 +51,9 @@ class AsyncLease(BaseLease[AsyncKeeper]):
 
     async def __aenter__(self) -> Self:
         await self.grant()
-        self._granted().enter_block()
+        # Apart from the latest grant, which `on_lost` may have replaced by the end of the block.
+        self._block_keeper = self._granted()
+        self._block_keeper.enter_block()
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -60,8 +62,9 @@ class AsyncLease(BaseLease[AsyncKeeper]):
         Raises:
             LeaseLost: The lease was lost, and the block raised no exception of its own.
         """
-        reports = self._granted().leave_block(error)
-        keeper = await self._revoke()
+        keeper = self._block_keeper
+        reports = keeper.leave_block(error)
+        await self._revoke()
         if keeper.reason and reports:
             raise self._loss(keeper) from error
 

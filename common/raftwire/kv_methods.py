@@ -435,7 +435,7 @@ class _Watch(Stream[KvWatchEvent]):
 
 
 class _WatchStart(Aggregate[None]):
-    """The first response of a watch from now on, which has the revision and no changes."""
+    """The first response of a watch from now on, which a node sends at once."""
 
     def __init__(self, watch: _Watch) -> None:
         super().__init__(watch.call)
@@ -444,7 +444,11 @@ class _WatchStart(Aggregate[None]):
     def take(self, reply: KvWatchEvents) -> Iterable[Any]:
         """Give the watch its position, unless its iteration has found one meanwhile."""
         self.done = True
-        return () if self._watch.starter() is None else self._watch.take(reply)
+        if self._watch.starter() is not None:
+            # Any changes in it are read again by the iteration.
+            before = reply.events[0].kv.mod_revision - 1 if reply.events else reply.revision
+            self._watch.take(KvWatchEvents(revision=before))
+        return ()
 
     def result(self) -> None:
         """Return nothing."""

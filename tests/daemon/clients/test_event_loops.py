@@ -20,9 +20,15 @@ def no_collector():
     gc.enable()
 
 
+def as_django_does(coroutine):
+    return pytest.importorskip("asgiref.sync").async_to_sync(asyncio.wait_for)(coroutine, DEADLINE)
+
+
 @pytest.mark.usefixtures("no_collector")
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_each_call_has_a_loop_of_its_own_as_under_asgiref(single, run):
+@pytest.mark.parametrize(
+    "run", [asyncio.run, uvloop.run, as_django_does], ids=["asyncio", "uvloop", "asgiref"]
+)
+def test_each_call_has_a_loop_of_its_own(single, run):
     client = AsyncClient(single, timeout=DEADLINE)
 
     async def view(name):
