@@ -38,10 +38,8 @@ def _answer_members(call: EtcdCall) -> None:
     view, now = member.consensus.cluster, member.loop.time()
     configuration = view.configuration()
     for node_id in sorted(member_ids(configuration)):
-        link = member.outbound.link(node_id)
-        url = link.state.client_url if link is not None else ""
-        if node_id == view.id:
-            url = member.config.client_url
+        own = node_id == view.id
+        url = member.config.client_url if own else member.peers.client_urls.of(node_id)
         response.members.add(
             ID=node_id,
             name=f"node-{node_id}",

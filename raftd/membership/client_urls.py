@@ -51,9 +51,9 @@ class ClientUrls:
         """Write the URLs if they have changed. The write is synced with the log's next one."""
         if len(self._known) > _KNOWN_MAX:
             self._known = self.of_all(members)
-        if self._known != self._stored:
+        urls = {node_id: url for node_id, url in self._known.items() if url}
+        if urls != self._stored:
             batch = self._kv.new_batch()
-            record = keys.seal(encode_addresses(self._known))
-            batch.put(ColumnFamily.META, keys.CLIENT_URLS, record)
+            batch.put(ColumnFamily.META, keys.CLIENT_URLS, keys.seal(encode_addresses(urls)))
             self._kv.write(batch)
-            self._stored = dict(self._known)
+            self._stored = urls

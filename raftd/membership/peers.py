@@ -16,6 +16,7 @@ from raftd.consensus.tolerance import link_advice
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import Versions
 from raftd.membership.addresses import AddressBook
+from raftd.membership.client_urls import ClientUrls, shares_client_urls
 from raftd.membership.join import announce
 from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ
 from raftd.membership.peer_requests import Relays
@@ -103,6 +104,7 @@ class Peers:
         # During the agreement on a timeline: why each missing voter is absent, and advice.
         self.absent: dict[int, tuple[str, str]] = {}
         self.book = AddressBook(config.node_id, config.advertise, config.peers)
+        self.client_urls = ClientUrls(store.kv)
         self._addresses = applier.addresses
         self.book.replicated = dict(self._addresses)
         self.outbound = outbound(
@@ -219,6 +221,7 @@ class Peers:
             version=__version__,
             advertise=self._config.advertise,
             client_url=self._config.client_url,
+            client_urls=self.client_urls.of_all(prs.ids()) if self._shares_client_urls else {},
             # Accept any id of this cluster: a node that lags behind a membership change must still
             # vote for members that it does not know yet.
             members=None,
@@ -232,6 +235,10 @@ class Peers:
             # Refuse releases that could not apply entries of the current cluster version.
             protocol_min=self._applier.settings.cluster_version,
         )
+
+    @property
+    def _shares_client_urls(self) -> bool:
+        return shares_client_urls(self._applier.settings.cluster_version)
 
     def _timeline_facts(self) -> TimelineFacts:
         state, cluster = self.timeline, self.node.cluster
@@ -319,6 +326,9 @@ class Peers:
 
     def link_up(self, peer_id: int) -> None:
         """Handle a new link, on which a member has accepted this node's identity and data."""
+        if (link := self.outbound.link(peer_id)) is not None:
+            self.client_urls.learn(peer_id, link.state.client_url, link.state.client_urls or {})
+            self._store_client_urls()
         unmet = self.node.cluster.unmet
         if peer_id in unmet:
             unmet.discard(peer_id)
@@ -327,6 +337,10 @@ class Peers:
                 self._record_data_times()
         self._send_reports()
         self.node.links_changed()
+
+    def _store_client_urls(self) -> None:
+        if self._shares_client_urls:
+            self.client_urls.store(self.node.raft.prs.ids())
 
     def _send_reports(self) -> None:
         """Send every peer this node's status report, versions, log position and lease promise."""
@@ -356,6 +370,7 @@ class Peers:
         self._check_timer = self.loop.call_later(_CHECK_SECONDS, self._check_peers)
         self.update_links()
         self.versions.reconsider()  # The settings may have been reloaded.
+        self._store_client_urls()  # The cluster version may have been raised.
         self._send_reports()
         for link in self.outbound.links():
             link.check_silence(self.heard.get(link.peer_id, 0.0))

@@ -1,6 +1,7 @@
 """What etcd 3.5, the version that raftd reports, has beside keys: probes, metrics and members."""
 
 import contextlib
+import shutil
 import subprocess
 
 import grpc
@@ -11,6 +12,7 @@ from raftd.etcd.port import LIMITS
 from raftd.etcd.proto import etcd_pb2 as pb
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.servers import Ports, b64, running_raftd
+from tests.harness.ctl import raftctl
 from tests.harness.needs import needs
 from tests.harness.processes import Cluster, wait_for
 
@@ -107,6 +109,40 @@ def test_a_body_that_is_too_large_to_be_read_gets_the_error_of_etcd(port):
     found = port.post("kv/put", {"key": b64("k"), "value": "A" * LIMITS.body_bytes})
     assert (found["code"], found["message"]) == (3, "etcdserver: request is too large")
     assert "--max-entry-bytes" in found["reason"]
+
+
+def client_urls(port):
+    members = port.post("cluster/member/list", {}).get("members", [])
+    return {int(each["ID"]): each.get("clientURLs") for each in members}
+
+
+def test_a_dead_member_keeps_its_url_after_restarts_and_on_a_new_member():
+    with running_raftd(3) as cluster:
+        ports = cluster.ports
+        urls = {node_id: [f"http://{port.address}"] for node_id, port in ports.items()}
+        wait_for("all URLs", lambda: client_urls(ports[1]) == urls)
+        wait_for("the cluster version", lambda: cluster[1].status().versions.cluster_version >= 3)
+        cluster[2].terminate()
+        cluster.start(2)  # A handshake, at which node 1 stores them.
+        wait_for("the link", lambda: all(m["reachable"] for m in members_of(cluster[1])))
+        cluster[3].kill()
+        for node_id in (1, 2):
+            cluster[node_id].terminate()
+        cluster.start(1, 2)
+        assert client_urls(ports[1]) == urls
+        if shutil.which("etcdctl"):
+            said = ports[1].etcdctl("--command-timeout=1s", "endpoint", "health", "--cluster")
+            assert f"{urls[3][0]} is unhealthy" in said
+        newcomer = cluster.join(4, 1)
+        raftctl("member", "add-learner", "4", newcomer.address, "--yes", node=cluster[1])
+        wait_for(
+            "the newcomer to know the dead member",
+            lambda: urls[3][0] in [each.get("client_url") for each in members_of(newcomer)],
+        )
+
+
+def members_of(node):
+    return raftctl("member", "list", node=node)["members"]
 
 
 @pytest.mark.long

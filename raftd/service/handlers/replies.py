@@ -260,7 +260,7 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
             row.reachable = link.state.reachable
             row.since_ms = int((now - link.state.since) * 1000)
             row.error = link.state.error
-            row.version, row.client_url = link.state.version, link.state.client_url
+            row.version, row.client_url = link.state.version, member.peers.client_urls.of(node_id)
         reply.members.append(row)
     return reply
 
