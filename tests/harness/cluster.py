@@ -46,7 +46,7 @@ from tests.simulation.engine.daemon import DaemonNode
 from tests.simulation.engine.engine import EngineNode
 from tests.simulation.engine.node import PROPOSAL, SimCrash, SimNode, decode_context
 from tests.simulation.engine.outsider import OUTSIDER, speak
-from tests.simulation.engine.port import LEASE_MS, Remote
+from tests.simulation.engine.port import LEASE_MS, Remote, canonical
 from tests.simulation.engine.swarm import Settings
 
 _REFUSALS = (
@@ -187,7 +187,7 @@ class World:
             raise Violation("outsider", f"entry {entry.index} was proposed by no member")
         if entry.context[0] != PROPOSAL:
             return b"", None
-        if not session and (spec := self.remote.sent.pop(entry.data, None)) is not None:
+        if not session and (spec := self.remote.sent.pop(canonical(entry.data), None)) is not None:
             return b"", spec
         op = self.ops.get((session, entry.data))
         if op is not None:

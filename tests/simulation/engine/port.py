@@ -46,12 +46,14 @@ async def _post(node: EngineNode, path: str, body: bytes) -> server.Answer:
     return await replied
 
 
-def _as_proposed(data: bytes) -> bytes:
-    """Return a command as the client port proposes it."""
+def canonical(data: bytes) -> bytes:
+    """Return a command without the options that the client port sets when it proposes it."""
     command = KvCommand.FromString(data)
     for step in commands_in(command):
         if step.HasField("range"):
-            step.range.exact_count = True
+            step.range.exact_count = False
+        elif step.HasField("delete_range"):
+            step.delete_range.in_steps = False
     return command.SerializeToString()
 
 
@@ -131,7 +133,7 @@ class Remote:
         model, request = self._world.checker.model, Request()
         floor = len(model.revisions)
         request.propose.data = self._world.encode_op(kind, key, value, other)
-        self.sent[_as_proposed(request.propose.data)] = (kind, key, value, other)
+        self.sent[canonical(request.propose.data)] = (kind, key, value, other)
         if kind == "grant":
             model.promised[key] = self._world.time + int(value) * LEASE_MS
         response = await self._ask(node, request)
