@@ -187,7 +187,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
         now, scope = monotonic(), scope_of(call)
-        deadline = now + timeout
+        deadline, patience = now + timeout, waits.patience(timeout)
         attempts: Attempts | None = None
         if waits.ended:
             raise cancelled()
@@ -200,7 +200,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             try:
                 if not (link.writable and channel.prepare(call, now)):
                     connect_by = self._connect_by(deadline + GRACE_S, attempts)
-                    await link.prepare(call, connect_by, deadline, waits)
+                    deadline = await link.prepare(call, connect_by, deadline, waits, patience)
                     now = monotonic()
                 request_id = channel.send_call(call, deadline - now, self.no_forward)
                 link.flush_soon()
@@ -208,13 +208,15 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                 if waits is pool.waits:
                     # Most calls need no waker, because `aclose` ends them by closing the link.
                     try:
-                        found = await link.expect(request_id, deadline + GRACE_S, failover, now)
+                        found = await link.expect(
+                            request_id, deadline + GRACE_S, failover, now, patience
+                        )
                     finally:
                         link.forget(request_id)
                     response = found if type(found) is Response else _no_response(link, call, found)
                 else:
                     response = await _receive(
-                        link, call, request_id, deadline + GRACE_S, failover, now, waits
+                        link, call, request_id, deadline + GRACE_S, failover, now, waits, patience
                     )
                 if response is None:
                     raise timed_out(call, timeout)
@@ -335,6 +337,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         begin_by = min(reading.tried_at + self.timeout, reading.deadline)
         await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
         request_id = link.subscribe(call.request, reading.timeout, no_forward=self.no_forward)
+        # On a shared link, the large messages of other watches would put off the timeout for ever.
+        patience = (reading.timeout or 0.0) if link.exclusive else 0.0
         try:
             more = True
             while more and not stream.done:
@@ -342,7 +346,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                     raise _Lagging
                 deadline = reading.deadline
                 response = await _receive(
-                    link, call, request_id, deadline, failover, monotonic(), waits
+                    link, call, request_id, deadline, failover, monotonic(), waits, patience
                 )
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
@@ -412,6 +416,7 @@ async def _receive(
     failover: Failover | None,
     since: float,
     waits: Waits,
+    patience: float = 0.0,
 ) -> Response | None:
     """Return the next response to a request; None at the deadline."""
     inbox = link.inboxes.get(request_id)
@@ -419,7 +424,7 @@ async def _receive(
         return inbox.popleft()
     found = None
     if not (link.channel.closed or waits.ended):
-        answer = link.expect(request_id, deadline, failover, since)
+        answer = link.expect(request_id, deadline, failover, since, patience)
         wake = partial(settle, answer)
         waits.wakers.add(wake)
         try:

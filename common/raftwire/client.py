@@ -40,7 +40,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             reply = client.propose(b"hello", idempotency_key="order-17")
             client.kv.put("colour", "green")
 
-    Every method takes ``timeout``, in seconds, for all attempts together. A failed request raises
+    Every method takes ``timeout``, in seconds, for all attempts together; it starts again as long
+    as a large request or response is moving over a slow link. A failed request raises
     ``AdminError``; its ``outcome`` is UNKNOWN only if a write may have been applied without a
     response. Threads and greenlets may share a client, and it may be used after ``fork()``.
 
@@ -203,12 +204,12 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         """Make one attempt."""
         failover = self._failover(call, scope, timeout, attempts)
         connection = self._take(endpoint, call, waits, deadline + GRACE_S, attempts)
-        channel, now = connection.channel, monotonic()
+        channel, now, patience = connection.channel, monotonic(), waits.patience(timeout)
         try:
             request_id = channel.send_call(call, deadline - now, self.no_forward)
-            sent = connection.flush(deadline + GRACE_S)
+            sent = connection.flush(deadline + GRACE_S, patience)
             response = connection.receive(
-                call, request_id, deadline + GRACE_S, failover, now, sent=sent
+                call, request_id, deadline + GRACE_S, failover, now, sent=sent, patience=patience
             )
             if response is None:
                 self._route.failed(endpoint)
@@ -391,7 +392,14 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             connection.flush(begin_by)
             while more and not stream.done:
                 deadline = reading.deadline
-                response = connection.receive(call, request_id, deadline, failover, monotonic())
+                response = connection.receive(
+                    call,
+                    request_id,
+                    deadline,
+                    failover,
+                    monotonic(),
+                    patience=reading.timeout or 0.0,
+                )
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
                 more, answer = response.more, self._result(call, response, channel)

@@ -16,6 +16,9 @@ _PART_BYTES: Final = 1 * MIB
 _MESSAGE_BYTES_MAX: Final = 2**31 - 1
 """Protobuf parses no larger message."""
 
+RECEIPT: Final = Response(part={}).SerializeToString()
+"""An empty part. It tells a client that its request, which is slow to arrive, makes progress."""
+
 
 def split(encoded: bytes) -> Iterator[bytes]:
     """Yield the encoded parts of an encoded response. Send nothing else between them."""

@@ -12,7 +12,7 @@ from raftd.config.certificates import Certificate
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
-from raftwire import limits
+from raftwire import limits, parts
 from raftwire.admin import Request, parse_request
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -21,6 +21,7 @@ IDLE_SECONDS: Final = 300.0
 BULK_BYTES: Final = 8 * limits.KIB
 """A range of keys whose answer is larger goes to the audit log."""
 
+_RECEIPT_SECONDS: Final = 0.1
 _CHECK_SECONDS: Final = 1.0
 _FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
 """This many bytes of an unfinished frame extend its deadline by a second."""
@@ -53,6 +54,7 @@ class RemoteConnection(AdminConnection):
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._held = self._unread = 0  # Bytes of a partial request, and of answers.
+        self._receipt_due = 0.0
         self._served = 0
         self._served_before = 0
         self._busy_at = self._frame_began_at = self._loop.time()
@@ -84,7 +86,17 @@ class RemoteConnection(AdminConnection):
         super().data_received(data)
         if (pending := self._decoder.pending_bytes) != self._held:
             self._port.hold(pending - self._held)
-            self._held = pending
+            before, self._held = self._held, pending
+            if not before:
+                self._receipt_due = self._loop.time() + _RECEIPT_SECONDS
+            elif pending and self._loop.time() >= self._receipt_due:
+                self._send_receipt()
+
+    def _send_receipt(self) -> None:
+        """Keep the client waiting: it cannot see how its request moves through buffers."""
+        self._receipt_due = self._loop.time() + _RECEIPT_SECONDS
+        if self._protocol >= parts.PROTOCOL and not self._blocked:
+            super().send_encoded(0, parts.RECEIPT, more=True)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:

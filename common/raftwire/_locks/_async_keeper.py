@@ -61,7 +61,7 @@ class AsyncKeeper(BaseKeeper):
         self._task.add_done_callback(self._task_ended)
 
     async def _keep(self) -> str:
-        return await self._client._perform(self.tenure.keep(), Waits())
+        return await self._client._perform(self.tenure.keep(), Waits(strict=True))
 
     def enter_block(self) -> None:
         """Cancel the current task if the lease is lost, until `leave_block`."""

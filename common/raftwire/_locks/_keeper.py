@@ -72,7 +72,7 @@ class Keeper(BaseKeeper):
         super().__init__(tenure)
         self._client, self._client_waits = client, client._waits
         self._lost, self._on_lost = lost, on_lost
-        self._keeping = Waits()
+        self._keeping = Waits(strict=True)
         # After `release` has begun, the thread must not set `lost`: the next holder shares it.
         self._reporting = threading.Lock()
         self._thread = threading.Thread(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -48,6 +49,7 @@ class Channel:
         self.closed = False
         self.received_at = 0.0
         """When bytes last arrived."""
+        self._moved_at = -inf  # When a request or response that is slow to travel last moved.
         self.queued: list[bytes] = []
         """The frames that `outgoing` has not returned yet."""
         self._route = route
@@ -186,6 +188,7 @@ class Channel:
             for frame in self._decoder.feed(data):
                 response = admin.parse_response(frame)
                 if not response.id and response.HasField("part"):
+                    self._moved_at = self.received_at
                     if (whole := self._joiner.add(response)) is None:
                         continue
                     response = whole
@@ -199,9 +202,15 @@ class Channel:
             self.closed, self._refusal = True, error
         except RemoteError as error:
             self.closed, self._failure = True, error
+        if self._decoder.pending_bytes or not data:
+            self._moved_at = self.received_at
         if tls is not None and tls.failure is not None and not self.closed:
             self.closed, self._refusal = True, None if self._greeted else tls.failure
         return answers
+
+    def extended(self, deadline: float, patience: float) -> float:
+        """Return a deadline that is no sooner than ``patience`` after a slow message last moved."""
+        return max(deadline, self._moved_at + patience)
 
     def _take_hello(self, response: Response) -> None:
         if self._greeted and response.HasField("error"):

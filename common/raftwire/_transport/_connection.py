@@ -91,8 +91,10 @@ class Connection:
         if channel.closed:
             raise channel.lost(call, sent=False)
 
-    def flush(self, deadline: float) -> bool:
+    def flush(self, deadline: float, patience: float = 0.0) -> bool:
         """Write the queued frames; False if the node has closed the connection.
+
+        For ``patience`` see `Channel.extended`.
 
         Raises:
             AdminError: The node did not read them in time. A truncated frame has no effect.
@@ -111,7 +113,7 @@ class Connection:
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
-                if self._timeout and monotonic() >= deadline:
+                if self._timeout and monotonic() >= self.channel.extended(deadline, patience):
                     raise not_taken(self.channel.endpoint) from None
                 self.read(0.0)
         return True
@@ -135,7 +137,9 @@ class Connection:
         else:
             channel.closed = True
 
-    def wait(self, deadline: float, failover: Failover | None, since: float) -> None:
+    def wait(
+        self, deadline: float, failover: Failover | None, since: float, patience: float
+    ) -> None:
         """Read once, within the deadline; raise an AdminError if it is time to fail over."""
         left = deadline - monotonic()
         if failover is None:
@@ -146,7 +150,7 @@ class Connection:
             if (error := self.channel.check(failover, since, monotonic())) is not None:
                 raise error
             if self.channel.queued:
-                self.flush(deadline)
+                self.flush(deadline, patience)
 
     def receive(
         self,
@@ -157,8 +161,9 @@ class Connection:
         since: float,
         *,
         sent: bool = True,
+        patience: float = 0.0,
     ) -> Response | None:
-        """Return the next response to a request; None at the deadline."""
+        """Return the next response to a request; None at the deadline, see `Channel.extended`."""
         inbox, late = self.inbox, False
         while True:
             while inbox:
@@ -170,10 +175,12 @@ class Connection:
             if late:
                 return None
             try:
-                self.wait(deadline, failover, since)
+                self.wait(deadline, failover, since, patience)
             except AdminError as error:
                 raise abandoned(call, error) from None
-            late = not inbox and monotonic() >= deadline
+            if not inbox:
+                deadline = self.channel.extended(deadline, patience)
+                late = monotonic() >= deadline
 
 
 def _is_wait_over(error: OSError) -> bool:

@@ -99,13 +99,13 @@ class AsyncConnection(asyncio.Protocol):
         #: Streams on a shared link whose readers lag. Their later responses are dropped.
         self.overflowed: set[int] = set()
         # It carries one stream, whose reader decides how fast the node may send.
-        self._exclusive = exclusive
+        self.exclusive = exclusive
         self._pid = getpid()
         self._paused = self._draining = False
         self.retired = False
         self._transport: asyncio.Transport | None = None
         self._unreachable: AdminError | None = None
-        self._waiters: dict[int, tuple[Answer, float, Failover | None, float]] = {}
+        self._waiters: dict[int, tuple[Answer, float, Failover | None, float, float]] = {}
         # Requests that wait in `prepare`, with their deadlines, in the order of their calls.
         self._preparing: dict[asyncio.Future[None], float] = {}
         # One timer for all waiters.
@@ -170,18 +170,23 @@ class AsyncConnection(asyncio.Protocol):
         self.resume_writing()
 
     async def prepare(
-        self, call: Call[Any], connect_by: float, deadline: float, waits: Waits
-    ) -> None:
-        """Wait until a call may be sent, or raise an AdminError."""
+        self,
+        call: Call[Any],
+        connect_by: float,
+        deadline: float,
+        waits: Waits,
+        patience: float = 0.0,
+    ) -> float:
+        """Wait until a call may be sent; return its deadline (see `Channel.extended`), or raise."""
         channel, began_at = self.channel, monotonic()
         held_back = False
         while not channel.closed:
             waits.check()
-            now = monotonic()
+            now, deadline = monotonic(), channel.extended(deadline, patience)
             prepared = self._transport is not None and channel.prepare(call, now)
             # Held-back requests all continue together, or each would be woken many times.
             if prepared and (self.writable or (held_back and now < deadline)):
-                return
+                return deadline
             held_back = prepared
             # Time in which a busy event loop has not run the connection is not the node's fault.
             late = max(0.0, (self._progress_at or now) - began_at)
@@ -248,11 +253,16 @@ class AsyncConnection(asyncio.Protocol):
     # ---- receiving -------------------------------------------------------------------------------
 
     def expect(
-        self, request_id: int, deadline: float, failover: Failover | None, since: float
+        self,
+        request_id: int,
+        deadline: float,
+        failover: Failover | None,
+        since: float,
+        patience: float,
     ) -> Answer:
         """Return a future of the next response to a request; `forget` it afterwards."""
         answer: Answer = self.loop.create_future()
-        self._waiters[request_id] = answer, deadline, failover, since
+        self._waiters[request_id] = answer, deadline, failover, since, patience
         wake_at = deadline if failover is None else min(deadline, since + failover.step)
         if wake_at < self._wakes_at:
             self._wake_at(wake_at)
@@ -283,7 +293,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def _keep(self, inbox: deque[Response], response: Response) -> None:
         """Buffer a response of a stream for its reader, within the limits."""
-        if self._exclusive:
+        if self.exclusive:
             inbox.append(response)
             if not self._paused and self._transport is not None and not self._draining:
                 self._paused = True
@@ -306,7 +316,8 @@ class AsyncConnection(asyncio.Protocol):
     def _check(self) -> None:
         """Time out requests whose responses are late, and ping a silent node."""
         now, wake_at = monotonic(), inf
-        for answer, deadline, failover, since in self._waiters.values():
+        for answer, earliest, failover, since, patience in self._waiters.values():
+            deadline = self.channel.extended(earliest, patience)
             if deadline <= now:
                 settle(answer)
             elif failover is None:

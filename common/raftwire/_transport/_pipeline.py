@@ -141,7 +141,7 @@ class Pipeline:
             self._sent[proposal.request_id] = proposal
         if self._connection is not None:
             try:
-                self._connection.flush(now + self._timeout + GRACE_S)
+                self._connection.flush(now + self._timeout + GRACE_S, self._timeout)
             except AdminError:
                 self._fail_sent()
 
@@ -167,7 +167,10 @@ class Pipeline:
         if head.result is not None:
             return
         # The head of the window is the oldest, so its deadline is the first.
-        deadline = wake_at = head.began_at + self._timeout + GRACE_S
+        deadline = head.began_at + self._timeout + GRACE_S
+        if connection is not None:
+            deadline = connection.channel.extended(deadline, self._timeout)
+        wake_at = deadline
         if self._unsent and not (self._leaving and self._sent):
             wake_at = min(deadline, *(proposal.due_at for proposal in self._unsent))
         if connection is None or not self._sent:
@@ -180,7 +183,7 @@ class Pipeline:
         received_at = connection.channel.received_at
         try:
             if not connection.inbox:
-                connection.wait(wake_at, failover, oldest.sent_at)
+                connection.wait(wake_at, failover, oldest.sent_at, self._timeout)
         except AdminError:
             self._fail_sent()
             return

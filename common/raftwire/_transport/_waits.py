@@ -13,13 +13,22 @@ class Waits:
     """A group of waits that are cancelled together. Once ended, it stays so.
 
     It takes no lock, so that a signal handler may call `end`.
+
+    Args:
+        strict: Their timeouts also count the time in which a large message travels. A lease runs
+            out meanwhile, and its holder must learn of that in time.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, strict: bool = False) -> None:
         self.ended = False
+        self._strict = strict
         self.wakers: set[Callable[[], None]] = set()
         """Each interrupts a wait. Add it before checking `ended`, and remove it afterwards."""
         self._parent: Waits | None = None
+
+    def patience(self, timeout: float) -> float:
+        """Return how long a request still waits after a slow message has last moved."""
+        return 0.0 if self._strict else timeout
 
     def attach(self, parent: Waits) -> None:
         """End with another group, until `detach` is called."""
