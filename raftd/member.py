@@ -214,7 +214,6 @@ class Member(Wiring):
         return judge(
             replace(
                 node.cluster.facts(),
-                differing=self.conditions.differing(),
                 apply_lag=log.committed - log.applied,
                 apply_lag_max=max_lag,
                 expiring=material.expiring(now_ms()) if material is not None else {},

@@ -79,6 +79,9 @@ class Reports(Protocol):
     def unreached(self) -> dict[int, set[int]]:
         """Return for each member the others that it does not reach."""
 
+    def differing(self) -> list[int]:
+        """Return the members whose data differs from this node's."""
+
     def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
 
@@ -306,6 +309,7 @@ class ClusterView:
             lagging=self.sync.lagging(missing),
             unreached={} if reports is None else reports.unreached(),
             refusals={} if reports is None else reports.refusals(),
+            differing=() if reports is None else reports.differing(),
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},

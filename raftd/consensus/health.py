@@ -15,6 +15,7 @@ from raft.eraftpb import member_ids
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.tolerance import (
     INCOMPLETE,
+    VERIFY_ADVICE,
     assess,
     broken_links,
     ids_in_prose,
@@ -230,7 +231,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
             "data_differs",
             State.DEGRADED,
             f"the data of node {member} differs from that of node {facts.node_id}",
-            "`raftctl verify` compares all members, and says which one to replace",
+            VERIFY_ADVICE,
         )
     yield from _missing_reasons(facts, leader)
     if facts.config.voters_outgoing:

@@ -1,8 +1,8 @@
 """Answers what a set of voters would tolerate now, be it the present one or a proposed one.
 
 "Tolerates N failures" is a promise: whichever N voters stop now, the others still accept writes. So
-a member counts only if it is connected, is in sync (``raftd.consensus.sync``), has free space, and
-reaches the other voters that count.
+a member counts only if it is connected, is in sync (``raftd.consensus.sync``), has free space and
+the same data, and reaches the other voters that count.
 """
 
 from collections import Counter
@@ -20,6 +20,7 @@ class Problem(NamedTuple):
     advice: str  # Empty for a disconnected member of which nothing more is known; see `repairs`.
 
 
+VERIFY_ADVICE: Final = "`raftctl verify` compares all members, and says which one to replace"
 INCOMPLETE: Final = Problem(
     "may have lost acknowledged entries from the end of its log",
     "stop no other member until it has received them again from the leader",
@@ -74,6 +75,8 @@ def own_problems(facts: Facts) -> dict[int, Problem]:
     """Return the members that no set of voters can rely on, each with its deepest cause."""
     found = dict.fromkeys(facts.incomplete, INCOMPLETE)
     found |= {k: Problem(lag.text, lag_advice(facts, k)) for k, lag in facts.lagging.items()}
+    differs = Problem(f"has data that differs from that of node {facts.node_id}", VERIFY_ADVICE)
+    found |= dict.fromkeys(facts.differing, differs)
     for member, refusal in facts.refusals.items():
         advice = f"on node {member}: {refusal.advice}"
         found[member] = Problem(f"takes no writes: {refusal.text}", advice)

@@ -18,7 +18,12 @@ from raftd.consensus.tolerance import obstacles, own_problems, problems_in_words
 from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
+from raftd.membership.preview import (
+    assuming_connected,
+    configuration_message,
+    judge_outcome,
+    quorum_of,
+)
 from raftd.membership.reach import Probe, Reachability, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.rollback import win_for_rollback
@@ -192,9 +197,10 @@ class Membership:
         # What the reply promises must not rest on a member that has just frozen.
         if voters != present and not request.unsafe:
             facts = await self._roll_call(voters | present, deadline)
+            facts = assuming_connected(facts, addresses.keys())
             _judge(reply, request, target, replace(facts, missing={**facts.missing, **unreachable}))
-        if absent := unreachable.keys() & (addresses.keys() - voters):
-            reply.warnings.extend(f"node {k} does not answer: {unreachable[k]}" for k in absent)
+        for learner in sorted(unreachable.keys() - voters):
+            reply.warnings.append(f"node {learner} does not answer: {unreachable[learner]}")
         return reply
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
@@ -360,7 +366,7 @@ class Membership:
         reply.index = await self.planned.record(request, _seconds_left(deadline))
         if not request.unsafe and voters != {*before.voters_outgoing}:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
-            reply.quorum_after.CopyFrom(quorum_of(facts, voters))
+            judge_outcome(reply, facts, voters)
         return reply
 
     async def _abort(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:

@@ -5,7 +5,6 @@ answer.
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
 
 from raft.eraftpb import ConfState, member_ids
@@ -14,7 +13,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
+from raftd.membership.preview import assuming_connected, configuration_message, judge_outcome
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind, reached
 from raftd.storage.entry_text import ids_in_words
@@ -158,28 +157,24 @@ class Outcomes:
             after=configuration_message(after),
             leader_leaves=node.id not in after.voters,
         )
-        reply.quorum_after.CopyFrom(quorum_of(node.cluster.facts(), {*after.voters}))
+        judge_outcome(reply, node.cluster.facts(), {*after.voters})
         return reply
 
     def _judge_again(self, reply: MemberChangeReply, recorded_at: float) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
-        node, voters = self._node, {*reply.after.voters}
-        if node.cluster.outside or not reply.HasField("quorum_after"):
+        node, before, voters = self._node, reply.before, {*reply.after.voters}
+        same_voters = voters == {*(before.voters_outgoing or before.voters)}
+        if same_voters or node.cluster.outside or not reply.HasField("quorum_after"):
             return
-        again = MemberChangeReply(leader_leaves=reply.leader_leaves)
         # The leader has just seen the new voters answer. Their reports may not be here yet.
-        facts, new = node.cluster.facts(), voters - {*reply.before.voters}
-        known = replace(
-            facts,
-            missing={k: why for k, why in facts.missing.items() if k not in new},
-            unreached={k: {*ids} - new for k, ids in facts.unreached.items() if k not in new},
-        )
-        judge_outcome(again, known, voters, new)
+        again, new = MemberChangeReply(leader_leaves=reply.leader_leaves), voters - {*before.voters}
+        judge_outcome(again, assuming_connected(node.cluster.facts(), new), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
+            learners = tuple(f"node {learner} " for learner in reply.after.learners)
+            of_learners = [warning for warning in reply.warnings if warning.startswith(learners)]
+            reply.warnings[:] = [*again.warnings, *of_learners]
             reply.quorum_after.CopyFrom(again.quorum_after)
-            if reply.HasField("quorum_before"):
-                reply.warnings[:] = again.warnings
 
 
 def _superseded(now: ConfState) -> AdminError:

@@ -134,8 +134,10 @@ class PlannedChange:
     def request(self) -> MemberChangeRequest | None:
         """The recorded change, until its last step is applied; None if there is none."""
         text = self._applier.settings.planned_change
+        if not text:
+            return None
         plan = PlanChange.FromString(bytes.fromhex(text))
-        if not text or plan.cluster_id != self._cluster_id:
+        if plan.cluster_id != self._cluster_id:
             return None
         return MemberChangeRequest.FromString(plan.request)
 

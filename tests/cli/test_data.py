@@ -298,6 +298,8 @@ def test_campaign_prints_why_it_was_lost(node: FakeNode, ctl: Ctl) -> None:
     won = CampaignReply(won=True, leader=2, term=8, took_ms=41)
     node.answer("campaign", Response(campaign=won))
     assert ctl("campaign").out == "node 2 became leader at term 8 in 41ms\n"
+    node.answer("campaign", Response(campaign=CampaignReply(won=True, leader=2, unchanged=True)))
+    assert ctl("campaign").out.startswith("node 2 is the leader already")
     lost = CampaignReply(leader=1, term=8, reason="rejected by 1, 3")
     node.answer("campaign", Response(campaign=lost))
     ran = ctl("campaign")

@@ -26,6 +26,7 @@ from tests.torture.faults import Fault, Random
 from tests.torture.kinds import KINDS
 from tests.torture.membership import CrashMoving, Move
 from tests.torture.proxy import CHOKED, DEAF, DRIP, SLOW
+from tests.torture.reshaping import Reshape
 from tests.torture.scene import Scene, TorturedNode
 
 LOSSY: Final = "lossy"
@@ -72,6 +73,7 @@ class Spaces:
         self._name = f"raft{os.getpid()}x{random.randrange(10**6)}"
         self._made: list[str] = []
         self._ids: list[int] = []
+        self._throttled: set[int] = set()
         self._make("hub")
         _ip("-n", self.space("hub"), "link", "add", "br0", "type", "bridge")
         _ip("-n", self.space("hub"), "link", "set", "br0", "up")
@@ -112,7 +114,7 @@ class Spaces:
         """Return a node's address."""
         return f"10.77.{node_id // 250}.{node_id % 250 + 1}"
 
-    def _on(self, node_id: int, *words: str) -> str:
+    def _on(self, node_id: object, *words: str) -> str:
         return subprocess.run(
             ["ip", "netns", "exec", self.space(node_id), *words],
             check=True,
@@ -159,8 +161,16 @@ class Spaces:
                 lines.append(f"add rule {_TABLE} in {match} counter {verdict}")
             self._nft(target, "; ".join(lines))
 
+    def throttle(self, node_id: int, kbit: int) -> None:
+        """Limit all that a node receives to ``kbit`` a second."""
+        shape = ("tbf", "rate", f"{kbit}kbit", "burst", "16kb", "latency", "200ms")
+        self._on("hub", "tc", "qdisc", "replace", "dev", f"v{node_id}", "root", *shape)
+        self._throttled.add(node_id)
+
     def heal(self) -> None:
         """Lift all rules."""
+        while self._throttled:
+            self._on("hub", "tc", "qdisc", "del", "dev", f"v{self._throttled.pop()}", "root")
         for node_id in self._ids:
             self._nft(node_id, f"flush chain {_TABLE} in")
             if "tbf" in self._on(node_id, "tc", "qdisc", "show", "dev", "eth0"):
@@ -289,7 +299,7 @@ def kinds() -> list[type[Fault]]:
         # A node has one name there.
         if getattr(kind, "mode", "") not in proxied and kind not in (CrashMoving, Move)
     ]
-    return [*plain, Loss, Resets, Narrow, *disks.kinds()]
+    return [*plain, Loss, Resets, Narrow, Reshape, *disks.kinds()]
 
 
 def clock_kinds() -> list[type[Fault]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.torture import outside, spaces
+from tests.torture.reshaping import Reshape
 from tests.torture.round import Round
 
 _WHY_NOT = spaces.missing()
@@ -17,6 +18,13 @@ def test_hosts_of_their_own_with_failing_disks() -> None:
     for line in tally.lines():
         print(line)
     assert tally.faults.total() > 0, "no fault provably happened"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(_WHY_NOT), reason=_WHY_NOT)
+def test_members_change_under_partial_partitions_and_slow_links() -> None:
+    tally = Round(9, 40.0, [Reshape], tell=print, make=spaces.SpaceScene).run()
+    assert tally.faults.total() > 0, "no change was tried"
 
 
 @pytest.mark.long

@@ -80,6 +80,14 @@ def test_begin_and_finalize_as_the_manual_writes_it(cluster: Cluster, leader: in
     same_configuration(cluster, (1, 3, 4, 5, 6), voters=[1, 3])
     done(ctl(cluster, 5, "propose", "after"))
     wait_for("node 2 to know that it was removed", lambda: role(cluster, 2) == "removed")
+    assert "warning: node 2 is not a member any more" in ctl(cluster, 2, "member", "list").out
+
+    def refused_node_2() -> list[int]:
+        counted = "refused_connection_removed_member"
+        return [n for n in (1, 3) if (seen := cluster[n].status()) and seen.counters[counted]]
+
+    wait_for("node 2 to be turned away", refused_node_2)
+    assert "not a member connects" not in ctl(cluster, refused_node_2()[0], "doctor").out
     log = cluster.check_equal([1, 3, 4, 5, 6])
     data = [entry.data for entry in log if entry.type == "normal"]
     assert data == [b"before", b"while joint", b"after"]

@@ -83,6 +83,19 @@ def test_a_snapshot_counts_at_once_and_silence_after_a_while():
     assert [bench.second(11) for _ in range(3)] == [[3], [3], [2, 3]]
 
 
+def test_a_failed_snapshot_is_the_reason_until_the_member_gets_further():
+    bench = Bench(leader=1)
+    bench.second(10, n2=10, n3=1)
+    bench.sync.snapshot_failed(3, "the disk has 5 free")
+    bench.raft.prs.progress[3].state = ProgressState.Snapshot
+    assert bench.sync.lagging(())[3].text.endswith("not installed: the disk has 5 free")
+    bench.sync.snapshot_accepted(3)
+    assert bench.sync.lagging(())[3].text.startswith("is receiving a snapshot")
+    bench.sync.snapshot_failed(3, "the peer closed the connection")
+    bench.second(10, n2=10, n3=10)
+    assert bench.sync.snapshot_failure(3) is None
+
+
 def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
     bench = Bench(leader=1)
     bench.log.last = 11
