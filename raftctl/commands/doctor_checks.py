@@ -35,6 +35,15 @@ SNAPSHOT_RECENT_MS: Final = 7 * 24 * 3600 * 1000
 UNMEASURED_WARN_BYTES: Final = SNAPSHOT_BYTES_MAX // 16
 """Data on disk is compressed and a snapshot is not, so a snapshot may be many times as large."""
 
+_DIFFERENCE_EFFECTS: Final = {
+    "raft.read_mode": "a member without lease reads gives its leader no read lease",
+    "raft.election_timeout": "read leases end with the shortest, and without pre-votes a member "
+    "with a short one can prevent elections",
+    "raft.heartbeat": "a member whose election timeout is near its leader's heartbeat deposes it",
+    "storage.fsync": "a power failure of a member without fsync can lose acknowledged writes",
+    "limits.max_entry_bytes": "one member accepts a write that another refuses",
+}
+
 
 @dataclass(frozen=True)
 class Finding:
@@ -84,6 +93,7 @@ def check_running(facts: RunningNode) -> list[Finding]:
         _tls,
         _plaintext_clients,
         _safety,
+        _shared_settings,
         _refused,
     )
     return [finding for check in checks for finding in check(facts)]
@@ -372,6 +382,36 @@ def _safety(facts: RunningNode) -> Iterator[Finding]:
     for key, name in (("raft.pre_vote", "PreVote"), ("raft.check_quorum", "CheckQuorum")):
         if facts.settings.get(key) == "false":
             yield Finding("safety", WARN, f"{name} is off", f"switch {key} on: it costs nothing")
+
+
+def _shared_settings(facts: RunningNode) -> Iterator[Finding]:
+    """Compare the settings of the members that have answered."""
+    members = {m.id: m.status for m in facts.status.members if m.HasField("status")}
+    values: dict[str, dict[str, list[int]]] = {}
+    for node_id, status in sorted(members.items()):
+        for key, value in status.shared_settings.items():
+            values.setdefault(key, {}).setdefault(value, []).append(node_id)
+    differing = {key: nodes for key, nodes in sorted(values.items()) if len(nodes) > 1}
+    for key, nodes in differing.items():
+        listed = "; ".join(f"{value} on {format_ids(ids)}" for value, ids in nodes.items())
+        yield Finding(
+            "settings",
+            FAIL if key == "storage.fsync" else WARN,
+            f"{key} differs between the members: {listed}",
+            f"{_DIFFERENCE_EFFECTS.get(key, 'the cluster behaves differently after an election')};"
+            " set the same value on all, one member at a time",
+        )
+    silent = [node_id for node_id, status in sorted(members.items()) if not status.shared_settings]
+    if silent and "lease" in values.get("raft.read_mode", {}):
+        yield Finding(
+            "settings",
+            WARN,
+            f"lease reads are on, and the release on {format_ids(silent)} does not compare the "
+            "settings that they depend on",
+            "until all are upgraded, keep raft.read_mode and raft.election_timeout the same on all",
+        )
+    elif len(members) > 1 and not differing and not silent:
+        yield Finding("settings", OK, "the members that answer agree on their shared settings")
 
 
 def _refused(facts: RunningNode) -> Iterator[Finding]:

@@ -3,7 +3,8 @@
 import pytest
 
 from raftwire import AdminError
-from tests.harness.processes import wait_for
+from tests.harness.ctl import run_ctl
+from tests.harness.processes import Cluster, wait_for
 from tests.harness.proxied import ProxiedCluster
 from tests.torture.proxy import CUT, between
 
@@ -68,3 +69,15 @@ def test_a_promise_outlives_a_restart_with_other_settings(others):
                 node.start(*others)
             wait_for("both to answer", lambda: cluster[2].status() and cluster[3].status())
         check_no_stale_read(cluster)
+
+
+def test_doctor_shows_settings_that_differ():
+    with Cluster(2, *LEASES) as cluster:
+        cluster[2].arguments += [*SHORT, "--fsync", "unsafe-never"]
+        cluster.start()
+        ran = run_ctl("-s", str(cluster[1].socket), "--json", "doctor")
+    found = {f["text"]: f["state"] for f in ran.data["findings"] if f["check"] == "settings"}
+    assert found == {
+        "raft.election_timeout differs between the members: 1s on 1; 500ms on 2": "warn",
+        "storage.fsync differs between the members: always on 1; unsafe-never on 2": "fail",
+    }
