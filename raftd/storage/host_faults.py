@@ -61,7 +61,7 @@ def host_fault(error: BaseException | None) -> HostFault | None:
             return HostFault.HOST_LIMIT
         if isinstance(error, OSError) and error.errno is not None:
             return _BY_NUMBER.get(error.errno)
-        if type(error) in (Exception, OSError):
+        if type(error) is Exception or isinstance(error, OSError):
             # rocksdict raises these, with the system's words and without a number.
             text = str(error)
             return next((v for k, v in _BY_NUMBER.items() if os.strerror(k) in text), None)
