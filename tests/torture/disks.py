@@ -22,6 +22,7 @@ from tests.torture.faults import Fault
 from tests.torture.scene import TorturedNode
 
 DISK_MB: Final = 256
+_DISK_FULL: Final = 74
 _DAY_MS: Final = 86_400_000
 _FAKETIME: Final = sorted(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
 
@@ -143,6 +144,7 @@ class FullDisk(Fault):
         self.note = f"{self.victim}"
         node = self.scene.node(self.victim)
         self.scene.down.add(self.victim)
+        self.before_filling()
         self.filler = node.data_dir / "filler"
         with contextlib.suppress(OSError), self.filler.open("wb", buffering=0) as stream:
             while True:
@@ -151,13 +153,20 @@ class FullDisk(Fault):
             while True:
                 stream.write(bytes(512))
         self.full = os.statvfs(node.data_dir).f_bavail == 0
+        self.after_filling()
         with contextlib.suppress(AssertionError):
             wait_for("the node to stop", lambda: not node.running, 6.0)
         self.stopped = not node.running
         self.note += f" {errno.errorcode[errno.ENOSPC] if self.full else 'not full'}"
         if self.stopped and node.process is not None:
             self.note += f" exit {node.process.returncode}"
-            assert (node.process.returncode or 0) > 0, "killed by a signal"
+            assert node.process.returncode == _DISK_FULL, node.last_lines(5)
+
+    def before_filling(self) -> None:
+        """Do nothing: the node runs."""
+
+    def after_filling(self) -> None:
+        """Do nothing: the clients make it write."""
 
     def end(self) -> None:
         self.filler.unlink(missing_ok=True)
@@ -169,6 +178,18 @@ class FullDisk(Fault):
 
     def happened(self) -> bool:
         return self.full and self.stopped
+
+
+class FullDiskAtStart(FullDisk):
+    """A node starts on a full disk; it must say so, and start when there is free space again."""
+
+    name = "full disk at start"
+
+    def before_filling(self) -> None:
+        self.scene.strike([self.victim])
+
+    def after_filling(self) -> None:
+        self.scene.node(self.victim).start()
 
 
 class ClockJump(Fault):
@@ -210,7 +231,8 @@ class ClockJump(Fault):
 
 def kinds() -> list[type[Fault]]:
     """Return what this machine can do to disks."""
-    return [FullDisk, *((SlowFlush, FailedFlush) if shutil.which("strace") else ())]
+    traced = (SlowFlush, FailedFlush) if shutil.which("strace") else ()
+    return [FullDisk, FullDiskAtStart, *traced]
 
 
 def clock_kinds() -> list[type[Fault]]:

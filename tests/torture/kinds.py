@@ -5,11 +5,11 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Final
 
-from tests.torture import faults, membership, tolerance
+from tests.torture import faults, membership, timeouts, tolerance
 
 KINDS: Final[tuple[type[faults.Fault], ...]] = tuple(
     kind
-    for module in (faults, membership, tolerance)
+    for module in (faults, membership, timeouts, tolerance)
     for kind in vars(module).values()
     if isinstance(kind, type)
     and issubclass(kind, faults.Fault)

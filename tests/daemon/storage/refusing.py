@@ -57,7 +57,7 @@ USES = {
 def limited(kind, value, data):
     before = resource.getrlimit(kind)
     if kind == resource.RLIMIT_NOFILE:
-        value += len(os.listdir("/dev/fd")) - 1  # noqa: PTH208  (only the number counts)
+        value += len(os.listdir("/dev/fd")) - 1
     resource.setrlimit(kind, (value, before[1]))
     try:
         yield
