@@ -35,11 +35,11 @@ class Holders(Visitors):
 
     def _visit(self, client: Client, rng: random.Random) -> None:
         with client.lock(NAME, ttl=TTL, timeout=4.0) as lock:
-            began, token, lease = time.monotonic(), lock.token, lock._held.lease
+            began, token, lease = time.monotonic(), lock.token, lock._held.claim.lease
             until = began + rng.random() * _HOLD_SECONDS
             if rng.random() < 0.2:
                 # As if it was killed: nothing is renewed, and the lock ends by itself.
-                lock._keeping.end()
+                lock._held.keeper._keeping.end()
                 until = lease.good_until
             while time.monotonic() < until and not lock.lost.wait(0.01):
                 pass
