@@ -251,12 +251,12 @@ def test_a_client_that_reads_no_responses_has_to_stop_sending(peer):
     assert peer.until(events.WindowUpdated).stream_id == stream
 
 
-def with_limits(folder, monkeypatch, client, **limits):
+def with_limits(folder, monkeypatch, client, max_clients=100, **limits):
     """Run a blocking client against a port with other limits."""
     monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limits))
 
     async def run():
-        async with node_in_this_loop(folder) as node:
+        async with node_in_this_loop(folder, max_clients=max_clients) as node:
             server = client_port.etcd_server(node.backend.service, new_log())
             with contextlib.closing(server):
                 await server.listen((port := Port(free_port())).address)
@@ -327,7 +327,7 @@ def test_a_long_answer_is_complete_after_the_goaway_of_its_client(port, peer):
     assert size > 1_500_000
 
 
-@pytest.mark.parametrize("limit", [{"idle": 0.05}, {"connections": 1}])
+@pytest.mark.parametrize("limit", [{"idle": 0.05}, {"max_clients": 1, "grace": 0}])
 def test_an_idle_connection_ends_with_goaway(short_dir, monkeypatch, limit):
     def idle(port):
         with contextlib.closing(Peer(port)) as peer:

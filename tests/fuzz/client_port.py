@@ -82,7 +82,8 @@ _TURNS = 3
 class _Wire:
     """A connection of the port, and its transport."""
 
-    certificate, host, busy = None, "127.0.0.1", False
+    certificate = refusal = None
+    host, busy = "127.0.0.1", False
 
     def __init__(self):
         self.transport, self.limits = self, LIMITS
