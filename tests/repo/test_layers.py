@@ -66,6 +66,7 @@ CONNECTIONS: Final = (
     "raftwire._transport",
     "raftwire._locks",
     "raftwire.async_lock",
+    "raftwire.lease",
 )
 """The modules of the clients that use sockets, threads or clocks."""
 
@@ -121,7 +122,14 @@ RULES = {
     "the blocking client has no event loop": Rule(
         ("raftwire",),
         ("asyncio",),
-        but=("raftwire.aio", "raftwire.lock", "raftwire._transport._link", "raftwire.async_lock"),
+        but=(
+            "raftwire.aio",
+            "raftwire.lock",
+            "raftwire.async_lock",
+            "raftwire._locks._async_keeper",
+            "raftwire._transport._link",
+            "raftwire._transport._pool",
+        ),
     ),
     **{
         f"objects/{folder} imports only the folders before it": Rule(
