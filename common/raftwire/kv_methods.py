@@ -69,9 +69,10 @@ def _delete(
 ) -> Call[KvResult] | Steps[KvResult]:
     """Delete a key, those in ``[key, end)``, or with ``prefix`` those that start with ``key``.
 
-    The result's ``deleted`` is their number. Up to 10,000 keys are deleted atomically. More are
-    deleted in batches, in key order: readers see the intermediate states, and a key that is put
-    meanwhile may stay. The result's ``parts`` then has an item for each batch.
+    The result's ``deleted`` is their number. Up to 10,000 keys are deleted atomically, or fewer
+    if they are very large. More are deleted in batches, in key order: readers see the intermediate
+    states, and a key that is put meanwhile may stay. The result's ``parts`` then has an item for
+    each batch.
 
     Args:
         key, end, prefix: The key or the range to delete.
@@ -193,7 +194,7 @@ def _grant(ttl: float, *, timeout: float | None = None) -> Call[int]:
 
 
 def _revoke(lease: SupportsIndex, *, timeout: float | None = None) -> Steps[KvResult]:
-    """End a lease and delete its keys, 10,000 at a time; ``deleted`` is their number.
+    """End a lease and delete its keys, up to 10,000 at a time; ``deleted`` is their number.
 
     A failure between batches is reported as by ``delete``, and leaves the lease with the rest.
     """

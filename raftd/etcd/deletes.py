@@ -36,7 +36,7 @@ class RemainingDeletes:
             self._call.invoke(_propose, self._following(result)).add_done_callback(self._answered)
         else:
             result.deleted = self._deleted
-            self._call.later(self._done, result)
+            self._call.start(self._done, result)
 
     def _answered(self, step: "asyncio.Future[Any]") -> None:
         try:

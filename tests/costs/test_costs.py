@@ -58,9 +58,9 @@ def state_of(tmp_path):
     "seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 8))]
 )
 def test_the_search_finds_no_costly_request(tmp_path, monkeypatch, seed):
-    monkeypatch.setattr(work, "COST_MAX", int(work.COST_MAX * SCALE))
     rng = random.Random(seed)
     with closing(State.draw(rng, tmp_path / "data", 3, SCALE)) as state:
+        monkeypatch.setattr(work, "COST_MAX", int(work.COST_MAX * SCALE))
         found = Search(state, calls(CALLS_MAX), SCALE / 10).run(rng, 40, enough=CALLS_MAX)
     assert found[0].cost < CALLS_MAX, (state.regions, found[0])
 
@@ -122,6 +122,18 @@ def test_pages_that_end_early_leave_nothing_out(state_of, monkeypatch):
         pairs = [(pair.key, pair.version) for page in pages for pair in page.kvs]
         assert pairs == ([] if count_only else [(keys.key(n), 1) for n in range(40)])
         assert sum(page.count for page in pages) == 40 * count_only
+
+
+def test_other_reads_do_not_make_a_long_one_begin_again(state_of, monkeypatch):
+    monkeypatch.setattr(paging, "REWIND_KEYS_MAX", 100)
+    monkeypatch.setattr(paging, "REWIND_STEPS_MAX", 1)
+    state = state_of(region(1500, value_bytes=400, batch=250))
+    more = []
+    for _ in range(6):
+        page = state.applier.query(kv.range_("b", rev=state.revisions[0]))
+        more.append(kv.read_query(page).more)
+        state.applier.query(kv.get("other", rev=state.revisions[-1] - 1))
+    assert more == [True] * 5 + [False]
 
 
 def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of):

@@ -34,7 +34,7 @@ from raftwire.proto import kv_pb2 as pb
 
 REWINDS_MAX: Final = 64
 REWIND_KEYS_MAX: Final = 100_000
-"""Rewinds that are remembered, and their keys together; the one used last is always kept."""
+"""Rewinds that are remembered, and their keys together beside the largest and the one used last."""
 
 REWIND_STEPS_MAX: Final = 4
 """Pages of the history that one query reads; the client asks again if there are more."""
@@ -68,11 +68,10 @@ class Pager:
                 break
         else:
             rewind = Rewind(revision, start, end)
-        while (
-            len(rewinds) >= REWINDS_MAX
-            or sum(len(each.first_changes) for each in rewinds) > REWIND_KEYS_MAX
-        ):
-            del rewinds[0]
+        # Without the largest: any other read would make its client begin again, and never finish.
+        sizes = [len(each.first_changes) for each in rewinds]
+        while len(sizes) >= REWINDS_MAX or sum(sizes) - max(sizes, default=0) > REWIND_KEYS_MAX:
+            del rewinds[0], sizes[0]
         rewinds.append(rewind)
         return PastReader(reader, self._history, rewind, newest, self._payloads)
 

@@ -286,6 +286,8 @@ class DaemonNode(SimNode):
                 contradicted = store.term(metadata.index) != metadata.term
         before = self.kv.sequence
         results = self.replica.persist(ready)
+        # After costly entries the replica leaves the others for the next Ready.
+        self._to_note = [entry for entry in self._to_note if entry.index <= self.applier.index]
         self._note_up_to(None)
         self._shadow(before, ready)
         if ready.snapshot is not None:
