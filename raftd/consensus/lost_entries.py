@@ -133,8 +133,9 @@ class LostEntries:
 
     def _voters(self) -> set[int]:
         """Return the nodes whose acknowledgements can have committed entries of this log."""
-        raft = self._raft
-        return set(raft.prs.voter_ids()).union(*(change.ids for change in raft.membership_log))
+        named = (change.ids for change in self._raft.membership_log)
+        # An entry that ends a joint change names no node, which reads as 0.
+        return set(self._raft.prs.voter_ids()).union(*named) - {0}
 
     def _place(self, index: int) -> _Place:
         return _Place(self._raft.raft_log.term(index), index)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
-from tests.harness.cluster import World
+from tests.harness.cluster import Op, World
 from tests.harness.disk import KEEP_ALL
 from tests.simulation.engine.engine import EngineNode
 from tests.simulation.engine.events import CALL
@@ -84,6 +85,9 @@ class UnequalTimeouts(Run):
         for other in others if self.rng.random() < 0.5 else ():
             self.world.crash(other, KEEP_ALL)
             self.world.start(other)
+        for delay in (100.0, 200.0, 300.0):
+            read = Op(b"", "get", b"k0", b"", b"", 0, b"")
+            self.at(delay, CALL, partial(self.world.invoke, read, leader.id))
         self.at(400.0, CALL, self._reconnect)
 
     def _reconnect(self) -> None:
