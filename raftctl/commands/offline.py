@@ -25,7 +25,10 @@ DATA_DIR = option(
     required=True,
     callback=lambda _context, _option, given: os.path.abspath(given),
 )
-READ_ONLY = option("--read-only", "Read while raftd is running; its last writes may be missing.")
+READ_ONLY = option(
+    "--read-only",
+    "Take no lock: for a read-only mount, or while raftd runs; its last writes may be missing.",
+)
 
 
 offline = Group("offline", "Inspect, check and salvage the data directory of a stopped node.")

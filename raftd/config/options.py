@@ -344,8 +344,8 @@ class DaemonConfig:
         _one_of("MODE", "readindex", "lease"),
         "readindex",
         "How a leader confirms linearizable reads. readindex asks a majority. lease relies on "
-        "recent heartbeats, and on clocks that run at nearly the same speed. Must be the same "
-        "on all members.",
+        "recent heartbeats, and on clocks that run at nearly the same speed. Only members in "
+        "this mode give a read lease.",
     )
     fsync: str = _option(
         "storage.fsync",
