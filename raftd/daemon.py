@@ -315,6 +315,7 @@ class Daemon:
         pages = Pages(member, watchdog, Overview(member, self._events), metrics)
         view = member.consensus.cluster
         logging.set_context(lambda: {"term": view.term, "index": view.position().applied})
+        admin.service.capacity.memory = heap.limit()
         ports: list[_Port] = []
         if config.metrics_listen is not None:
             limits = Limits()

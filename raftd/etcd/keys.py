@@ -29,6 +29,8 @@ from raftd.state_machine.kv.txn import (
 from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as kv
 
+_LONG_VALUE_BYTES: Final = 64 * KIB
+
 ANSWER_BYTES_MAX: Final = 16 * MIB
 """Keys and values in one answer."""
 
@@ -57,6 +59,9 @@ def _answer_key(call: EtcdCall, wanted: kv.KvRange) -> None:
     response = pb.RangeResponse()
     stored, _ = span(wanted.key)
     if (record := call.backend.reader.get(stored)) is not None:
+        if len(record) > _LONG_VALUE_BYTES:
+            _answer_range(call, wanted)  # Only a few such answers are being encoded at a time.
+            return
         commands.fill_pair(stored, record, response.kvs.add())
         response.count = 1
     call.backend.stamp(response.header)

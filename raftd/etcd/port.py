@@ -1,6 +1,7 @@
 """The client port: one server for the protocols in which etcd's API is offered."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -16,6 +17,9 @@ LIMITS: Final = Limits(body_bytes=6 * MIB, idle=300.0, grace=2.0, write=30.0)
 """A body can hold the largest proposal that can be configured, in base64. A slow reader behind a
 proxy opens its window only once in many seconds."""
 
+_HELD_LEAST: Final = 32 * MIB
+"""Under a memory limit, requests and answers in flight get an eighth of it, but at least this."""
+
 
 def etcd_server(service: Service, log: Log) -> HttpServer:
     """Return the server of the client port; it does not listen yet."""
@@ -28,10 +32,13 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
 
         return GrpcConnection(backend, connection)
 
+    limits = LIMITS
+    if (memory := service.capacity.memory) is not None:
+        limits = replace(limits, held_bytes=min(limits.held_bytes, max(memory // 8, _HELD_LEAST)))
     member, gateway = service.member, Gateway(backend)
     server = HttpServer(
         gateway.answer,
-        LIMITS,
+        limits,
         log,
         member.security,
         member.config.admits_plaintext,

@@ -10,9 +10,12 @@ import asyncio
 import contextlib
 import ctypes
 import gc
+from asyncio import sslproto
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
-from raftwire.limits import MIB
+from raftwire.limits import KIB, MIB
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -22,6 +25,8 @@ _TRIM_BYTES: Final = 16 * MIB
 _MMAP_BYTES: Final = 4 * MIB
 """Larger blocks are mapped one by one, as usual."""
 _RELEASE_SECONDS: Final = 10.0
+_TLS_BUFFER_BYTES: Final = 32 * KIB
+_CGROUPS: Final = Path("/sys/fs/cgroup")
 
 
 def set_up() -> None:
@@ -31,6 +36,30 @@ def set_up() -> None:
     _call_glibc("mallopt", _M_TRIM_THRESHOLD, _TRIM_BYTES)
     # Otherwise each of RocksDB's threads keeps free memory of its own.
     _call_glibc("mallopt", _M_ARENA_MAX, 1)
+    # Otherwise asyncio's own loop fills 256 KiB for each TLS connection, however idle.
+    sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES  # type: ignore[misc]
+
+
+def cgroups() -> Iterator[tuple[Path, str]]:
+    """Yield this process's control groups for memory, each with the name of its limit's file."""
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if not controllers:
+                yield _CGROUPS / path.lstrip("/"), "memory.max"
+            elif "memory" in controllers.split(","):
+                yield _CGROUPS / "memory" / path.lstrip("/"), "memory.limit_in_bytes"
+
+
+def limit() -> int | None:
+    """Return the bytes beyond which the kernel kills this process; None if that is not known."""
+    found = []
+    for directory, name in cgroups():
+        # Each group above limits it too, and a container may see only one of those.
+        for each in (directory, *directory.parents):
+            with contextlib.suppress(OSError, ValueError):
+                found.append(int((each / name).read_text()))
+    return min(found, default=None)
 
 
 def settle() -> None:

@@ -10,7 +10,10 @@ from raftd import open_files
 from raftd.consensus.pending import over_limit
 from raftd.telemetry.logger import Log
 from raftwire.errors import AdminError
-from raftwire.limits import ADMIN_CONNECTIONS_RESERVED
+from raftwire.limits import ADMIN_CONNECTIONS_RESERVED, KIB
+
+MEMORY_PER_CONNECTION: Final = 256 * KIB
+"""Of the process's memory limit. An idle TLS connection takes a quarter of this."""
 
 _LOG_SECONDS: Final = 60.0
 
@@ -45,6 +48,9 @@ class Capacity:
     Args:
         name, most: The limit's name, and a function that returns its value.
         uses_reserve: Connections may have descriptors of the reserve, because they are few.
+
+    Attributes:
+        memory: The process's memory limit in bytes, if it has one.
     """
 
     def __init__(
@@ -52,6 +58,7 @@ class Capacity:
     ) -> None:
         self._name, self._most, self._uses_reserve = name, most, uses_reserve
         self.over = over
+        self.memory: int | None = None
         self._taken: set[object] = set()
         self._in_reserve: set[object] = set()
 
@@ -63,9 +70,11 @@ class Capacity:
 
         An ``operator`` has some places beyond each limit, and so gets in when clients have all.
         """
-        count, most = len(self._taken), self._most()
+        count, name, most = len(self._taken), self._name, self._most()
+        if self.memory is not None and self.memory // MEMORY_PER_CONNECTION < most:
+            name, most = "memory", self.memory // MEMORY_PER_CONNECTION
         if count >= most + operator * min(ADMIN_CONNECTIONS_RESERVED, most // 4):
-            return over_limit(self._name, count, most, f"{count} clients are connected")
+            return over_limit(name, count, most, f"{count} clients are connected")
         if not self._uses_reserve and descriptor >= (first := open_files.first_reserved()):
             if len(self._in_reserve) >= operator * open_files.share(ADMIN_CONNECTIONS_RESERVED, 64):
                 return _no_files(count, descriptor, first)
