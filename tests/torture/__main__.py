@@ -21,6 +21,7 @@ from signal import SIGINT, SIGTERM
 from threading import Event
 from types import FrameType
 
+from tests.harness import cgroup
 from tests.simulation.campaign import git_commit
 from tests.torture import disks, outside, power, spaces
 from tests.torture.embedded.scene import EmbeddedRound, EmbeddedScene
@@ -131,6 +132,8 @@ def stages(
             print(words)
     if mode in ("auto", "power") and no_power:
         print(f"no power cuts: {no_power}")
+    if no_groups := cgroup.missing():
+        print(f"no memory limits: {no_groups}")
     there: list[tuple[str, str, Callable[..., Scene], Iterable[type[Fault]]]] = [
         ("loopback", "", Scene, KINDS)
     ]

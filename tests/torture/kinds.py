@@ -5,14 +5,17 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Final
 
-from tests.torture import faults, membership, timeouts, tolerance
+from tests.torture import faults, host, membership, timeouts, tolerance
 
-KINDS: Final[tuple[type[faults.Fault], ...]] = tuple(
-    kind
-    for module in (faults, membership, timeouts, tolerance)
-    for kind in vars(module).values()
-    if isinstance(kind, type)
-    and issubclass(kind, faults.Fault)
-    and kind.__module__ == module.__name__
-    and not isabstract(kind)
+KINDS: Final[tuple[type[faults.Fault], ...]] = (
+    *(
+        kind
+        for module in (faults, membership, timeouts, tolerance)
+        for kind in vars(module).values()
+        if isinstance(kind, type)
+        and issubclass(kind, faults.Fault)
+        and kind.__module__ == module.__name__
+        and not isabstract(kind)
+    ),
+    *host.kinds(),
 )

@@ -136,6 +136,10 @@ class Proxies:
             self._link(*pair).rate = kbit * 125
         self.rule(chosen, THIN)
 
+    def throttle(self, node_id: int, kbit: int) -> None:
+        """Thin each link on which a node has been dialed."""
+        self.thin(self._call(lambda: [pair for pair in self._links if pair[1] == node_id]), kbit)
+
     def carried(self, links: Iterable[tuple[int, int]]) -> int:
         """Return the bytes that these links have delivered so far."""
         return self._call(lambda: sum(self._link(*pair).carried for pair in links))

@@ -79,6 +79,10 @@ class Links(Protocol):
         """Put links under a rule."""
         ...
 
+    def throttle(self, node_id: int, kbit: int) -> None:
+        """Limit what a node receives to ``kbit`` a second."""
+        ...
+
     def heal(self) -> None:
         """Lift all rules."""
         ...

@@ -167,6 +167,13 @@ class Spaces:
         self._on("hub", "tc", "qdisc", "replace", "dev", f"v{node_id}", "root", *shape)
         self._throttled.add(node_id)
 
+    def _throttling(self, node_id: int) -> str:
+        return self._on("hub", "tc", "-s", "qdisc", "show", "dev", f"v{node_id}")
+
+    def carried(self, node_id: int) -> int:
+        """Return the bytes of all packets that a node has received since it was throttled."""
+        return int(re.findall(r"Sent (\d+) bytes", self._throttling(node_id))[0])
+
     def heal(self) -> None:
         """Lift all rules."""
         while self._throttled:
@@ -179,6 +186,8 @@ class Spaces:
     def touched(self) -> int:
         """Return how many packets the present rules hit."""
         found = 0
+        for node_id in self._throttled:
+            found += sum(int(a) + int(b) for a, b in _DROPPED.findall(self._throttling(node_id)))
         for node_id in self._ids:
             listed = self._nft(node_id, f"list chain {_TABLE} in")
             found += sum(map(int, _COUNTER.findall(listed)))

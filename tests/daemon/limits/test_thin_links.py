@@ -1,12 +1,14 @@
 """A member behind a thin link catches up, with little waste and without an election."""
 
 import os
+import random
 import time
 
 import pytest
 
 from tests.harness.processes import DEADLINE, wait_for
 from tests.harness.proxied import ProxiedCluster
+from tests.torture import spaces
 from tests.torture.proxy import between
 
 KV = ("--state-machine", "kv")
@@ -19,12 +21,12 @@ def put(cluster, leader, sizes):
             client.kv.put(f"key-{number}", os.urandom(size))
 
 
-def wait_while_bytes_arrive(cluster, links, most, holds):
-    """Wait for a condition as long as the links carry something, but no more than ``most``."""
-    began = seen = cluster.links.carried(links)
+def wait_while_bytes_arrive(count, most, holds):
+    """Wait for a condition as long as a count of bytes grows, but by no more than ``most``."""
+    began = seen = count()
     moved_at = time.monotonic()
     while not holds():
-        carried = cluster.links.carried(links)
+        carried = count()
         assert carried - began <= most, "too many bytes were sent"
         if carried - seen > 20_000:  # More than heartbeats.
             seen, moved_at = carried, time.monotonic()
@@ -62,11 +64,41 @@ def test_a_member_catches_up(by, kbit, sizes):
             cluster.links.thin(links, kbit)
             far.start()
             wait_while_bytes_arrive(
-                cluster, links, 2 * missing, lambda: has_applied(far, before.applied)
+                lambda: cluster.links.carried(links),
+                2 * missing,
+                lambda: has_applied(far, before.applied),
             )
             assert (client.status().term, client.status().leader) == (before.term, leader)
         assert ("restoring snapshot" in far.log_path.read_text()) == (by == "snapshot")
         assert "refused_connection_timeout" not in far.status().counters
+
+
+@long
+@pytest.mark.parametrize("by", ["log", "snapshot"])
+def test_a_member_catches_up_through_a_kernel_queue_that_drops_packets(by):
+    if reason := spaces.missing():
+        pytest.skip(reason)
+    with spaces.SpaceScene(3, random.Random(1), "--history-bytes", "1KiB") as scene:
+        scene.start()
+        leader, far = scene.leader(), scene[scene.follower()]
+        scene.strike([far.id])
+        sizes = [10_000] * 110
+        put(scene, leader, sizes)
+        missing = sum(sizes)
+        with scene.client(leader, timeout=DEADLINE) as client:
+            if by == "snapshot":
+                missing = client.snapshot_create().snapshot.bytes
+                client.compact(keep=1, force=True)
+            before = client.status()
+            scene.spaces.throttle(far.id, 256)
+            scene.revive()
+            wait_while_bytes_arrive(
+                lambda: scene.spaces.carried(far.id),
+                2 * missing,
+                lambda: has_applied(far, before.applied),
+            )
+            assert (client.status().term, client.status().leader) == (before.term, leader)
+            print(missing, scene.spaces.carried(far.id), far.status().counters["elections"])
 
 
 @pytest.mark.parametrize("direction", ["to the follower", "from the follower"])
