@@ -12,7 +12,7 @@ from raftd.telemetry.logger import Log
 from raftwire.errors import AdminError
 from raftwire.limits import ADMIN_CONNECTIONS_RESERVED, KIB
 
-MEMORY_PER_CONNECTION: Final = 256 * KIB
+CONNECTION_BYTES: Final = 256 * KIB
 """Of the process's memory limit. An idle TLS connection takes a quarter of this."""
 
 _LOG_SECONDS: Final = 60.0
@@ -71,8 +71,8 @@ class Capacity:
         An ``operator`` has some places beyond each limit, and so gets in when clients have all.
         """
         count, name, most = len(self._taken), self._name, self._most()
-        if self.memory is not None and self.memory // MEMORY_PER_CONNECTION < most:
-            name, most = "memory", self.memory // MEMORY_PER_CONNECTION
+        if self.memory is not None and self.memory // CONNECTION_BYTES < most:
+            name, most = "memory", self.memory // CONNECTION_BYTES
         if count >= most + operator * min(ADMIN_CONNECTIONS_RESERVED, most // 4):
             return over_limit(name, count, most, f"{count} clients are connected")
         if not self._uses_reserve and descriptor >= (first := open_files.first_reserved()):
