@@ -59,6 +59,7 @@ if TYPE_CHECKING:
         call_version,
         readonly,
         replicated,
+        storable,
     )
     from raftd.state_machine.interface import (
         ApplyContext,
@@ -89,6 +90,7 @@ _MODULES = {
         "call_version",
         "readonly",
         "replicated",
+        "storable",
     ),
     "raftd.state_machine.interface": (
         "ApplyContext",
@@ -130,6 +132,7 @@ __all__ = [
     "call_version",
     "readonly",
     "replicated",
+    "storable",
 ]
 
 if not TYPE_CHECKING:  # Or type checkers would accept any name.

@@ -22,6 +22,7 @@ from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.calling.retries import ATTEMPT_SECONDS, Unanswered
 from raftd.objects.format.batch import batch_command, results_in
 from raftd.objects.format.calls import ObjectCall
+from raftd.objects.format.features import features_at
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftwire.admin import new_key
@@ -207,7 +208,8 @@ class Batcher:
         if isinstance(entry, _Single):
             command = entry.command
         else:
-            command = batch_command(entry.calls, machine.seen, machine.version)
+            utf8 = features_at(member.versions.current).utf8_text
+            command = batch_command(entry.calls, machine.seen, machine.version, utf8=utf8)
         client = CallbackClient(partial(self._answered, entry, slots, member.loop))
         return member.consensus.propose(client, 0, command, entry.key, seconds, self._name)
 

@@ -79,6 +79,12 @@ class Machines:
     def prepare(self) -> set[asyncio.Task[None]]:
         return {link.prepare() for link in self.links}
 
+    async def wait_until_prepared(self, seconds: float) -> None:
+        """Return when the objects have the initial values that the cluster has stored."""
+        deadline = asyncio.get_running_loop().time() + seconds
+        for link in self.links:
+            await link.wait_until_prepared(deadline - asyncio.get_running_loop().time())
+
     def flush(self) -> None:
         for link in self.links:
             link.flush()

@@ -366,12 +366,16 @@ class Node:
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
         """Return when this node's state contains every write acknowledged before the call.
 
-        Reads of the state machine after that are linearizable.
+        Reads of the state machine after that are linearizable. In a new cluster it also waits until
+        the objects have the initial values that the cluster has stored.
 
         Raises:
             raftd.AdminError: There is no leader, or this node lags.
         """
+        started = asyncio.get_running_loop().time()
         await self._access.read_barrier(timeout)
+        elapsed = asyncio.get_running_loop().time() - started
+        await self._machines.wait_until_prepared(timeout - elapsed)
 
     async def query(
         self,

@@ -8,20 +8,16 @@ from typing import Any
 from raftd.embed.batcher import Batcher
 from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.machine import ObjectMachine
-from raftd.objects.apply.persist import initial_values
-from raftd.objects.calling.retries import (
-    Retries,
-    Unanswered,
-    batch_forgotten,
-    ignoring_refusal,
-    result_of,
-)
+from raftd.objects.apply.persist import initial_values_command, shapes_command
+from raftd.objects.calling.retries import Retries, Steps, Unanswered, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
-from raftd.objects.format.calls import ObjectCall, initialize_command
+from raftd.objects.format.calls import ObjectCall
+from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, features_at
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
+from raftwire.steps import run_steps_async
 
 _log = logging.getLogger("raftd")
 
@@ -50,6 +46,7 @@ class NodeLink(ObjectRoute):
         self._state = machine.state
         self._name = name
         self._prepared = asyncio.Event()
+        self._is_postponed = False  # Some member lacks the object, so its values are not stored.
         self._batches = batches
         self._batcher = Batcher(access, machine, name, timeout)
 
@@ -79,15 +76,19 @@ class NodeLink(ObjectRoute):
 
     def wake(self) -> None:
         """Wake all waiters, because the node has stopped."""
-        self._prepared.set()
+        self._end_waiting()
         self._state.wake()
 
     # --- the initial state --------------------------------------------------------------------
 
     def prepare(self) -> "asyncio.Task[None]":
         """Start the task that stores the initial values from ``__init__`` in the cluster."""
-        self._prepared = asyncio.Event()
+        self._prepared, self._machine.is_initializing = asyncio.Event(), True
         return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
+
+    def _end_waiting(self) -> None:
+        self._prepared.set()
+        self._machine.is_initializing = False
 
     async def _prepare(self) -> None:
         access = self.access
@@ -95,48 +96,64 @@ class NodeLink(ObjectRoute):
             try:
                 versions = access.running().versions
                 await access.read_barrier(self.timeout)
-                if not await self._has_version_2():
-                    self._prepared.set()
-                    await access.wait_for(lambda: versions.current >= 2)  # noqa: B023
-                if self._state.unstored:
-                    command = initialize_command(initial_values(self._state))
-                    await access.propose(command, "", self.timeout, self._name)
-                break
-            except AdminError as error:
-                if error.code == Code.TOO_LARGE:
-                    _log.warning(
-                        "the initial values of %s exceed max_entry_bytes, so they are not compared:"
-                        " __init__ must make the same ones on every member",
-                        self._machine.name,
-                    )
+                await self._wait_for_rows()
+                stored_at = versions.current
+                await self._store_initial_values()
+                self._end_waiting()
+                if stored_at >= TYPES_VERSION:
                     break
+                # The next version can store more.
+                await access.wait_for(lambda: versions.current > stored_at)  # noqa: B023
+            except AdminError as error:
                 if not error.retryable or error.code == Code.QUOTA:
-                    self._prepared.set()  # Calls meet the same obstacle, and report it.
+                    self._is_postponed = error.details.get("reason") == "lacks"
+                    self._end_waiting()  # Calls meet the same obstacle, and report it.
                 await asyncio.sleep(
                     max(error.retry_after_ms / 1000, 0.05 if error.retryable else 1)
                 )
             except Exception:
                 if access.failure is None:
                     raise
-        self._prepared.set()
+        self._end_waiting()
 
-    async def _has_version_2(self) -> bool:
+    async def _wait_for_rows(self) -> None:
+        versions = self.access.running().versions
         try:
-            await self.access.running().versions.require(2, "this object")
+            await versions.require(ROWS_VERSION, "this object")
         except AdminError as error:
             if error.retryable:
                 raise
-            return False
-        return True
+            self._end_waiting()
+            await self.access.wait_for(lambda: versions.current >= ROWS_VERSION)
 
-    async def _wait_until_prepared(self, retries: Retries) -> None:
-        # The read comes first because its error names a cause, such as a missing leader.
-        await self.access.read_barrier(retries.seconds)
+    async def _store_initial_values(self) -> None:
+        access = self.access
+        # The shapes come first: they say which attributes of a nested object every member knows.
+        for make in (shapes_command, initial_values_command):
+            command = make(self._state, features_at(access.running().versions.current))
+            try:
+                if command is not None:
+                    await access.propose(command, "", self.timeout, self._name)
+            except AdminError as error:
+                if error.code != Code.TOO_LARGE:
+                    raise
+                _log.warning(
+                    "the initial values of %s exceed max_entry_bytes, so they are not compared:"
+                    " __init__ must make the same ones on every member",
+                    self._machine.name,
+                )
+        self._is_postponed = False
+
+    async def wait_until_prepared(self, seconds: float) -> None:
+        """Return when the object has the initial values of the cluster, as far as it can have."""
+        if self._prepared.is_set():
+            return
         try:
-            async with asyncio.timeout(retries.seconds):
+            async with asyncio.timeout(seconds):
                 await self._prepared.wait()
         except TimeoutError:
             raise AdminError(Code.TIMEOUT, "the cluster has not stored the object yet") from None
+        self.access.running()  # The wait also ends if the node stops.
 
     # --- calls and reads ----------------------------------------------------------------------
 
@@ -157,7 +174,8 @@ class NodeLink(ObjectRoute):
             and not call.idempotency_key
             and (call.timeout or self.timeout) >= self.timeout
             and self._prepared.is_set()
-            and member.versions.current >= 2
+            and not self._is_postponed
+            and member.versions.current >= ROWS_VERSION
         ):
             answer = await self._batcher.add(call, member.loop)
             if not isinstance(answer, Unanswered):
@@ -170,37 +188,39 @@ class NodeLink(ObjectRoute):
         self._batcher.flush(closing=True)
 
     async def _propose_alone(self, call: ObjectCall, batch: Unanswered | None) -> bytes | None:
-        access, machine = self.access, self._machine
+        machine = self._machine
         retries = Retries(call, self.timeout, (machine.version, *machine.seen))
         if batch is not None:
             retries.continue_after(batch)
             if batch.error is not None and _concerns_every_call(batch.error):
                 await self._back_off(retries, batch.error)
-        command, version, is_retry = b"", 0, batch is not None
-        while True:
-            try:
-                if not self._prepared.is_set():
-                    await self._wait_until_prepared(retries)
-                if retries.batch_key and (results := await self._settle_batch(retries)):
-                    return results[0]
-                if version != retries.version:  # A retry must send the same bytes.
-                    command = retries.command(access.running().versions.current)
-                    version = retries.version
-                return await self._batcher.add_alone(
-                    call, command, retries.key, retries.deadline, is_retry=is_retry
-                )
-            except AdminError as error:
-                is_retry = True
-                await self._back_off(retries, error)
+        return await run_steps_async(send_call(retries, self), lambda awaitable: awaitable)
 
-    async def _settle_batch(self, retries: Retries) -> list[bytes | None]:
-        """Find out whether a call has run in its batch; see `raftd.objects.calling.retries`."""
-        with ignoring_refusal():
-            await self.access.propose(EMPTY_BATCH, retries.batch_key, retries.seconds, self._name)
+    def prepare_call(self, retries: Retries) -> Steps[int]:
+        if not self._prepared.is_set():
+            yield self._confirm_once(retries)
+        if self._is_postponed:
+            with suppress(AdminError):  # The call meets the same obstacle.
+                yield self._store_initial_values()
+        return self.access.running().versions.current
+
+    def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
+        result: bytes | None = yield self._batcher.add_alone(
+            retries.call, command, retries.key, retries.deadline, is_retry=retries.has_tried
+        )
+        return result
+
+    def send_empty_batch(self, retries: Retries) -> Steps[object]:
+        key = retries.batch_key
+        return (yield self.access.propose(EMPTY_BATCH, key, retries.seconds, self._name))
+
+    def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
         record = self.access.running().applier.sessions.lookup(retries.batch_key.encode())
-        if record is None:
-            raise batch_forgotten()
-        return retries.settle_batch(record.result, applied=record.outcome == ApplyOutcome.APPLIED)
+        yield from ()
+        return record and (record.result, record.outcome == ApplyOutcome.APPLIED)
+
+    def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
+        return (yield self._back_off(retries, error))
 
     async def _back_off(self, retries: Retries, error: AdminError) -> None:
         access = self.access
@@ -227,9 +247,14 @@ class NodeLink(ObjectRoute):
         retries = Retries(call, self.timeout)
         while True:
             try:
-                return await self.access.read_barrier(retries.seconds)
+                return await self._confirm_once(retries)
             except AdminError as error:
                 await self._back_off(retries, error)
+
+    async def _confirm_once(self, retries: Retries) -> None:
+        # The read comes first because its error names a cause, such as a missing leader.
+        await self.access.read_barrier(retries.seconds)
+        await self.wait_until_prepared(retries.seconds)
 
     def pause(self, step: Pause) -> None:
         if self.access.in_own_thread:

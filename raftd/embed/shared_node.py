@@ -96,6 +96,7 @@ class SharedNode(ClientMethods):
         for name, machine in machines.items():
             if isinstance(machine, Replicated):
                 self._objects.connect(machine, name)
+        self._objects._expects_node = False
         self.client = self._objects.admin
         self._log = new_log(node=id)
         self._forked()
@@ -131,6 +132,7 @@ class SharedNode(ClientMethods):
             if self._standby is not None:
                 return
             self._stopping = stopping = threading.Event()
+            self._objects._expects_node = True
             if not self._joins:  # A node that joins may wait for long.
                 self._try_to_host()
                 self._warn_of_older_code()
@@ -150,6 +152,7 @@ class SharedNode(ClientMethods):
                 standby.join(_POLL_SECONDS)
             self._hosting = False
             self._node.close()
+            self._objects._expects_node = False
             self._objects.disconnect()
             host.at_exit.pop(self, None)
             host.after_fork.pop(self, None)

@@ -7,8 +7,8 @@ state/    an object's state in memory, and the transaction in which a method cha
 calling/  the decorators; a call goes to a link, is repeated after a failure, and is watched
 apply/    the state machine: it applies committed calls, stores their rows, and loads them again
 
-The modules beside them are the public classes. A call starts in calling/methods.py, is proposed by
-embed/ or sent by client.py, and is applied by apply/machine.py.
+Beside them are the public classes. A call starts in calling/methods.py, is proposed by
+embed/ or sent by client.py (proxy.py), and is applied by apply/machine.py.
 """
 
 from raftd.objects.calling.delivery import Delivery
@@ -17,6 +17,7 @@ from raftd.objects.calling.watch import Change, ChangesLost, Watch
 from raftd.objects.client import ObjectClient
 from raftd.objects.counter import ReplicatedCounter
 from raftd.objects.dict import ReplicatedDict
+from raftd.objects.format.classes import storable
 from raftd.objects.format.failures import MethodFailed
 from raftd.objects.object import Replicated
 from raftd.objects.queue import QueueEmpty, ReplicatedQueue
@@ -39,4 +40,5 @@ __all__ = [
     "call_version",
     "readonly",
     "replicated",
+    "storable",
 ]

@@ -6,27 +6,28 @@ import time
 from typing import Any, Final, Self, TypeVar
 
 from raftd.objects.apply.machine import machine_of
-from raftd.objects.apply.queries import CHUNK, READ
+from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ
 from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
-from raftd.objects.calling.retries import Retries, batch_forgotten, ignoring_refusal, result_of
+from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
-from raftd.objects.format.calls import ObjectCall, join, outcome
-from raftd.objects.format.tables import DICT
-from raftd.objects.state.base import BUILT_IN, Place, Stateful, layout
-from raftd.objects.state.link import CALL_TIMEOUT, ObjectRoute, Pause
-from raftd.objects.state.runner import ATTRIBUTE
-from raftd.objects.state.views import FrozenItems, FrozenList
+from raftd.objects.format.calls import ObjectCall, checksum_in, outcome
+from raftd.objects.format.features import ROWS_VERSION, features_at
+from raftd.objects.proxy import RemoteRoute, make_proxies
+from raftd.objects.state.base import Stateful
+from raftd.objects.state.link import CALL_TIMEOUT, Pause
+from raftd.objects.state.runner import NODE
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
-from raftwire.proto.admin_pb2 import OutcomeReply
+from raftwire.steps import run_steps, run_steps_async
 
 R = TypeVar("R", bound=Stateful)
 
 _POLL_SECONDS: Final = 0.05
 """Polling interval of a client that waits for a change."""
 
-_REMOTE_CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
+_Step = admin.Call[Any] | float
+"""A request, or seconds to wait."""
 
 
 class ObjectClient:
@@ -40,9 +41,9 @@ class ObjectClient:
         await shop.order.aio("tea")
 
     The object has the same methods and types as in the node's process. Reads of its attributes and
-    read-only methods are linearizable. Their results travel as JSON, so a tuple arrives as a list.
-    Calls and reads are retried while the node restarts. Threads and event loops may share a client,
-    and it may be used after ``fork()``.
+    read-only methods are linearizable; their results must be storable. Calls and reads are retried
+    while the node restarts. Threads and event loops may share a client, and it may be used after
+    ``fork()``.
 
     Args:
         sockets: The ``admin_socket`` of one or more members.
@@ -61,7 +62,9 @@ class ObjectClient:
         self._closed = False
         # These clients do not retry, because `Retries` does.
         self._blocking = Client(*sockets, retries=False)
-        self._by_loop: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
+        self._asynchronous = AsyncClient.like(self._blocking)
+        self._has_one_node = len(sockets) == 1
+        self._expects_node = True  # False for a `SharedNode` outside of start() and close().
 
     def connect(self, target: R, name: str | None = None) -> R:
         """Make ``target`` a proxy of the node's object, and return it. Nothing is sent yet.
@@ -80,8 +83,7 @@ class ObjectClient:
             raise ValueError(f"this {type(target).__name__} belongs to a node or client already")
         capture(state)
         state.link = _ClientLink(self, name or machine.name)
-        for instance in state.objects.values():
-            object.__setattr__(instance, "__class__", _remote_class(type(instance)))
+        make_proxies(state)
         return target
 
     def __enter__(self) -> Self:
@@ -105,187 +107,133 @@ class ObjectClient:
         """Close the connections; the next call connects again."""
         self.admin.close()
         self._blocking.close()
-        while self._by_loop:
-            loop, client = self._by_loop.popitem()
-            if loop.is_running():
-                asyncio.run_coroutine_threadsafe(client.aclose(), loop)
+        self._asynchronous._close_pools()
 
     async def aclose(self) -> None:
         """Close the connections from an event loop."""
-        client = self._by_loop.pop(asyncio.get_running_loop(), None)
         self.close()
-        if client is not None:
-            await client.aclose()
-
-    def _asynchronous(self) -> AsyncClient:
-        loop = asyncio.get_running_loop()
-        if loop not in self._by_loop:
-            for other in list(self._by_loop):
-                if other.is_closed():
-                    self._by_loop.pop(other, None)
-            self._by_loop[loop] = AsyncClient.like(self._blocking)
-        return self._by_loop[loop]
+        await self._asynchronous.aclose()
 
 
-class _ClientLink(ObjectRoute):
-    remote = True
-
+class _ClientLink(RemoteRoute):
     def __init__(self, client: ObjectClient, name: str) -> None:
+        super().__init__()
         self._client = client
         self._name = name
         self.timeout = client._timeout
+        self._node_id = self._cluster_version = 0  # Known from the first call on.
+        self._seen: tuple[int, ...] = ()  # See `Command.seen`.
 
     @property
     def closed(self) -> bool:
         return self._client._closed
 
-    def _request(self, call: admin.Call[Any]) -> admin.Call[bytes]:
+    @property
+    def expects_node(self) -> bool:
+        return self._client._expects_node and not self.closed
+
+    def _perform_step(self, step: _Step) -> Any:
+        if isinstance(step, float):
+            return time.sleep(step)
+        return self._client._blocking.call(step)
+
+    async def _perform_step_async(self, step: _Step) -> Any:
+        if isinstance(step, float):
+            return await asyncio.sleep(step)
+        return await self._client._asynchronous.call(step)
+
+    def _request(self, call: admin.Call[Any]) -> admin.Call[Any]:
         if self.closed:
             raise AdminError(Code.CANCELLED, "the client is closed")
-        return call.for_machine(self._name).returning(lambda reply: reply.result)
+        return call.for_machine(self._name).returning(lambda reply: reply)
 
-    def _proposal(self, retries: Retries) -> admin.Call[Any]:
-        return self._request(admin.propose(retries.command(), retries.key, timeout=retries.seconds))
-
-    def _query(self, request: bytes, fresh: bool, retries: Retries) -> admin.Call[bytes]:
-        # Only the first chunk needs a linearizable read; the others continue its answer.
-        confirm = fresh and not request.startswith(CHUNK)
-        consistency: admin.Consistency = "linearizable" if confirm else "stale"
-        return self._request(admin.query(request, consistency, timeout=retries.seconds))
-
-    def _empty_batch(self, retries: Retries) -> admin.Call[bytes]:
-        return self._request(admin.propose(EMPTY_BATCH, retries.batch_key, timeout=retries.seconds))
+    # --- calls --------------------------------------------------------------------------------
 
     def invoke(self, call: ObjectCall) -> Any:
-        retries, send = Retries(call, self.timeout), self._client._blocking.call
-        while True:
-            try:
-                results = []
-                if retries.batch_key:
-                    with ignoring_refusal():
-                        send(self._empty_batch(retries))
-                    results = _settle_batch(retries, send(_lookup(retries)))
-                (result,) = results or [send(self._proposal(retries))]
-            except AdminError as error:
-                time.sleep(retries.after(error))
-            else:
-                return result_of(result)
+        return result_of(run_steps(self._call(call), self._perform_step))
 
     async def invoke_async(self, call: ObjectCall) -> Any:
+        return result_of(await run_steps_async(self._call(call), self._perform_step_async))
+
+    def _call(self, call: ObjectCall) -> Steps[bytes | None]:
+        return send_call(Retries(call, self.timeout, (1, *self._seen)), self)
+
+    def prepare_call(self, retries: Retries) -> Steps[int]:
+        is_outdated = retries.call.has_escapes and not features_at(self._cluster_version).utf8_text
+        if not self._cluster_version or is_outdated:
+            answer = yield from self._ask(ObjectCall(NODE, "", (), {}), True, retries)
+            try:
+                node_id, version = outcome(answer)
+            except AttributeError:
+                node_id, version = 0, ROWS_VERSION  # A node of 0.2.0 does not tell.
+            self._node_id = node_id if self._client._has_one_node else 0
+            self._cluster_version = max(version, ROWS_VERSION)
+        return self._cluster_version
+
+    def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
+        reply = yield self._request(admin.propose(command, retries.key, timeout=retries.seconds))
+        result: bytes = reply.result
+        if (checksum := checksum_in(result)) is not None:
+            self._seen = self._node_id, reply.index, checksum
+        return result
+
+    def send_empty_batch(self, retries: Retries) -> Steps[object]:
+        proposal = admin.propose(EMPTY_BATCH, retries.batch_key, timeout=retries.seconds)
+        return (yield self._request(proposal))
+
+    def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
+        reply = yield admin.outcome(retries.batch_key, timeout=retries.seconds)
+        is_known = reply.state in ("applied", "refused")
+        return (reply.result, reply.state == "applied") if is_known else None
+
+    def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
+        return (yield float(retries.after(error)))
+
+    # --- reads --------------------------------------------------------------------------------
+
+    def read(self, call: ObjectCall, fresh: bool) -> Any:
+        return outcome(run_steps(self._read(call, fresh), self._perform_step))
+
+    async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
+        return outcome(await run_steps_async(self._read(call, fresh), self._perform_step_async))
+
+    def read_once(self, call: ObjectCall) -> Any:
+        steps = self._ask(call, True, Retries(call, self.timeout))
+        return outcome(run_steps(steps, self._perform_step))
+
+    def _read(self, call: ObjectCall, fresh: bool) -> Steps[bytes]:
         retries = Retries(call, self.timeout)
         while True:
             try:
-                results, send = [], self._client._asynchronous().call
-                if retries.batch_key:
-                    with ignoring_refusal():
-                        await send(self._empty_batch(retries))
-                    results = _settle_batch(retries, await send(_lookup(retries)))
-                (result,) = results or [await send(self._proposal(retries))]
+                return (yield from self._ask(call, fresh, retries))
             except AdminError as error:
-                await asyncio.sleep(retries.after(error))
-            else:
-                return result_of(result)
+                yield from self.back_off(retries, error)
 
-    def read(self, call: ObjectCall, fresh: bool) -> Any:
-        retries, answer = Retries(call, self.timeout), _Answer(call)
-        while answer.request:
+    def _ask(self, call: ObjectCall, fresh: bool, retries: Retries) -> Steps[bytes]:
+        """Make one attempt at a read, whose answer comes in chunks if it is long."""
+        request, chunks = READ + call.command(), list[bytes]()
+        # Only the first chunk needs a linearizable read; the others continue its answer.
+        consistency: admin.Consistency = "linearizable" if fresh else "stale"
+        while request:
             try:
-                answer.add(self._client._blocking.call(self._query(answer.request, fresh, retries)))
+                query = admin.query(request, consistency, timeout=retries.seconds)
+                result = (yield self._request(query)).result
             except AdminError as error:
-                time.sleep(retries.after(answer.restart(error)))
-        return answer.value()
-
-    async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
-        retries, answer = Retries(call, self.timeout), _Answer(call)
-        while answer.request:
-            try:
-                request = self._query(answer.request, fresh, retries)
-                answer.add(await self._client._asynchronous().call(request))
-            except AdminError as error:
-                await asyncio.sleep(retries.after(answer.restart(error)))
-        return answer.value()
+                error.retryable = error.retryable or error.details.get("reason") == ASK_AGAIN
+                raise
+            request, consistency = b"", "stale"
+            if result.startswith(CHUNK):
+                header, _, result = result.partition(b"\n")
+                request = b"" if header == CHUNK else header
+            elif not result.startswith(b"["):
+                raise AdminError(
+                    Code.UNSUPPORTED, "this node's raftd is too old for an ObjectClient"
+                )
+            chunks.append(result)
+        return b"".join(chunks)
 
     def pause(self, step: Pause) -> None:
         time.sleep(min(step.seconds, _POLL_SECONDS))
 
     async def pause_async(self, step: Pause) -> None:
         await asyncio.sleep(min(step.seconds, _POLL_SECONDS))
-
-
-def _lookup(retries: Retries) -> admin.Call[OutcomeReply]:
-    return admin.outcome(retries.batch_key, timeout=retries.seconds)
-
-
-def _settle_batch(retries: Retries, reply: OutcomeReply) -> list[bytes | None]:
-    if reply.state not in ("applied", "refused"):
-        raise batch_forgotten()
-    return retries.settle_batch(reply.result, applied=reply.state == "applied")
-
-
-class _Answer:
-    """The answer to a read, which comes in chunks if it is long.
-
-    Attributes:
-        request: The next query; empty when the answer is complete.
-    """
-
-    def __init__(self, call: ObjectCall) -> None:
-        self.request = self._first = READ + call.command()
-        self._chunks: list[bytes] = []
-
-    def add(self, result: bytes) -> None:
-        self.request = b""
-        if result.startswith(CHUNK):
-            request, _, result = result.partition(b"\n")
-            self.request = b"" if request == CHUNK else request
-        elif not result.startswith(b"["):
-            raise AdminError(Code.UNSUPPORTED, "this node's raftd is too old for an ObjectClient")
-        self._chunks.append(result)
-
-    def restart(self, error: AdminError) -> AdminError:
-        """Begin again after ``error``, and return it."""
-        self.request, self._chunks = self._first, []
-        error.retryable = error.retryable or error.details.get("reason") == "expired"
-        return error
-
-    def value(self) -> Any:
-        return outcome(b"".join(self._chunks))
-
-
-def _remote_class(kind: type[Stateful]) -> type[Stateful]:
-    """Return a subclass whose attributes are read from the node."""
-    if kind not in _REMOTE_CLASSES:
-        _REMOTE_CLASSES[kind] = _make_remote_class(kind)
-    return _REMOTE_CLASSES[kind]
-
-
-def _make_remote_class(kind: type[Stateful]) -> type[Stateful]:
-
-    def get(instance: Stateful, name: str) -> Any:
-        place = object.__getattribute__(instance, "_raftd")
-        if name[:1] == "_" or join(place.path, name) in place.state.objects:
-            return object.__getattribute__(instance, name)
-        is_state = name in layout(kind).item_tables or place.state.row(join(place.path, name))
-        if hasattr(kind, name) and not is_state:
-            return object.__getattribute__(instance, name)
-        marker, value = place.state.link.read(ObjectCall(ATTRIBUTE, place.path, (name,), {}), True)
-        if marker:
-            child: Stateful = object.__new__(_remote_class(BUILT_IN[marker.encode()]))
-            vars(child)["_raftd"] = Place(place.state, join(place.path, name))
-            return child
-        declared = layout(kind).item_tables.get(name)
-        if declared is not None and declared.accepts(value):
-            return FrozenItems(value) if declared.marker == DICT else FrozenList(value)
-        return value
-
-    def missing(instance: Stateful, name: str) -> Any:
-        raise AttributeError(f"the node's {kind.__name__} has no attribute {name!r}")
-
-    namespace = {
-        "__getattribute__": get,
-        "__getattr__": missing,
-        "__slots__": (),
-        "__module__": kind.__module__,
-        "__qualname__": kind.__qualname__,
-    }
-    return type(kind)(kind.__name__, (kind,), namespace)  # type: ignore[misc, no-any-return]

@@ -1,9 +1,12 @@
 """A replicated number."""
 
+from decimal import Decimal
 from typing import TYPE_CHECKING, Generic
 
 from raftd.objects.calling.methods import Marker, readonly, replicated
+from raftd.objects.format.features import ROWS_VERSION
 from raftd.objects.object import Replicated
+from raftd.objects.representation import represent
 from raftd.objects.state.base import built_in
 
 if TYPE_CHECKING:
@@ -33,10 +36,10 @@ class ReplicatedCounter(Replicated, Generic[N]):
         self.value += amount  # type: ignore[assignment]
         return self.value
 
-    @Marker(cluster_version=2)
+    @Marker(cluster_version=ROWS_VERSION)
     def set(self, value: N) -> N:
         """Set the number, and return its previous value."""
-        if not isinstance(value, (int, float)):
+        if not isinstance(value, (int, float, Decimal)):
             raise TypeError(f"a counter holds a number, not {type(value).__name__}")
         before, self.value = self.value, value
         return before
@@ -51,3 +54,10 @@ class ReplicatedCounter(Replicated, Generic[N]):
 
     def __float__(self) -> float:
         return float(self.value)
+
+    def __repr__(self) -> str:
+        return represent(self._shown, repr)
+
+    @readonly
+    def _shown(self) -> N:
+        return self.value

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import ItemsView, Iterator, Mapping
+from collections.abc import ItemsView, Iterator, Mapping, MutableMapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic
 
-from raftd.objects.calling.methods import Marker, listing, readonly, replicated
+from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly, replicated
 from raftd.objects.format.codec import string_key
+from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION
 from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
+from raftd.objects.representation import ITEMS_SHOWN, listed, represent
 from raftd.objects.state.base import ItemTable, built_in
 from raftd.objects.state.views import Items
 
@@ -32,11 +35,11 @@ else:
 
 
 @built_in
-class ReplicatedDict(Replicated, Generic[V]):
+class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
     """A dict with string keys that all members share; ``ReplicatedDict[int]`` holds numbers.
 
-    ``d[key]``, ``key in d``, ``len(d)``, iteration and ``d.items()`` read it, in the order of
-    insertion. ``d[key] = value`` and ``del d[key]`` are `set` and `delete` for code that may block.
+    It is a ``MutableMapping`` in the order of insertion. ``d[key] = value`` and ``del d[key]`` are
+    `set` and `delete` for code that may block.
 
     Inside a replicated method, a value that is a list or dict can be changed in place. Elsewhere
     such a value is a copy.
@@ -64,22 +67,31 @@ class ReplicatedDict(Replicated, Generic[V]):
         """Remove ``key``, and return its value, or ``default`` if it is absent."""
         return self.items.pop(key, default)
 
-    @Marker(cluster_version=2, frees_space=True)
+    @Marker(cluster_version=TYPES_VERSION, frees_space=True)
+    def _pop_last(self) -> list[Any]:
+        return list(self.items.popitem())
+
+    def popitem(self) -> tuple[str, V]:
+        """Remove the newest item, and return its key and value. This blocks, as ``del`` does."""
+        key, value = call_and_wait(self._pop_last)
+        return key, value
+
+    @Marker(cluster_version=ROWS_VERSION, frees_space=True)
     def delete(self, key: str) -> None:
         """Remove ``key``; KeyError if it is absent."""
         del self.items[key]
 
-    @Marker(cluster_version=2)
+    @Marker(cluster_version=ROWS_VERSION)
     def setdefault(self, key: str, default: V) -> V:
         """Set ``key`` to ``default`` if it is absent; return its value."""
         return self.items.setdefault(key, default)
 
-    @Marker(cluster_version=2)
+    @Marker(cluster_version=ROWS_VERSION)
     def update(self, items: Mapping[str, V]) -> None:
         """Set several keys in one call."""
         self.items.update(items)
 
-    @Marker(cluster_version=2, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, frees_space=True)
     def clear(self) -> None:
         """Remove all items."""
         self.items.clear()
@@ -121,10 +133,10 @@ class ReplicatedDict(Replicated, Generic[V]):
         return self._lookup(key)
 
     def __setitem__(self, key: str, value: V) -> None:
-        self.set.blocking(key, value)
+        call_and_wait(self.set, key, value)
 
     def __delitem__(self, key: str) -> None:
-        self.delete.blocking(key)
+        call_and_wait(self.delete, key)
 
     def __contains__(self, key: object) -> bool:
         return isinstance(key, str | int | float | None) and self._has(_key(key))
@@ -139,9 +151,22 @@ class ReplicatedDict(Replicated, Generic[V]):
         return ReplicatedDict.size(self)
 
     def __eq__(self, other: object) -> bool:
-        return ReplicatedDict.copy(self) == other if isinstance(other, dict) else NotImplemented
+        return ReplicatedDict.copy(self) == other if isinstance(other, Mapping) else NotImplemented
 
     __hash__ = object.__hash__
+
+    @readonly
+    def _first(self) -> list[Any]:
+        return [
+            [[key, self.items[key]] for key in islice(self.items, ITEMS_SHOWN)],
+            len(self.items),
+        ]
+
+    def __repr__(self) -> str:
+        def text(found: list[Any]) -> str:
+            return listed("{}", [f"{key!r}: {value!r}" for key, value in found[0]], found[1])
+
+        return represent(self._first, text)
 
 
 def _key(key: object) -> str:

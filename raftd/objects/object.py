@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, Any
 
 from raftd.objects._compat import StateMachineMethods
 from raftd.objects.calling.local import capture, place_of
-from raftd.objects.calling.methods import check_version
+from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
+from raftd.objects.format.features import applying
 from raftd.objects.state.base import Place, Scope, Stateful, built_in
 
 
@@ -27,12 +28,13 @@ class Replicated(StateMachineMethods):
                 self.balance -= amount
                 return self.balance
 
-    Its state is its attributes, which hold JSON values or other replicated objects. Only replicated
-    methods may change them, and a method that raises changes nothing. Any thread may read them.
+    Its state is its attributes. They hold JSON values, bytes, sets, times, decimals, UUIDs, classes
+    declared with `storable`, or other replicated objects. Only replicated methods may change them,
+    and a method that raises changes nothing. Any thread may read them.
 
     A method must do the same on every member. It may not use clocks, random numbers, files or the
-    order of a set: pass such values as arguments. Without a node the methods run in the caller's
-    thread, with the same rules and results.
+    order of a set that it makes itself: pass such values as arguments. Without a node the methods
+    run in the caller's thread, with the same rules and results.
 
     A call reads all plain attributes of its object. Keep anything large in a `ReplicatedDict`,
     `ReplicatedSet` or `ReplicatedQueue`, of which a call reads and writes only the items it uses.
@@ -47,6 +49,7 @@ class Replicated(StateMachineMethods):
 
     def __init_subclass__(cls, version: int | None = None, **options: Any) -> None:
         super().__init_subclass__(**options)
+        check_class(cls)
         if "name" not in vars(cls) and isinstance(getattr(cls, "name", None), str):
             cls.name = cls.__name__
         if version is not None:
@@ -70,12 +73,20 @@ class Replicated(StateMachineMethods):
                 binding.assigned.add(name)
                 object.__setattr__(self, name, value)
                 return
+            if isinstance(value, Stateful) and vars(self).get(name) is value:
+                return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
             _check_writable(self, name)
             object.__setattr__(self, name, value)
             if name[0] != "_" and isinstance(value, Stateful):
                 capture(place_of(self).state)
 
         def __delattr__(self, name: str) -> None:
+            binding = self._raftd
+            if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
+                hasattr(self, name)  # The working copy gets a private attribute at its first use.
+                object.__delattr__(self, name)
+                binding.deleted.add(name)
+                return
             _check_writable(self, name)
             object.__delattr__(self, name)
 

@@ -8,8 +8,9 @@ member applies a delivery after it was made, so none times out early.
 from __future__ import annotations
 
 import math
+import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, overload
 
 from raftd.objects.calling.delivery import Delivery as Delivery
@@ -23,8 +24,10 @@ from raftd.objects.calling.methods import (
     waiting,
 )
 from raftd.objects.format.calls import ObjectCall, join
+from raftd.objects.format.features import ROWS_VERSION
 from raftd.objects.format.tables import DICT, LIST
 from raftd.objects.object import Replicated
+from raftd.objects.representation import ITEMS_SHOWN, listed, represent
 from raftd.objects.state.base import ItemTable, Place, Scope, built_in
 from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftwire.errors import AdminError, Outcome
@@ -51,7 +54,7 @@ class QueueEmpty(IndexError):
 
 
 @built_in
-class ReplicatedQueue(Replicated, Generic[T]):
+class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
     """A first-in, first-out queue that all members share.
 
     ::
@@ -61,8 +64,8 @@ class ReplicatedQueue(Replicated, Generic[T]):
         jobs.ack(delivery.receipt)
 
     An item from `take` is delivered again unless it is acknowledged in time, so it is processed at
-    least once. An item from `get` is gone at once. ``len(q)``, ``q[0]``, ``q[:10]`` and iteration
-    read the items that wait for their first delivery.
+    least once. An item from `get` is gone at once. The queue is a ``Sequence`` of the items that
+    wait for their first delivery.
 
     Args:
         items: The initial items. They are used only if the cluster has not stored the queue yet.
@@ -86,7 +89,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
         """Append ``item``."""
         self.items.append(item)
 
-    @Marker(cluster_version=2, iterable=True)
+    @Marker(cluster_version=ROWS_VERSION, iterable=True)
     def put_many(self, items: Iterable[T]) -> None:
         """Append several items in one call."""
         self.items.extend(items)
@@ -117,7 +120,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
 
         return lambda call: self._wait(call, attempt, timeout, redeliver=False)
 
-    @Marker(cluster_version=2, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, frees_space=True)
     def _take(self, ack_timeout: float = ACK_TIMEOUT, overdue: Any = ()) -> list[Any]:
         """Deliver an overdue item, or else the oldest; return the fields of its `Delivery`."""
         check_timeout(ack_timeout)
@@ -219,7 +222,7 @@ class ReplicatedQueue(Replicated, Generic[T]):
             overdue = [[receipt, self._timers[receipt][1]] for receipt in receipts]
         return [state.history.revision, len(self.items), overdue, due_in]
 
-    @Marker(cluster_version=2, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, frees_space=True)
     def ack(self, receipt: str) -> bool:
         """Remove a delivered item permanently.
 
@@ -230,13 +233,13 @@ class ReplicatedQueue(Replicated, Generic[T]):
         self._timers.pop(receipt, None)
         return self._taken.pop(receipt, None) is not None
 
-    @Marker(cluster_version=2)
+    @Marker(cluster_version=ROWS_VERSION)
     def extend(self, receipt: str, ack_timeout: float = ACK_TIMEOUT) -> bool:
         """Give the consumer ``ack_timeout`` seconds from now; return as `ack` does."""
         check_timeout(ack_timeout)
         return self._set_timer(receipt, ack_timeout)
 
-    @Marker(cluster_version=2)
+    @Marker(cluster_version=ROWS_VERSION)
     def release(self, receipt: str, delay: float = 0) -> bool:
         """Deliver an item again after ``delay`` seconds; return as `ack` does."""
         if delay != 0:
@@ -290,6 +293,17 @@ class ReplicatedQueue(Replicated, Generic[T]):
 
     def __len__(self) -> int:
         return ReplicatedQueue.size(self)
+
+    def index(self, value: Any, start: int = 0, stop: int = sys.maxsize) -> int:
+        """Return the position of the first waiting item that equals ``value``; else ValueError."""
+        return ReplicatedQueue.copy(self).index(value, start, stop)
+
+    @readonly
+    def _first(self) -> list[Any]:
+        return [self.items[:ITEMS_SHOWN], len(self.items)]
+
+    def __repr__(self) -> str:
+        return represent(self._first, lambda found: listed("[]", [*map(repr, found[0])], found[1]))
 
 
 def _check_receipt(receipt: object) -> None:

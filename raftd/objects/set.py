@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic
+from collections.abc import Iterable, Iterator, MutableSet, Set as AbstractSet
+from datetime import UTC, datetime, time
+from decimal import Decimal
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Generic, Self
 
-from raftd.objects.calling.methods import Marker, listing, readonly
-from raftd.objects.format.codec import encode, hashable
+from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly
+from raftd.objects.format import classes
+from raftd.objects.format.codec import dump, encode, hashable, parse, without_defaults
+from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, applying
+from raftd.objects.format.sets import OrderedSet
 from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
+from raftd.objects.representation import ITEMS_SHOWN, listed, represent
 from raftd.objects.state.base import ItemTable, built_in
 
 if TYPE_CHECKING:
@@ -23,11 +30,11 @@ else:
 
 
 @built_in
-class ReplicatedSet(Replicated, Generic[T]):
-    """A set of strings, numbers or tuples of them that all members share.
+class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
+    """A set of hashable, storable values that all members share.
 
-    ``x in s``, ``len(s)`` and iteration read it. Unlike Python's set, it keeps the order
-    of insertion, so a replicated method may iterate over it.
+    It is a ``MutableSet`` in the order of insertion. Operators such as ``|`` return a ``set``;
+    those such as ``|=`` are one call each, for code that may block.
 
     Args:
         items: The initial items. They are used only if the cluster has not stored the set yet.
@@ -39,7 +46,7 @@ class ReplicatedSet(Replicated, Generic[T]):
     def __init__(self, items: Iterable[T] = ()) -> None:
         self.items = dict(_pairs(items))
 
-    @Marker(cluster_version=2, tuples=True)
+    @Marker(cluster_version=ROWS_VERSION, tuples=True)
     def add(self, item: T) -> bool:
         """Add ``item``; return whether it is new."""
         key = _key(item)
@@ -48,27 +55,75 @@ class ReplicatedSet(Replicated, Generic[T]):
         self.items[key] = _stored(item)
         return True
 
-    @Marker(cluster_version=2, tuples=True, iterable=True)
+    @Marker(cluster_version=ROWS_VERSION, tuples=True, iterable=True)
     def update(self, items: Iterable[T]) -> None:
         """Add several items in one call."""
         for key, item in _pairs(items):
             self.items.setdefault(key, item)
 
-    @Marker(cluster_version=2, tuples=True, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
     def discard(self, item: T) -> bool:
         """Remove ``item``; return whether it was there."""
         return self.items.pop(_key(item), self) is not self
 
-    @Marker(cluster_version=2, tuples=True, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
     def remove(self, item: T) -> None:
         """Remove ``item``; KeyError if it is absent."""
         if not self.discard(item):
             raise KeyError(item)
 
-    @Marker(cluster_version=2, frees_space=True)
+    @Marker(cluster_version=ROWS_VERSION, frees_space=True)
     def clear(self) -> None:
         """Remove all items."""
         self.items.clear()
+
+    @Marker(cluster_version=TYPES_VERSION, frees_space=True)
+    def _pop_last(self) -> Any:
+        if not self.items:
+            raise KeyError("pop from an empty set")
+        return self.items.popitem()[1]
+
+    def pop(self) -> T:
+        """Remove the newest item, and return it; KeyError if there is none. This blocks."""
+        item: T = hashable(call_and_wait(self._pop_last))
+        return item
+
+    @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True, frees_space=True)
+    def _subtract(self, items: Iterable[Any]) -> None:
+        for key, _ in _pairs(items):
+            self.items.pop(key, None)
+
+    @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True, frees_space=True)
+    def _intersect(self, items: Iterable[Any]) -> None:
+        kept = dict(_pairs(items))
+        for key in [key for key in self.items if key not in kept]:
+            del self.items[key]
+
+    @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True)
+    def _toggle(self, items: Iterable[T]) -> None:
+        for key, item in dict(_pairs(items)).items():
+            if self.items.pop(key, self) is self:
+                self.items[key] = item
+
+    def __ior__(self, items: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        call_and_wait(self.update, items)
+        return self
+
+    def __isub__(self, items: AbstractSet[Any]) -> Self:
+        call_and_wait(self._subtract, items)
+        return self
+
+    def __iand__(self, items: AbstractSet[Any]) -> Self:
+        call_and_wait(self._intersect, items)
+        return self
+
+    def __ixor__(self, items: AbstractSet[T]) -> Self:  # type: ignore[override, misc]
+        call_and_wait(self._toggle, items)
+        return self
+
+    @classmethod
+    def _from_iterable(cls, items: Iterable[Any]) -> builtins.set[Any]:
+        return OrderedSet(items) if applying.version else builtins.set(items)
 
     @readonly
     def contains(self, item: object) -> bool:
@@ -94,11 +149,23 @@ class ReplicatedSet(Replicated, Generic[T]):
         return self.size()
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, (builtins.set, frozenset)):
-            return frozenset(self) == other
+        if isinstance(other, AbstractSet):
+            return frozenset(self) == frozenset(other)
         return NotImplemented
 
     __hash__ = object.__hash__
+
+    @readonly
+    def _first(self) -> list[Any]:
+        return [list(islice(self.items.values(), ITEMS_SHOWN)), len(self.items)]
+
+    def __repr__(self) -> str:
+        def text(found: list[Any]) -> str:
+            return listed("{}", [repr(hashable(item)) for item in found[0]], found[1]) * bool(
+                found[1]
+            )
+
+        return represent(self._first, text)
 
 
 def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:
@@ -108,19 +175,46 @@ def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:
 
 
 def _stored(item: Any) -> Any:
-    return list(map(_stored, item)) if isinstance(item, (tuple, list)) else item
+    is_declared = type(item) in classes.BY_TYPE and applying.features.typed_values
+    return list(map(_stored, item)) if isinstance(item, (tuple, list)) and not is_declared else item
 
 
 def _key(item: Any) -> str:
-    return encode(_canonical(item), "an item of a ReplicatedSet", quiet=True).decode()
+    key = without_defaults(encode(_canonical(item), "an item of a ReplicatedSet", quiet=True))
+    # Stored keys have escaped text, at every cluster version.
+    return (key if key.isascii() else dump(parse(key), utf8=False)).decode()
 
 
 def _canonical(item: Any) -> Any:
     """Return one form for all items that are equal, such as 1, 1.0 and True."""
+    if type(item) is str:
+        return item
     if isinstance(item, (tuple, list)):
         return list(map(_canonical, item))
-    if isinstance(item, bool) or (isinstance(item, float) and item.is_integer()):
+    if isinstance(item, int) or (isinstance(item, float) and item.is_integer()):
         return int(item)
     if isinstance(item, dict):
         raise TypeError("unhashable type: 'dict'")
+    return _canonical_typed(item) if applying.features.typed_values else item
+
+
+def _canonical_typed(item: Any) -> Any:
+    if type(item).__hash__ is None:
+        raise TypeError(f"unhashable type: {type(item).__name__!r}")
+    if isinstance(item, str):
+        return str.__str__(item)
+    if isinstance(item, frozenset):
+        return {"frozenset": sorted(map(_key, item))}
+    if type(item) is datetime and item.utcoffset() is not None:
+        return item.astimezone(UTC)
+    if type(item) is datetime or type(item) is time:
+        return item.replace(fold=0)
+    if type(item) is Decimal and not item.is_nan():
+        if item == item.to_integral_value() and item.is_finite() and item.adjusted() < 1000:
+            return int(item)
+        if item == float(item):
+            return float(item)
+        sign, digits, exponent = item.as_tuple()
+        kept = len("".join(map(str, digits)).rstrip("0"))
+        return Decimal((sign, digits[:kept], int(exponent) + len(digits) - kept))
     return item

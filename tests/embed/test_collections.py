@@ -95,7 +95,7 @@ def test_a_call_reads_and_writes_only_the_items_that_it_uses(start, monkeypatch)
     shared, context = cluster[1], cluster.node(1)._node._running().applier.default.context
     shared.update({str(number): number for number in range(20_000)})
     used = []
-    for owner, name in ((views, "decode"), (views, "encode"), (context, "put")):
+    for owner, name in ((views, "decode"), (views, "encode_row"), (context, "put")):
         real = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *a, real=real, **k: used.append(a) or real(*a, **k))
     shared.set("7", "x")

@@ -105,6 +105,10 @@ class Subject(raftd.Replicated):
     def look(self, code):
         return eval(code, globals(), {"self": self})
 
+    @raftd.readonly
+    def kind_of(self, value):
+        return type(value).__name__
+
 
 def fail(error):
     raise error
@@ -112,7 +116,7 @@ def fail(error):
 
 @pytest.fixture(scope="module")
 def cluster():
-    names = [f"{way}{number}" for way in ("node", "client") for number in range(36)]
+    names = [f"{way}{number}" for way in ("node", "client") for number in range(40)]
     objects = dict.fromkeys(names, Subject)
     quick = {"heartbeat": 0.01, "election_timeout": 0.05, "fsync": "unsafe-never"}
     with (
@@ -168,15 +172,17 @@ def test_private_attributes_are_read_and_stored_once_changed(subject):
     with pytest.raises(ZeroDivisionError):
         subject.run("(self._seen.append(2), 1 / 0)")
     assert subject.look("[self._limit, self._seen, list(self._hidden)]") == [5, [1], [4]]
-    with pytest.raises(TypeError, match=r"Subject\._set holds a value of type set"):
-        subject.run("self._set.add(1)")
+    with pytest.raises(TypeError, match=r"Subject\._set holds a value of type object"):
+        subject.run("self._set.add(object())")
     assert subject.look("len(self._set)") == 0
+    subject.run("self._set.add(1)")
+    assert (subject._set, subject._limit, subject._ceiling) == ({1}, 5, 2)
 
 
 def test_an_unstorable_value_is_reported_and_changes_nothing(subject):
     for code, words in {
-        "setattr(self, 'value', {1})": r"Subject\.value .* set",
-        "self.of.update(a=[b'x'])": r"Subject\.of .* bytes",
+        "setattr(self, 'value', 1j)": r"Subject\.value .* complex",
+        "self.of.update(a=[range(1)])": r"Subject\.of .* range",
         "self.of.update(a=self.of)": r"Subject\.of contains itself",
         "self.stock.set('a', object())": r"Subject\.stock\.items .* object",
         "self.stock.set('a', [self.spare])": r"Subject\.stock\.items .* ReplicatedDict",
@@ -186,8 +192,8 @@ def test_an_unstorable_value_is_reported_and_changes_nothing(subject):
     }.items():
         with pytest.raises(TypeError, match=words):
             subject.run(f"(self.visits.add(), {code})")
-    with pytest.raises(TypeError, match=r"argument of Subject\.apply .* set"):
-        subject.apply({1})
+    with pytest.raises(TypeError, match=r"argument of Subject\.apply .* complex"):
+        subject.apply(1j)
     assert (subject.visits.value, subject.of, subject.value) == (0, {}, None)
 
 
@@ -367,6 +373,46 @@ def test_a_watch_sees_each_change_once_and_in_order(subject):
     assert list(stock) == []
 
 
+def test_a_read_keeps_tuples(subject):
+    assert subject.look("(1, [(2,)])") == (1, [(2,)])
+    assert subject.kind_of((1,)) == subject.kind_of.blocking((1,)) == "tuple"
+
+
+def test_the_collections_implement_the_abstract_classes(subject):
+    stock, tags, jobs = subject.stock, subject.tags, subject.jobs
+    assert isinstance(stock, collections.abc.MutableMapping)
+    stock["rice"] = 2
+    assert (stock.popitem(), {**stock}, stock == raftd.ReplicatedDict({"tea": 1})) == (
+        ("rice", 2),
+        {"tea": 1},
+        True,
+    )
+    assert isinstance(tags, collections.abc.MutableSet)
+    subject.tags |= {1, 2, 3, 4}
+    subject.tags -= {1}
+    subject.tags &= {2, 3, 9}
+    subject.tags ^= {3, (5, 6)}
+    assert (tags | {7}, {2, 7} & tags, tags <= {2, (5, 6)}) == ({2, (5, 6), 7}, {2}, True)
+    assert (tags.isdisjoint([1]), tags.pop(), tags.pop()) == (True, (5, 6), 2)
+    with pytest.raises(KeyError):
+        tags.pop()
+    assert isinstance(jobs, collections.abc.Sequence)
+    jobs.put_many("aba")
+    assert (jobs.index("b"), jobs.count("a"), "c" in jobs) == (1, 2, False)
+
+
+def test_a_collection_shows_its_first_items(subject):
+    subject.tags.add((1, "a"))
+    subject.jobs.put_many(range(1000))
+    assert [repr(each) for each in (subject.stock, subject.tags, subject.visits)] == [
+        "ReplicatedDict({'tea': 1})",
+        "ReplicatedSet({(1, 'a')})",
+        "ReplicatedCounter(0)",
+    ]
+    assert repr(subject.jobs).endswith("18, 19, ... 980 more])")
+    assert subject.run("repr(self.spare)") == "ReplicatedDict({})"
+
+
 def test_long_answers(subject):
     for number in range(3):
         subject.spare.set(str(number), "x" * 900_000)
@@ -392,9 +438,9 @@ def test_a_test_may_set_up_and_copy_an_object_without_a_node():
 def test_mistakes_in_a_class_are_reported_early(tmp_path):
     class Wrong(raftd.Replicated):
         def __init__(self):
-            self.tags = set()
+            self.tags = threading.Lock()
 
-    with pytest.raises(TypeError, match=r"Wrong\.tags .*ReplicatedSet"):
+    with pytest.raises(TypeError, match=r"Wrong\.tags .*private attribute"):
         raftd.Node(1, {1: "127.0.0.1:1"}, data_dir=tmp_path, state_machine=Wrong())
     with pytest.raises(TypeError, match="cannot be async"):
 

@@ -158,7 +158,11 @@ def test_no_command_of_a_client_stops_a_member(start):
         b'["pay", [1], {}, [], {"version": 9}]',
         b'["pay", [{"$raftd": ["os", []]}], {}, [], {"tagged": true}]',
         b'["__init__", [], {}, []]',
-        b'["balance.add", [], {}, []]',
+        b'["balance.pay", [1], {}, []]',
+        b'["pay", [{"$raftd": ["class", ["os.system", {}]]}], {}, [], {"tagged": true}]',
+        b'["pay", [{"$raftd": ["Decimal", "x"]}], {}, [], {"tagged": true}]',
+        b'["pay", [{"$raftd": ["time", ["01:00", {"zone": "No/No"}]]}], {}, [], {"tagged": true}]',
+        b'["@initialize", [], {"shapes": [["a.b", "@dict", "1"]]}, []]',
         b'["@initialize", [["x", "@object os", null]], {}, []]',
         b'["@initialize", [["x", "@dict", "[]"]], {}, []]',
         b'["@initialize", [["_raftd", "1", null]], {}, []]',
@@ -166,6 +170,7 @@ def test_no_command_of_a_client_stops_a_member(start):
     ):
         with pytest.raises(raftd.AdminError):
             cluster.node(1).propose(command)
+    assert b"AttributeError" in cluster.node(1).propose(b'["balance.add", [], {}, []]')
     cluster.restart(1)
     assert cluster[1].pay(1) == 2
 
@@ -192,15 +197,18 @@ def test_a_state_machine_has_the_same_means(start):
     assert "node 2 lacks the command double" in str(error)
 
 
-def test_a_method_that_exits_stops_the_node_and_loses_nothing(start):
-    class Exits(Shop):
+def test_a_signal_in_a_method_stops_the_node_and_loses_nothing(start):
+    signals = [SystemExit(15)]
+
+    class Interrupted(Shop):
         name = "Shop"
 
         @raftd.replicated
         def pay(self, amount):
-            raise SystemExit(amount)
+            if signals:
+                raise signals.pop()
 
-    cluster = start(Exits)
+    cluster = start(Interrupted)
     with pytest.raises(raftd.AdminError) as caught:
         cluster[1].pay(3)
     assert caught.value.outcome == "unknown"

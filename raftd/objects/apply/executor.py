@@ -1,16 +1,20 @@
-"""Applies the commands of an object at cluster version 2: single calls, batches, initial values.
+"""Applies the commands of an object from cluster version 2 on: calls, batches, initial values.
 
 Each call that changes the object gets a revision: the index of its entry, or one more than the
 previous revision if that is greater, as it is for the later calls of a batch.
 """
 
 import math
-from typing import NamedTuple
+import mmap
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.fast_set import apply_sets, table_of_sets
 from raftd.objects.apply.persist import (
     initialize,
+    record_shapes,
     store_added,
     store_attribute,
     store_changes,
@@ -24,16 +28,35 @@ from raftd.objects.format.calls import (
     NO_RESULT,
     Command,
     failure,
+    is_failure,
     parse_command,
     success,
     with_checksum,
 )
+from raftd.objects.format.codec import without_defaults
+from raftd.objects.format.features import applying, using
 from raftd.objects.state.publish import commit
-from raftd.objects.state.runner import LOCAL_FAULTS, run_call
+from raftd.objects.state.runner import run_call
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
-from raftd.state_machine.interface import ApplyContext, CommandRefused
+from raftd.state_machine.interface import ApplyContext, CannotApply, CommandRefused
 from raftd.state_machine.stack import run_deep
+
+T = TypeVar("T")
+
+_FAILURE_BYTES_LEAST: Final = 512
+"""What an exception counts for in the result of a batch. Where a batch ends must not depend on
+the wording of a version of Python."""
+
+_SPARE_MEMORY_BYTES: Final = 1024**3
+"""A member that has this much left does not blame itself for a MemoryError in a method."""
+
+
+class _Attempt(NamedTuple):
+    """A call that has run, and is not committed yet."""
+
+    result: bytes  # Empty if it has returned None.
+    transaction: ObjectTransaction | None  # None if it has raised.
 
 
 class AppliedCommand(NamedTuple):
@@ -50,15 +73,15 @@ class Executor:
 
     Attributes:
         record: The whole state in the format of cluster version 1, until a command converts it.
-        rolled_back: The last command has raised RecursionError inside its method, so the state in
-            memory is as before.
+        has_failed_cleanly: The last command has raised before it changed anything in memory.
     """
 
     def __init__(
         self, state: State, costs: Costs, record: bytes | None = None, revision: int = 0
     ) -> None:
         self.record = record
-        self.rolled_back = False
+        self.has_failed_cleanly = False
+        self._has_changed = False  # The current command has begun to change the state in memory.
         self._state = state
         self._costs = costs
         self._revision = revision  # As stored, so it is the same on every member.
@@ -69,7 +92,15 @@ class Executor:
 
         So members whose states differ have different log digests, which they compare.
         """
-        self.rolled_back, self._checksum = False, 0
+        self.has_failed_cleanly = self._has_changed = False
+        self._checksum = 0
+        try:
+            return self._apply(context, data)
+        except Exception:
+            self.has_failed_cleanly = not self._has_changed
+            raise
+
+    def _apply(self, context: ApplyContext, data: bytes) -> AppliedCommand:
         try:
             command = parse_command(data)
             groups = groups_in(command)
@@ -85,8 +116,9 @@ class Executor:
         elif self._try_sets(context, groups[0]):
             result = with_checksum(NO_RESULT, self._checksum)
         else:
-            result = self._run(context, command, math.inf) or NO_RESULT
-            result = with_checksum(result, self._checksum)
+            attempt = self._attempt(context, command, partial(parse_command, data))
+            self._commit(context, attempt)
+            result = with_checksum(attempt.result or NO_RESULT, self._checksum)
             self._costs.ran(command.name)
         if self._revision != before:
             store_header(context, self._state, self._revision)
@@ -98,6 +130,7 @@ class Executor:
         """Return the results of the calls that have run."""
         results: list[bytes] = []
         free_bytes = RESULTS_BYTES_MAX
+        is_portable = applying.features.portable_digest
         for number, group in enumerate(groups):
             count = len(group.arguments)
             if count < free_bytes and self._try_sets(context, group):
@@ -105,34 +138,33 @@ class Executor:
                 free_bytes -= count
                 continue
             for position, args in enumerate(group.arguments):
-                limit = free_bytes if results else math.inf
-                try:
-                    result = self._run(context, group.call(args, batch), limit)
-                except RecursionError:
-                    if not self.rolled_back:
-                        raise
-                    # Parsed again, because the first attempt may have changed the arguments.
-                    again = groups_in(parse_command(data))[number]
-                    call = again.call(again.arguments[position], batch)
-                    result = self._run_deep(context, call, limit)
-                if result is not None:
-                    results.append(result)
-                    free_bytes -= len(result) + 1
-                if result is None or free_bytes <= 0:
+                again = partial(_call_in_batch, data, number, position)
+                attempt = self._attempt_in_batch(context, group.call(args, batch), again)
+                size = len(attempt.result) if attempt else 0
+                if attempt and is_portable and is_failure(attempt.result):
+                    size = max(size, _FAILURE_BYTES_LEAST)
+                fits = size < (free_bytes if results else math.inf)
+                if attempt and fits:
+                    self._commit(context, attempt)
+                    results.append(attempt.result)
+                    free_bytes -= size + 1
+                if not (attempt and fits) or free_bytes <= 0:
                     self._costs.ran(group.name, position + 1)
                     return results
             self._costs.ran(group.name, count)
         return results
 
-    def _run_deep(self, context: ApplyContext, call: Command, limit: float) -> bytes | None:
-        """Run a call with the stack that a single command gets at its second attempt."""
-        self.rolled_back = False
+    def _attempt_in_batch(
+        self, context: ApplyContext, call: Command, again: Callable[[], Command]
+    ) -> _Attempt | None:
+        """Run a call, with the stack of a single command; None if that is not enough."""
         try:
-            return run_deep(lambda: self._run(context, call, limit))
+            return self._attempt(context, call, again, in_batch=True)
         except RecursionError:
-            if not self.rolled_back:
-                raise
-            self.rolled_back = False
+            pass
+        try:
+            return _deeply(lambda: self._attempt(context, again(), again, in_batch=True))
+        except RecursionError:
             return None  # It is refused when its caller sends it alone.
 
     def _try_sets(self, context: ApplyContext, group: Group) -> bool:
@@ -140,41 +172,86 @@ class Executor:
         if self.record is not None or not (path := table_of_sets(self._state, group)):
             return False
         first = max(context.index, self._revision + 1)
-        count, self._checksum = apply_sets(
-            context, self._state, path, group.arguments, first, self._checksum
-        )
+        self._has_changed = True
+        applied = apply_sets(context, self._state, path, group.arguments, first, self._checksum)
+        if applied is None:
+            return False
+        count, self._checksum = applied
         if count:
             self._revision = first + count - 1
         self._costs.ran(group.name, len(group.arguments))
         return True
 
-    def _run(self, context: ApplyContext, call: Command, limit: float) -> bytes | None:
-        """Run and commit a call; return its result, which is empty if it has returned None.
+    def _attempt(
+        self,
+        context: ApplyContext,
+        call: Command,
+        again: Callable[[], Command],
+        *,
+        in_batch: bool = False,
+    ) -> _Attempt:
+        """Run a method.
 
-        If the result has ``limit`` bytes or more, roll the call back and return None.
+        Args:
+            again: Parses the call again, because an attempt may change its arguments.
         """
         transaction = ObjectTransaction(self._state, max(context.index, self._revision + 1))
         try:
-            result, returned = _attempt(transaction, call)
-        except RecursionError:
-            self.rolled_back = True
+            value = run_call(transaction, call)
+        except (RecursionError, ImportError, CannotApply):
             raise
-        if len(result) >= limit:
-            return None
-        if returned:
-            self._convert(context)
-            if drafts := transaction.changed_drafts():
-                self._checksum = store_changes(context, self._state, drafts, self._checksum)
-                self._revision = transaction.revision
-                commit(transaction, drafts)
-        return result
+        except BaseException as error:
+            is_ordinary = isinstance(error, Exception) and not isinstance(error, MemoryError)
+            if not is_ordinary and not self._is_due_to_call(error, transaction.revision, again):
+                raise
+            return _Attempt(failure(error), None)
+        if value == b"null":
+            return _Attempt(b"", transaction)
+        # Versions of a class differ in these, and must end a batch at the same call. Its callers
+        # run in the process of a member, and fill in that member's defaults.
+        return _Attempt(success(without_defaults(value) if in_batch else value), transaction)
+
+    def _is_due_to_call(
+        self, error: BaseException, revision: int, again: Callable[[], Command]
+    ) -> bool:
+        """Return whether every member gets this MemoryError, SystemExit or the like.
+
+        The alternatives are a host without memory, and a signal, which reaches no other thread.
+        """
+
+        def recurs() -> bool:
+            try:
+                run_call(ObjectTransaction(self._state, revision), again())
+            except BaseException as second:
+                return type(second) is type(error)
+            return False
+
+        if isinstance(error, MemoryError):
+            try:
+                mmap.mmap(-1, _SPARE_MEMORY_BYTES, flags=mmap.MAP_PRIVATE).close()
+            except OSError:
+                return False
+        return _deeply(recurs)
+
+    def _commit(self, context: ApplyContext, attempt: _Attempt) -> None:
+        if (transaction := attempt.transaction) is None:
+            return
+        self._has_changed = True
+        self._convert(context)
+        if drafts := transaction.changed_drafts():
+            self._checksum = store_changes(context, self._state, drafts, self._checksum)
+            self._revision = transaction.revision
+            commit(transaction, drafts)
 
     def _initialize(self, context: ApplyContext, command: Command) -> None:
         transaction = ObjectTransaction(self._state, context.index)
         try:
             initialize(transaction, command.args)
+            if applying.features.records_shapes:
+                record_shapes(transaction, command.kwargs.get("shapes", ()))
         except (ValueError, TypeError, AttributeError, LookupError):
             raise CommandRefused("the initial values are malformed", reason="malformed") from None
+        self._has_changed = True
         self._convert(context)
         if self._state.tables[""].rows.keys() - self._state.unstored:
             store_added(context, transaction)
@@ -193,12 +270,18 @@ class Executor:
         self.record, self._revision = None, context.index
 
 
-def _attempt(transaction: ObjectTransaction, call: Command) -> tuple[bytes, bool]:
-    """Run a method; return its result, and whether it has returned rather than raised."""
-    try:
-        value = run_call(transaction, call)
-    except LOCAL_FAULTS:
-        raise
-    except Exception as error:
-        return failure(error), False
-    return b"" if value == b"null" else success(value), True
+def _call_in_batch(data: bytes, number: int, position: int) -> Command:
+    batch = parse_command(data)
+    group = groups_in(batch)[number]
+    return group.call(group.arguments[position], batch)
+
+
+def _deeply(function: Callable[[], T]) -> T:
+    """Call a function with a deep stack, and with the features of this thread."""
+    features = applying.features
+
+    def run() -> T:
+        with using(features):
+            return function()
+
+    return run_deep(run)

@@ -1,4 +1,4 @@
-"""`ReplicatedDict.set` without a transaction: the most frequent call, and one that cannot fail.
+"""`ReplicatedDict.set` without a transaction: the most frequent call.
 
 It writes the same records, checksum and history as the general path, at a tenth of the cost.
 """
@@ -8,7 +8,8 @@ from typing import Any, Final
 from raftd.objects.apply.persist import store_rows
 from raftd.objects.format.batch import Group
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import encode
+from raftd.objects.format.codec import encode, encode_row
+from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DICT, OBJECT, STAMP
 from raftd.objects.state.base import BUILT_IN
 from raftd.objects.state.history import Commit
@@ -36,26 +37,40 @@ def table_of_sets(state: State, group: Group) -> str:
 
 def apply_sets(
     context: ApplyContext, state: State, path: str, pairs: list[Any], revision: int, checksum: int
-) -> tuple[int, int]:
+) -> tuple[int, int] | None:
     """Set keys to values; return how many calls have changed something, and the new checksum.
 
     Args:
         revision: For the first call that changes something.
+
+    Returns:
+        None, and changes nothing, if a value cannot be stored: its call needs a result of its own.
     """
     table, string_keys = state.tables[path], state.string_keys
     rows, changed = table.rows, list[tuple[str, bytes]]()
+    written: dict[str, bytes] = {}
     commits: list[Commit] = []
+    for key, value in pairs:
+        before = written.get(key) or rows.get(key)
+        if type(value) is str or type(value) is int:
+            encoded = encode(value, path)
+        else:
+            try:
+                encoded = encode_row(value, path, before and before[_STAMP_BYTES:], string_keys)
+            except Exception:
+                if not applying.features.fixed_limits:
+                    raise  # Release 0.2.0 refuses the entry.
+                return None
+        row = (STAMP.pack(revision, 1) if before is None else before[:_STAMP_BYTES]) + encoded
+        if row != before:
+            written[key] = row
+            changed.append((key, row))
+            commits.append((revision, len(key) + len(encoded), ("set", path, key, encoded)))
+            revision += 1
+    if not changed:
+        return 0, checksum
     with state.lock:
-        for key, value in pairs:
-            encoded, before = encode(value, path, string_keys=string_keys), rows.get(key)
-            row = (STAMP.pack(revision, 1) if before is None else before[:_STAMP_BYTES]) + encoded
-            if row != before:
-                rows[key] = row
-                changed.append((key, row))
-                commits.append((revision, len(key) + len(encoded), ("set", path, key, encoded)))
-                revision += 1
-        if not changed:
-            return 0, checksum
+        rows.update(written)
         table.snapshot = None
         state.history.extend(commits)
     state.wake()

@@ -5,36 +5,33 @@ import logging
 import threading
 import time
 from collections import OrderedDict
-from functools import lru_cache
 from typing import Any, Final
 
+from raftd.objects.apply.abilities import Abilities
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.executor import AppliedCommand, Executor
 from raftd.objects.apply.loader import Loader
 from raftd.objects.apply.persist import load_added, load_header
-from raftd.objects.apply.queries import CHUNK, READ, Queries
+from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
-from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
-from raftd.objects.format.calls import (
-    INITIALIZE,
-    Command,
-    MethodSpec,
-    join,
-    parse_command,
-)
-from raftd.objects.format.codec import decode
+from raftd.objects.format.batch import groups_in
+from raftd.objects.format.calls import join, parse_command, portable
+from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.features import ROWS_VERSION, applying, features_at
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
-from raftd.objects.state.base import VIEWS, Stateful, layout
+from raftd.objects.state.base import VIEWS, Stateful
+from raftd.objects.state.private import note_initial_private
 from raftd.objects.state.publish import replace
-from raftd.objects.state.runner import describe_need, fits
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
     ApplyContext,
     CannotApply,
+    CommandRefused,
     Reader,
     StateMachine,
 )
+from raftd.state_machine.stack import run_deep
 
 _SLOW_SECONDS: Final = 0.1
 _RECENT_COMMANDS_MAX: Final = 1000
@@ -68,12 +65,17 @@ def name_of(instance: Stateful) -> str:
 
 
 class ObjectMachine(StateMachine):
-    """Applies calls, stores their changes, and answers reads."""
+    """Applies calls, stores their changes, and answers reads.
+
+    Attributes:
+        is_initializing: The node is about to store the initial values, or get another member's.
+    """
 
     def __init__(self, state: State) -> None:
         self.state = state
         self.name = name_of(state.objects[""])
         self.node_id = 0
+        self.is_initializing = False
         self._kind = type(state.objects[""])
         self.version: int = self._kind._raftd_version
         self.costs = Costs()
@@ -82,7 +84,7 @@ class ObjectMachine(StateMachine):
         self._opened_with: Reader | None = None
         # The checksum and the method names of each, by index.
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
-        self._parsed: tuple[bytes, tuple[bool, list[Command]]] | None = None
+        self._abilities = Abilities(state)
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -90,14 +92,23 @@ class ObjectMachine(StateMachine):
     def open(self, reader: Reader) -> None:
         """Load the state."""
         state, executor = self.state, self._executor
-        if executor.rolled_back and reader is self._opened_with:
-            executor.rolled_back = False
+        if executor.has_failed_cleanly and reader is self._opened_with:
+            executor.has_failed_cleanly = False
             return  # The node reopens a machine that has raised; nothing needs to be loaded.
         if state.initial is None:
             capture(state)
+            state.initial_private.clear()
+            note_initial_private(state)
             state.initial = state.tables
         self._recent_commands.clear()
         self._opened_with = reader
+        try:
+            self._load(reader)
+        except RecursionError:
+            run_deep(lambda: self._load(reader))  # Earlier releases had no limit on nesting.
+
+    def _load(self, reader: Reader) -> None:
+        state = self.state
         if (record := reader.get(RECORD_KEY)) is None:
             revision, state.string_keys = load_header(reader)
             self._executor = Executor(state, self.costs, None, revision)
@@ -106,6 +117,11 @@ class ObjectMachine(StateMachine):
             self._executor = Executor(state, self.costs, record)
             self._publish_record(record, state.history.revision + 1)
 
+    @property
+    def cluster_version(self) -> int:
+        settings = getattr(self._opened_with, "settings", None)
+        return ROWS_VERSION if settings is None else int(settings.cluster_version)
+
     def _publish_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
         replace(self.state, tables_of(self._kind, record), revision)
@@ -113,70 +129,16 @@ class ObjectMachine(StateMachine):
     # --- versions of the class ----------------------------------------------------------------
 
     def features(self) -> frozenset[str]:
-        """Return the replicated methods, each as ``path(signature) version``."""
-        capture(self.state)
-        return frozenset(
-            f"{join(path, name)}({spec.signature}) {spec.version}"
-            for path, instance in {"": self.state.objects[""], **self.state.prototypes}.items()
-            for name, (spec, _) in layout(type(instance)).methods.items()
-            if not spec.readonly
-        ) | {BATCH_FEATURE}
-
-    def _distinct_calls(self, data: bytes) -> tuple[bool, list[Command]]:
-        """Return whether a command is a batch, and one call for each signature in it.
-
-        The node asks several questions about a command, so the last answer is kept.
-        """
-        if self._parsed is None or self._parsed[0] is not data:
-            command = parse_command(data)
-            is_batch = command.name == BATCH
-            self._parsed = data, (is_batch, _distinct_calls_in(command) if is_batch else [command])
-        return self._parsed[1]
+        return self._abilities.features()
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
-        """Return the method that a member with these features lacks for a command."""
-        try:
-            is_batch, calls = self._distinct_calls(command)
-        except RecursionError:
-            return "the stack for arguments that are nested so deeply"
-        if is_batch and BATCH_FEATURE not in features:
-            return "batches of calls"
-        for call in calls:
-            if (is_batch or call.name != INITIALIZE) and not self._can_apply(call, features):
-                return f"{self._kind.__name__}.{describe_need(call)}"
-        return ""
-
-    def _can_apply(self, call: Command, features: frozenset[str]) -> bool:
-        path, _, name = call.name.rpartition(".")
-        method = _methods(features).get(call.name)
-        if path and path not in self.state.prototypes and path in self.state.objects:
-            # A collection that a call has created has a built-in class on every member.
-            spec, _ = layout(type(self.state.objects[path])).methods.get(name, (None, None))
-            method = method or (spec and not spec.readonly and (spec.signature, 1)) or None
-        return method is not None and fits(call, *method)
+        return self._abilities.lacks(command, features)
 
     def cluster_version_needed(self, command: bytes) -> int:
-        try:
-            is_batch, calls = self._distinct_calls(command)
-        except RecursionError:
-            return 1  # `lacks` refuses it.
-        if is_batch:
-            return 2
-        (call,) = calls
-        if call.extended or "." in call.name or call.name == INITIALIZE:
-            return 2
-        spec, _ = layout(self._kind).methods.get(call.name, (None, None))
-        return 1 if spec is None else spec.cluster_version
+        return self._abilities.cluster_version_needed(command)
 
     def frees_space(self, command: bytes) -> bool:
-        try:
-            return all(self._spec(call).frees_space for call in self._distinct_calls(command)[1])
-        except (ValueError, KeyError, RecursionError):
-            return False
-
-    def _spec(self, call: Command) -> MethodSpec:
-        path, _, name = call.name.rpartition(".")
-        return layout(type(self.state.objects[path])).methods[name][0]
+        return self._abilities.frees_space(command)
 
     # --- applying -----------------------------------------------------------------------------
 
@@ -184,8 +146,10 @@ class ObjectMachine(StateMachine):
         """Run a call or a batch; the result includes a checksum of the changes."""
         started = time.perf_counter()
         self.costs.start()
+        cluster_version = context.settings.cluster_version
+        outer, applying.features = applying.features, features_at(cluster_version)
         try:
-            if context.settings.cluster_version < 2:
+            if cluster_version < ROWS_VERSION:
                 applied = self._apply_version_1(context, command)
             else:
                 applied = self._executor.apply(context, command)
@@ -202,12 +166,19 @@ class ObjectMachine(StateMachine):
             ):
                 raise
             raise CannotApply(
-                f"a method of {self._kind.__name__} has raised {type(error).__name__}, which cannot"
-                " be the result of a call; make it raise a subclass of Exception"
+                f"a method of {self._kind.__name__} has raised {type(error).__name__}, which other"
+                " members may not have raised; make it raise a subclass of Exception"
             ) from error
+        finally:
+            applying.features = outer
         if applied.groups:
             self._check_applied(applied, context.index, time.perf_counter() - started)
         return applied.result
+
+    def _raftd_digested(self, context: ApplyContext, result: bytes) -> bytes:
+        """Return the part of a result that enters the digest."""
+        is_portable = features_at(context.settings.cluster_version).portable_digest
+        return portable(result) if is_portable else result
 
     def _apply_version_1(self, context: ApplyContext, command: bytes) -> AppliedCommand:
         first = first_record(self.state)
@@ -252,11 +223,11 @@ class ObjectMachine(StateMachine):
             mine, name = self._recent_commands.get(at, (theirs, ""))
             if mine != theirs:
                 _log.error(
-                    "%s differs between node %d and node %d after %s (entry %d): the method is not "
+                    "%s differs between node %d and %s after %s (entry %d): the method is not "
                     "deterministic, or this one or an earlier one runs in another version",
                     kind,
                     self.node_id,
-                    node_id,
+                    f"node {node_id}" if node_id else "another node",
                     name,
                     at,
                 )
@@ -268,6 +239,8 @@ class ObjectMachine(StateMachine):
 
     def query(self, reader: Reader, request: bytes) -> bytes:
         """Run a read-only method; for any other request, return the whole state as JSON."""
+        if self.is_initializing and self.state.unstored and request.startswith(READ):
+            raise CommandRefused("the cluster has not stored the object yet", reason=ASK_AGAIN)
         if request.startswith((READ, CHUNK)):
             return self._queries.answer(request)
         return self._executor.record or self._whole_state(reader)
@@ -279,7 +252,10 @@ class ObjectMachine(StateMachine):
             is_initial = name in self.state.unstored or row == load_added(reader, name)
             if is_initial and not row.startswith(b"@") and self.state.history.revision:
                 values.pop(name, None)
-        return json.dumps(values).encode()
+        try:
+            return json.dumps(values).encode()
+        except TypeError:
+            return encode(values, "", quiet=True)  # With tags for the types that JSON lacks.
 
     def _dump(self, path: str) -> dict[str, Any]:
         values: dict[str, Any] = {}
@@ -292,27 +268,3 @@ class ObjectMachine(StateMachine):
             else:
                 values[name] = self._dump(at) if row.startswith(OBJECT) else decode(row)
         return values
-
-
-def _distinct_calls_in(batch: Command) -> list[Command]:
-    try:
-        groups = groups_in(batch)
-    except ValueError:
-        return []  # Applying refuses it, but only at cluster version 2, which must be checked.
-    return [
-        group.call(args, batch)
-        for group in groups
-        for args in {len(args): args for args in group.arguments}.values()
-    ]
-
-
-@lru_cache(256)
-def _methods(features: frozenset[str]) -> dict[str, tuple[str, int]]:
-    """Return the signature and version of each method that a member has announced."""
-    found = {}
-    for feature in features:
-        name, _, rest = feature.partition("(")
-        signature, _, version = rest.rpartition(") ")
-        if version.isdecimal() and feature != BATCH_FEATURE:
-            found[name] = signature, int(version)
-    return found

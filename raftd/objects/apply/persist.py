@@ -1,4 +1,4 @@
-"""The tables of an object in the node's store, at cluster version 2: one record for each row.
+"""The tables of an object in the node's store, from cluster version 2 on: one record for each row.
 
 ``t PATH NUL KEY`` holds a row, ``h`` the header, and ``a NAME`` the initial value of an attribute
 that a later version of the class has added.
@@ -10,9 +10,11 @@ from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
-from raftd.objects.format.calls import join
-from raftd.objects.format.codec import decode, encode
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, Draft, is_below
+from raftd.objects.format.calls import initialize_command, join
+from raftd.objects.format.codec import decode_given, is_typed, without_defaults
+from raftd.objects.format.features import Features
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, is_below
+from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
@@ -70,7 +72,7 @@ def store_rows(
             context.delete(stored_key)
         else:
             put(stored_key, row)
-            checksum = crc32(row, checksum)
+            checksum = crc32(without_defaults(row), checksum)
     return checksum
 
 
@@ -108,17 +110,44 @@ def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: 
     return checksum
 
 
-def initial_values(state: State) -> list[Any]:
-    """Return the attributes that are not stored yet, as the arguments of `initialize`."""
-    found = []
+def shapes_command(state: State, features: Features) -> bytes | None:
+    """Return the command that records this member's nested objects; None if that is done."""
+    parts = shapes.unrecorded(state) if features.records_shapes else []
+    if not parts:
+        return None
+    return initialize_command([], utf8=True, shapes=[part.as_utf8() for part in parts])
+
+
+def initial_values_command(state: State, features: Features) -> bytes | None:
+    """Return the command that stores the attributes that are not stored yet, and can be."""
+    values = []
     for path in sorted(state.unstored):
-        row = state.row(path) or DELETED
-        items = None
-        if row in VIEWS:
-            view = VIEWS[row](Draft(state.tables[path]), path, bytes, False)
-            items = encode(view, path).decode()
-        found.append([path, row.decode(), items])
-    return found
+        value = shapes.initial_value(state.tables, path, state.row(path) or DELETED)
+        if features.typed_values or not is_typed((value.items or value.row).encode()):
+            values.append(value.as_utf8() if features.utf8_text else value)
+    return initialize_command(values, utf8=features.utf8_text) if values else None
+
+
+def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:
+    """Return the row and the contents of an initial value; an error if it is malformed."""
+    row, contents = text.encode(), None
+    if row in VIEWS:
+        contents = decode_given((items or "").encode(), set())
+        if type(contents) is not (dict if row == DICT else list):
+            raise ValueError(path)
+    elif row not in BUILT_IN and row != DELETED:
+        decode_given(row, set())
+    if not _PATH.fullmatch(path):
+        raise ValueError(path)
+    return row, contents
+
+
+def record_shapes(transaction: ObjectTransaction, values: list[Any]) -> None:
+    """Record the initial attributes of nested objects; errors as in `initialize`."""
+    draft = transaction.draft(shapes.SHAPES)
+    for path, text, items in values:
+        row, _ = _checked(path, text, items)
+        shapes.record(draft, shapes.Initial(path, text, items if row in VIEWS else None))
 
 
 def initialize(transaction: ObjectTransaction, values: list[Any]) -> None:
@@ -131,14 +160,7 @@ def initialize(transaction: ObjectTransaction, values: list[Any]) -> None:
     """
     state, done = transaction.state, {""}
     for path, text, items in values:
-        row: bytes = text.encode()
-        contents = decode(items.encode()) if row in VIEWS else None
-        if not _PATH.fullmatch(path) or (
-            row in VIEWS and type(contents) is not (dict if row == DICT else list)
-        ):
-            raise ValueError(path)
-        if row not in VIEWS and row not in BUILT_IN and row != DELETED:
-            decode(row)
+        row, contents = _checked(path, text, items)
         parent, _, name = path.rpartition(".")
         parent_is_stored = parent in done or (
             parent in state.objects and parent not in state.unstored

@@ -24,6 +24,9 @@ READ: Final = b"?"
 CHUNK: Final = b"+"
 """Begins a chunk of a long answer, and the query for the next one; ``token offset`` follows."""
 
+ASK_AGAIN: Final = "expired"
+"""The reason code of a refusal after which a client repeats its read."""
+
 _CHUNK_BYTES: Final = 1024 * 1024
 _LONG_ANSWERS_MAX: Final = 16
 
@@ -60,11 +63,11 @@ class Queries:
             token, _, offset = request[1:].partition(b" ")
             answer = self._long_answers.pop(token, None)
             if answer is None or offset != b"%d" % answer.offset:
-                raise CommandRefused("this answer is no longer kept; ask again", reason="expired")
+                raise CommandRefused("this answer is no longer kept; ask again", reason=ASK_AGAIN)
             chunk, is_last = answer.next_chunk()
             return CHUNK + b"\n" + chunk if is_last else self._keep(token, answer, chunk)
         try:
-            answer = _Answer(self._read(parse_command(request[1:])))
+            answer = _Answer(self._read(parse_command(request[1:], is_read=True)))
         except Exception as error:
             answer = _Answer(iter([failure(error)]))
         chunk, is_last = answer.next_chunk()
@@ -87,4 +90,5 @@ class Queries:
         elif spec.listing and (listing := listing_at(state, join(path, "items"), spec.listing)):
             return success_in_fragments(listing.json())
         value = run_read(state, call.name, call.args, call.kwargs)
-        return iter([success(encode(value, f"the result of {call.name}", quiet=True))])
+        where = f"the result of {call.name}"
+        return iter([success(encode(value, where, quiet=True, exact=call.exact))])

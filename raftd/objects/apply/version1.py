@@ -13,10 +13,10 @@ from zlib import crc32
 
 from raftd.objects.calling.methods import BoundMethod
 from raftd.objects.format.calls import parse_command
-from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.codec import decode, encode, is_typed
+from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DICT, STAMP, Table
 from raftd.objects.state.base import VIEWS, Scope, Stateful, layout
-from raftd.objects.state.link import applying
 from raftd.objects.state.runner import LOCAL_FAULTS, find_method
 from raftd.objects.state.state import State
 
@@ -29,13 +29,12 @@ def first_record(state: State) -> bytes:
     slots = layout(type(state.objects[""])).slots
     values: dict[str, Any] = {}
     for name, row in sorted(state.initial[""].rows.items()):
-        if name[0] == "_" or name in slots:
+        rows = state.initial[name].rows if row in VIEWS else {}
+        if name[0] == "_" or name in slots or any(map(is_typed, (row, *rows.values()))):
             continue
         if row == DICT:
-            rows = state.initial[name].rows
             values[name] = {key: decode(item[STAMP.size :]) for key, item in rows.items()}
         elif row in VIEWS:
-            rows = state.initial[name].rows
             values[name] = [decode(rows[key]) for key in sorted(rows, key=int)]
         elif not row.startswith(b"@"):
             values[name] = decode(row)

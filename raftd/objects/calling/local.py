@@ -1,17 +1,22 @@
 """Calls of an object that belongs to no node, as in a unit test."""
 
 from copy import deepcopy
+from functools import partial
 from typing import Any, TypeVar
 
 from raftd.objects.calling.retries import key_reused
 from raftd.objects.format.calls import ObjectCall, failure, join, outcome, parse_command, success
+from raftd.objects.format.features import applying
 from raftd.objects.format.tables import Table
+from raftd.objects.state.absorb import absorb
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
 from raftd.objects.state.link import ObjectRoute, Pause
+from raftd.objects.state.private import duplicate, note_initial_private
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
+from raftd.state_machine.stack import run_deep
 
 R = TypeVar("R", bound=Stateful)
 
@@ -38,23 +43,44 @@ def capture(state: State) -> None:
     with state.lock:
         if state.initial is None:
             transaction = ObjectTransaction(state, 0)
-            transaction.absorb(state.objects[""], "")
+            absorb(transaction, state.objects[""], "")
             commit(transaction, transaction.changed_drafts(), announce=False)
 
 
 def clone(instance: R) -> R:
-    """Return a deep copy of an object that shares its private attributes."""
+    """Return a deep copy of an object. It shares the private attributes that do not refer to it."""
+    copies: dict[int, Stateful] = {}
     state, path = place_of(instance)
     if not path:
         capture(state)
-    copy = object.__new__(type(instance))
+    result = _clone(instance, copies)
+    referred: list[Stateful] = []
+
+    def copy_of(other: Stateful) -> Stateful | None:
+        if id(other) not in copies:
+            return other
+        referred.append(other)
+        return copies[id(other)]
+
+    for copy in copies.values():
+        for name, value in attributes_of(copy).items():
+            if name[0] == "_":
+                referred.clear()
+                rebound = duplicate(value, name, copy_of, ordered=False)
+                assign(copy, name, rebound if referred else value)
+    return result
+
+
+def _clone(instance: R, copies: dict[int, Stateful]) -> R:
+    state, path = place_of(instance)
+    copy = copies[id(instance)] = object.__new__(type(instance))
     values = attributes_of(instance)
     for name in layout(type(instance)).item_tables:
         if hasattr(instance, name):
             values[name] = deepcopy(getattr(instance, name))
     for name, value in values.items():
         if join(path, name) in state.objects:
-            assign(copy, name, clone(value))
+            assign(copy, name, _clone(value, copies))
         else:
             assign(copy, name, value if name[0] == "_" else deepcopy(value))
     return copy
@@ -70,8 +96,15 @@ class LocalLink(ObjectRoute):
         self._results: dict[str, tuple[bytes, bytes]] = {}  # Command and result, by key.
 
     def invoke(self, call: ObjectCall) -> Any:
-        state = self._state
-        with state.lock:
+        try:
+            return self._invoke(call)
+        except RecursionError:
+            if applying.version:
+                raise  # The call around this one is repeated.
+        return run_deep(partial(self._invoke, call))
+
+    def _invoke(self, call: ObjectCall) -> Any:
+        with self._state.lock:
             if call.idempotency_key:
                 return outcome(self._once(call))
             return self._run(call)
@@ -112,6 +145,7 @@ class LocalLink(ObjectRoute):
         state.busy = True
         try:
             capture(state)
+            note_initial_private(state)
             transaction = ObjectTransaction(state, state.history.revision + 1)
             result = run_call(transaction, parse_command(call.command(version=call.spec.version)))
             commit(transaction, transaction.changed_drafts())

@@ -5,18 +5,29 @@ import inspect
 import math
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from threading import get_ident
-from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from threading import get_ident, local
+from types import BuiltinFunctionType, MethodType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Self,
+    TypeVar,
+    overload,
+)
 
 from raftd.objects.calling.local import place_of
 from raftd.objects.format.calls import MethodSpec, ObjectCall, join
+from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Part
-from raftd.objects.format.signatures import mismatch, signature_text
+from raftd.objects.format.signatures import mismatch, signature_of, signature_text
 from raftd.objects.state.base import Scope, Stateful
-from raftd.objects.state.link import ObjectRoute, Procedure, applying
+from raftd.objects.state.link import ObjectRoute, Procedure
+from raftd.objects.state.private import copy_containers
 from raftd.objects.state.runner import listing_at, read_here
-from raftd.objects.state.transaction import copy_containers
 from raftwire.limits import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -37,6 +48,14 @@ K = TypeVar("K")
 V = TypeVar("V")
 P = ParamSpec("P")
 R = TypeVar("R")
+
+
+class _Caller(local):
+    blocks = False
+    """Whether plain calls in this thread block, also with a `raftd.Node`; see `call_and_wait`."""
+
+
+_caller: Final = _Caller()
 
 
 class BoundMethod(Generic[P, R]):
@@ -105,6 +124,10 @@ class BoundMethod(Generic[P, R]):
         key = idempotency_key or self._idempotency_key
         return BoundMethod(self.__func__, self.__self__, key, timeout or self._timeout)
 
+    def _raftd_rebound(self, instance: Stateful) -> "BoundMethod[P, R]":
+        """Return the same method of another object."""
+        return BoundMethod(self.__func__, instance, self._idempotency_key, self._timeout)
+
     if not TYPE_CHECKING:  # Or type checkers would accept any attribute.
 
         def __getattr__(self, name: str) -> Any:
@@ -152,14 +175,16 @@ class Method(Generic[P, R]):
     """A replicated method, as an attribute of its class."""
 
     def __init__(self, function: Callable[..., Any], spec: MethodSpec) -> None:
-        if inspect.iscoroutinefunction(function):
-            raise TypeError(
-                f"{function.__qualname__} cannot be async: it runs between two entries of the log"
-            )
         functools.update_wrapper(self, function)
         self.function = function
         self._raftd_spec = spec
         self.is_replicated = not spec.readonly
+        self._has_owner = False
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        # The log has the name of the attribute, which need not be that of the function.
+        if not self._has_owner:
+            self._has_owner, self._raftd_spec = True, replace(self._raftd_spec, name=name)
 
     @overload
     def __get__(self, instance: None, owner: type) -> Self: ...
@@ -209,7 +234,11 @@ class Method(Generic[P, R]):
 
     def plain(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         instance = bound.__self__
-        if type(instance._raftd) is not Scope and place_of(instance).state.link.awaited:
+        if (
+            type(instance._raftd) is not Scope
+            and place_of(instance).state.link.awaited
+            and not _caller.blocks
+        ):
             return self.asynchronous(bound, args, kwargs)
         return self.blocking(bound, args, kwargs)
 
@@ -276,7 +305,7 @@ class ReadOnlyMethod(Method[P, R]):
 
     def _detached(self, /, *args: Any, **kwargs: Any) -> Any:
         """Run the method, and copy its result, which may be a part of an attribute."""
-        return copy_containers(self.function(*args, **kwargs))
+        return copy_containers(self.function(*args, **kwargs), declared=True)
 
     def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         if type(bound.__self__._raftd) is Scope:
@@ -329,8 +358,63 @@ def _cannot_wait(*_: object, **__: object) -> None:
     raise RuntimeError("this method waits, which a replicated method cannot do")
 
 
+def call_and_wait(method: Callable[..., Any], *args: Any) -> Any:
+    """Call a replicated method for an operator, which cannot be awaited.
+
+    A subclass may have put a plain method around it, for example one that checks the arguments.
+    """
+    outer, _caller.blocks = _caller.blocks, True
+    try:
+        return method(*args)
+    finally:
+        _caller.blocks = outer
+
+
 def _spec(function: Callable[..., Any], **more: Any) -> MethodSpec:
-    return MethodSpec(function, function.__name__, signature_text(function), **more)
+    if problem := _problem_of(function, readonly=more.get("readonly", False)):
+        raise TypeError(f"{getattr(function, '__qualname__', 'a property')} {problem}")
+    name = function.__name__
+    *_, owner, _ = ["", *function.__qualname__.split(".")]
+    if name.startswith("__") and not name.endswith("__"):
+        name = f"_{owner.lstrip('_')}{name}"  # Also if another decorator hides `__set_name__`.
+    return MethodSpec(function, name, signature_text(function), **more)
+
+
+def _problem_of(function: Any, *, readonly: bool) -> str:
+    """Return why a function cannot be a replicated or read-only method; empty if it can."""
+    if isinstance(function, (property, functools.cached_property)):
+        return "cannot be a replicated method; mark a method instead"
+    if isinstance(function, (staticmethod, classmethod)) or not signature_of(function).parameters:
+        return "must take self: a replicated or read-only method belongs to one object"
+    if isinstance(function, Method):
+        return "is marked twice; keep one of @raftd.replicated and @raftd.readonly"
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        return "cannot be async: it runs between two entries of the log"
+    if inspect.isgeneratorfunction(function) and not readonly:
+        return "cannot be a generator: a call ends before its result is used; return a list"
+    if function.__name__ in ("__init__", "__new__", "__getattr__", "__setattr__", "__delattr__"):
+        return "cannot be replicated or read-only: raftd calls it itself"
+    return ""
+
+
+def check_class(kind: type) -> None:
+    """Raise TypeError if the objects of a class could not work."""
+    for base in kind.__mro__[:-1]:
+        if isinstance(vars(base).get("__new__"), BuiltinFunctionType):
+            raise TypeError(
+                f"{kind.__name__} cannot extend {base.__name__}, whose contents are no attributes"
+                f" and would not be stored; keep the {base.__name__} in an attribute"
+            )
+    for name, value in vars(kind).items():
+        if isinstance(value, property):
+            hidden = [value.fset, value.fdel]
+        else:
+            hidden = [value.__func__] if isinstance(value, (staticmethod, classmethod)) else []
+        if any(isinstance(each, Method) for each in hidden):
+            raise TypeError(
+                f"{kind.__name__}.{name} cannot be both replicated and a {type(value).__name__};"
+                " make it an ordinary method"
+            )
 
 
 class Marker:

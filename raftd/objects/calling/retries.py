@@ -12,16 +12,21 @@ The steps need only the key in an error, so a program can repeat the call on any
 
 import re
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, Final, NamedTuple
+from collections.abc import Generator, Sequence
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
 from raftd.objects.format.batch import results_in
 from raftd.objects.format.calls import ObjectCall, outcome
+from raftd.objects.format.features import ROWS_VERSION, features_at
 from raftd.state_machine.sessions import KEPT_MS
 from raftwire.admin import new_key
 from raftwire.errors import AdminError, Code, Outcome
+
+T = TypeVar("T")
+
+Steps = Generator[Any, Any, T]
+"""Yields what a `Sender` has to wait for; see `raftwire.steps`."""
 
 ATTEMPT_SECONDS: Final = 5.0
 """Longest wait for the answer to one attempt."""
@@ -56,9 +61,11 @@ class Retries:
         caller: The version of the caller's class, then the last call that its member has applied.
 
     Attributes:
+        call: The call.
         key: The idempotency key; empty for a read.
         deadline: When the call ends, by `time.monotonic`.
         batch_key: The key of a batch in which the call may have run; empty once that is settled.
+        has_tried: An attempt has ended without a result.
         version: The version of the method to ask for. It is lowered while some member lacks it.
 
     Raises:
@@ -68,9 +75,10 @@ class Retries:
     def __init__(
         self, call: ObjectCall, default_timeout: float, caller: Sequence[int] = (1,)
     ) -> None:
-        self._call = call
+        self.call = call
         self.key, self.version, self._caller = call.idempotency_key, call.spec.version, caller
         self.batch_key, self._position = "", 0
+        self.has_tried = False
         self._is_repetition = False  # The key is from an error with an unknown outcome.
         if not self.key:
             self.key = "" if call.spec.readonly else new_key()
@@ -86,18 +94,23 @@ class Retries:
         self.deadline = time.monotonic() + (call.timeout or default_timeout)
         self._backoff = _BACKOFF_FIRST_SECONDS
         self._unknown_since: float | None = None
+        self._forms: list[
+            bytes
+        ] = []  # The commands for this version; the first is the one to send.
+        self._first_refusal: AdminError | None = None  # That of an earlier form.
 
     # --- after a batch ------------------------------------------------------------------------
 
     def continue_after(self, attempt: Unanswered) -> None:
         """Count a batch as the first attempt."""
         self.deadline -= time.monotonic() - attempt.started
+        self.has_tried = True
         if attempt.error is not None and attempt.error.outcome is Outcome.UNKNOWN:
             self._was_in_batch(attempt.batch_key, attempt.position)
 
     def _was_in_batch(self, batch_key: str, position: int) -> None:
         self.batch_key, self._position = batch_key, position
-        checksum = crc32(self._call.name.encode() + self._call.args + self._call.kwargs)
+        checksum = crc32(self.call.name.encode() + self.call.args + self.call.kwargs)
         self.key = f"{batch_key}_{position}_{checksum}"
 
     def settle_batch(self, remembered: bytes | None, *, applied: bool) -> list[bytes | None]:
@@ -112,13 +125,21 @@ class Retries:
 
     # --- attempts -----------------------------------------------------------------------------
 
-    def command(self, cluster_version: int = 2) -> bytes:
-        """Return the command of the next attempt."""
-        caller_version, *seen = self._caller
-        if cluster_version < 2:
-            self.version, self._caller = 1, (1, *seen)
-            return self._call.command_v1(seen)
-        return self._call.command(seen, self.version, caller_version)
+    def command(self, cluster_version: int) -> bytes:
+        """Return the command of the next attempt; a retry sends the same bytes."""
+        if not self._forms:
+            call, (caller_version, *seen) = self.call, self._caller
+            if cluster_version < ROWS_VERSION:
+                self.version, self._caller = 1, (1, *seen)
+                self._forms = [call.command_v1(seen)]
+                return self._forms[0]
+            # The key may have been used with escaped text, before the cluster version was raised.
+            has_two = call.has_escapes and features_at(cluster_version).utf8_text
+            self._forms = [
+                call.command(seen, self.version, caller_version, utf8=utf8)
+                for utf8 in ((True, False) if has_two else (False,))
+            ]
+        return self._forms[0]
 
     @property
     def seconds(self) -> float:
@@ -127,14 +148,19 @@ class Retries:
 
     def after(self, error: AdminError, *, last: bool = False) -> float:
         """Return the seconds to wait before the next attempt; raise if there is none."""
-        now = time.monotonic()
+        now, self.has_tried = time.monotonic(), True
         if self.key and error.outcome is Outcome.UNKNOWN and self._unknown_since is None:
             self._unknown_since = now
             self.deadline = min(self.deadline, now + _REPEAT_SECONDS_MAX)
+        if error.code == Code.REFUSED and len(self._forms) > 1:
+            self._forms, self._first_refusal = self._forms[1:], error
+            return 0.0
+        if self._first_refusal is not None and error.code in (Code.REFUSED, Code.TOO_LARGE):
+            error = self._first_refusal
         too_new = error.details.get("reason") in ("lacks", "cluster_version")
         # The key may have been used before every member had this version.
         if (too_new or error.code == Code.REFUSED) and self.version > 1 and not self._may_have_run:
-            self.version -= 1
+            self.version, self._forms, self._first_refusal = self.version - 1, [], None
             return 0.0
         delay = max(self._backoff, error.retry_after_ms / 1000)
         self._backoff = min(2 * self._backoff, _BACKOFF_MAX_SECONDS)
@@ -151,7 +177,7 @@ class Retries:
         # A refusal of the entry itself is definite: an earlier attempt would have had the same.
         if error.code == Code.REFUSED or not self._may_have_run:
             return error
-        key = self._call.idempotency_key or "/".join(
+        key = self.call.idempotency_key or "/".join(
             ("call", self.key, ".".join(map(str, (self.version, *self._caller))))
         )
         known = error.outcome is not Outcome.UNKNOWN
@@ -166,14 +192,51 @@ class Retries:
         )
 
 
-@contextmanager
-def ignoring_refusal() -> Iterator[None]:
-    """Ignore the refusal of an empty batch, which means that the real one has the key."""
+class Sender(Protocol):
+    """The requests of `send_call`, to a node in this process or to its socket."""
+
+    def prepare_call(self, retries: Retries) -> Steps[int]:
+        """Wait until the object's initial values are stored; return the cluster version."""
+
+    def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
+        """Propose the call's command, and return its result."""
+
+    def send_empty_batch(self, retries: Retries) -> Steps[object]:
+        """Propose `EMPTY_BATCH` with the key of the call's batch."""
+
+    def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
+        """Return the result for the batch's key, and whether it was applied; None if forgotten."""
+
+    def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
+        """Wait for the next attempt; raise if there is none."""
+
+
+def send_call(retries: Retries, sender: Sender) -> Steps[bytes | None]:
+    """Return the result of a call; None if it was too long to keep for a retry."""
+    while True:
+        try:
+            cluster_version = yield from sender.prepare_call(retries)
+            if retries.batch_key and (results := (yield from _settle_batch(retries, sender))):
+                return results[0]
+            return (yield from sender.send(retries, retries.command(cluster_version)))
+        except AdminError as error:
+            yield from sender.back_off(retries, error)
+
+
+def _settle_batch(retries: Retries, sender: Sender) -> Steps[list[bytes | None]]:
     try:
-        yield
+        yield from sender.send_empty_batch(retries)
     except AdminError as error:
-        if error.code != Code.REFUSED:
+        if error.code != Code.REFUSED:  # A refusal means that the real batch has the key.
             raise
+    found = yield from sender.look_up_batch(retries)
+    if found is None:
+        raise AdminError(
+            Code.TIMEOUT_UNKNOWN,
+            "the cluster no longer remembers the idempotency key of the call",
+            retryable=False,
+        )
+    return retries.settle_batch(found[0], applied=found[1])
 
 
 def key_reused() -> AdminError:
@@ -182,15 +245,6 @@ def key_reused() -> AdminError:
         Code.REFUSED,
         "the idempotency key was used for another command; nothing was changed; use a new key for"
         " each command",
-    )
-
-
-def batch_forgotten() -> AdminError:
-    """Return the error of a batch whose key has expired between the first two steps."""
-    return AdminError(
-        Code.TIMEOUT_UNKNOWN,
-        "the cluster no longer remembers the idempotency key of the call",
-        retryable=False,
     )
 
 

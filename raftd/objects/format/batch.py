@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format.calls import NO_KEYWORDS, NO_RESULT, Command, ObjectCall
-from raftd.objects.format.codec import encode, is_tagged
+from raftd.objects.format.codec import dump, encode, is_tagged, parse
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
 BATCH: Final = "@batch"
@@ -43,8 +43,10 @@ class Group(NamedTuple):
         return Command(self.name, args, self.kwargs, [], self.version, command.caller_version)
 
 
-def batch_command(calls: Sequence[ObjectCall], seen: Sequence[int], caller_version: int) -> bytes:
-    """Return the command that runs these calls."""
+def batch_command(
+    calls: Sequence[ObjectCall], seen: Sequence[int], caller_version: int, *, utf8: bool = False
+) -> bytes:
+    """Return the command that runs these calls; with ``utf8``, for cluster version 3."""
     groups: list[bytes] = []
     for (name, version, kwargs), group in groupby(calls, _group_key):
         arguments = [call.args for call in group]
@@ -53,7 +55,8 @@ def batch_command(calls: Sequence[ObjectCall], seen: Sequence[int], caller_versi
     body = b",".join(groups)
     details = b'"caller_version":%d%b' % (caller_version, b',"tagged":true' * is_tagged(body))
     numbers = ",".join(map(str, seen)).encode()
-    return b'["%b",[%b],{},[%b],{%b}]' % (BATCH.encode(), body, numbers, details)
+    command = b'["%b",[%b],{},[%b],{%b}]' % (BATCH.encode(), body, numbers, details)
+    return dump(parse(command), utf8=True) if utf8 and b"\\u" in body else command
 
 
 EMPTY_BATCH: Final = batch_command((), (), 1)

@@ -3,15 +3,29 @@
 A command is the JSON list ``[name, args, kwargs, seen]``, and a result ``[text, error, checksum]``.
 From cluster version 2 on, each may have a further element with details, and the name may be a path
 such as ``stock.set``. An ordinary call is the same bytes at both versions, so that its idempotency
-key stays valid when the cluster is upgraded.
+key stays valid when the cluster is upgraded. From version 3 on, text need not be escaped as ASCII.
 """
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.format.codec import decode, encode, is_scalar, is_tagged, parse
+from raftd.objects.format.codec import (
+    TAG,
+    Need,
+    decode,
+    decode_given,
+    dump,
+    encode,
+    is_scalar,
+    is_tagged,
+    is_typed,
+    parse,
+    without_defaults,
+)
 from raftd.objects.format.failures import describe, rebuild
 from raftd.objects.format.listing import Part
 
@@ -20,6 +34,11 @@ INITIALIZE: Final = "@initialize"
 
 NO_KEYWORDS: Final = b"{}"
 
+COMMAND_DEPTH_MAX: Final = 900
+"""Levels of JSON in a command, which every supported version of Python can parse."""
+
+_TAGGED: Final = b', {"tagged": true}'
+_CHECKSUM: Final = re.compile(rb', "", (\d+)(, \{"tagged": true\})?\]$')
 _NONE_PREFIX: Final = b'["null", "", '
 NO_RESULT: Final = _NONE_PREFIX + b"0]"
 """The result of a call that has returned None."""
@@ -51,6 +70,8 @@ class Command(NamedTuple):
     version: int = 1  # The version of the method's behaviour.
     caller_version: int = 0  # The version of the caller's class; 0 if not given.
     extended: bool = False  # It has details, which cluster version 1 does not know.
+    needs: frozenset[Need] = frozenset()  # What it needs beyond cluster version 2.
+    exact: bool = False  # It is a read whose caller can decode tuples.
 
 
 class ObjectCall:
@@ -60,10 +81,10 @@ class ObjectCall:
         args, kwargs: As JSON. They are encoded at once, so the caller may change them afterwards.
 
     Raises:
-        Unstorable: An argument is not JSON.
+        Unstorable: An argument cannot be stored.
     """
 
-    __slots__ = ("args", "idempotency_key", "kwargs", "name", "spec", "timeout")
+    __slots__ = ("_exact", "args", "idempotency_key", "kwargs", "name", "spec", "timeout")
 
     def __init__(
         self,
@@ -83,17 +104,38 @@ class ObjectCall:
         self.kwargs = encode(kwargs, where, quiet=quiet) if kwargs else NO_KEYWORDS
         self.idempotency_key = idempotency_key
         self.timeout = timeout
+        self._exact = b""  # The arguments of a read with their tuples, if they have any.
+        if spec.readonly and (kwargs or not all(map(is_scalar, args))):
+            both = encode([list(args), kwargs], where, quiet=True, exact=True)
+            self._exact = b"" if both == b"[%b,%b]" % (self.args, self.kwargs) else both
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return copies of the positional and keyword arguments."""
+        if self._exact:
+            args, kwargs = decode(self._exact)
+            return args, kwargs
         return decode(self.args), decode(self.kwargs)
 
+    @property
+    def has_escapes(self) -> bool:
+        """Whether its command is shorter in UTF-8."""
+        return b"\\u" in self.args or b"\\u" in self.kwargs
+
     def command_v1(self, seen: Sequence[int]) -> bytes:
-        """Return the command for cluster version 1."""
+        """Return the command for cluster version 1; one that it refuses if there is none."""
+        if is_typed(self.args + self.kwargs):
+            return self.command(seen)
         return json.dumps([self.name, *self.arguments(), seen]).encode()
 
-    def command(self, seen: Sequence[int] = (), version: int = 1, caller_version: int = 1) -> bytes:
-        """Return the command for cluster version 2."""
+    def command(
+        self,
+        seen: Sequence[int] = (),
+        version: int = 1,
+        caller_version: int = 1,
+        *,
+        utf8: bool = False,
+    ) -> bytes:
+        """Return the command for cluster version 2, or with ``utf8`` for version 3."""
         details: dict[str, Any] = {}
         args, kwargs = parse(self.args), parse(self.kwargs)
         if is_tagged(self.args + self.kwargs) and not all(
@@ -104,7 +146,10 @@ class ObjectCall:
             details["version"] = version
         if caller_version > 1:
             details["caller_version"] = caller_version
-        return json.dumps([self.name, args, kwargs, seen, *([details] if details else [])]).encode()
+        if self.spec.readonly:  # A node of 0.2.0 passes over this, and gives lists for tuples.
+            details["exact"] = self._exact.decode()
+        command = [self.name, args, kwargs, seen, *([details] if details else [])]
+        return dump(command, utf8=True) if utf8 else json.dumps(command).encode()
 
 
 def join(path: str, name: str) -> str:
@@ -112,20 +157,26 @@ def join(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
-def initialize_command(values: list[Any]) -> bytes:
+def initialize_command(values: list[Any], *, utf8: bool = False, **keywords: Any) -> bytes:
     """Return the command that stores initial values."""
-    return json.dumps([INITIALIZE, values, {}, []]).encode()
+    command = [INITIALIZE, values, keywords, []]
+    return dump(command, utf8=True) if utf8 else json.dumps(command).encode()
 
 
-def parse_command(data: bytes) -> Command:
+def parse_command(data: bytes, *, is_read: bool = False) -> Command:
     """Return the call in a command; ValueError if it is none."""
     try:
         name, args, kwargs, seen, *rest = parse(data)
-        version, caller_version = 1, 0
+        version, caller_version, exact = 1, 0, False
+        needs: set[Need] = set()
         if rest:
             (details,) = rest
-            if details.get("tagged"):
-                args, kwargs = decode(json.dumps([args, kwargs]).encode())
+            exact = is_read and "exact" in details
+            if exact and details["exact"]:
+                args, kwargs = decode_given(details["exact"].encode(), needs)
+            elif details.get("tagged"):
+                both = json.dumps([args, kwargs]).encode()
+                args, kwargs = decode_given(both, needs, ordered=not is_read)
             version, caller_version = details.get("version", 1), details.get("caller_version", 0)
         well_formed = (
             type(name) is str
@@ -140,13 +191,23 @@ def parse_command(data: bytes) -> Command:
         well_formed = False
     else:
         if well_formed:
-            return Command(name, args, kwargs, seen, version, caller_version, bool(rest))
+            return Command(
+                name,
+                args,
+                kwargs,
+                seen,
+                version,
+                caller_version,
+                bool(rest),
+                frozenset(needs),
+                exact,
+            )
     raise ValueError('this is not a call of a method: write ["name", [args], {keywords}, []]')
 
 
 def success(value: bytes) -> bytes:
     """Return the result of a call that has returned the encoded ``value``."""
-    details = b', {"tagged": true}' if is_tagged(value) else b""
+    details = _TAGGED if is_tagged(value) else b""
     return b'[%b, "", 0%b]' % (encode(value.decode(), ""), details)
 
 
@@ -166,13 +227,44 @@ def with_checksum(result: bytes, checksum: int) -> bytes:
     return b'%b, "", %d%b' % (value, checksum, details)
 
 
-def failure(error: Exception) -> bytes:
+def checksum_in(result: bytes) -> int | None:
+    """Return the checksum in the result of a single call; None if it has raised."""
+    found = _CHECKSUM.search(result[-50:])
+    return int(found[1]) if found else None
+
+
+def failure(error: BaseException) -> bytes:
     """Return the result of a call that has raised."""
     try:
         text = str(error)
     except Exception:
         text = ""
     return json.dumps([text, type(error).__name__, 0, describe(error)]).encode()
+
+
+def is_failure(result: bytes) -> bool:
+    """Return whether the result of a call, at cluster version 2 or later, is an exception."""
+    return result.endswith(b"}}]")
+
+
+def portable(result: bytes) -> bytes:
+    """Return the part of a call's or a batch's result that members must agree on.
+
+    Of an exception that is the name of its class. Its text may differ between versions of Python,
+    and may show an address or the order of a set.
+    """
+    if b"}]" not in result:
+        return result
+    lines = result.split(b"\n")
+    for number, line in enumerate(lines):
+        # A class that overrides ``apply`` may return anything.
+        with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
+            if is_failure(line):
+                lines[number] = parse(line)[1].encode()
+            elif line.endswith(_TAGGED + b"]"):
+                text, _, checksum, _ = parse(line)
+                lines[number] = b"%d %b" % (checksum, without_defaults(text.encode()))
+    return b"\n".join(lines)
 
 
 def outcome(result: bytes) -> Any:
@@ -182,4 +274,5 @@ def outcome(result: bytes) -> Any:
     text, error, _, *details = parse(result)
     if error:
         raise rebuild(error, text, details[0] if details else {})
-    return decode(text.encode()) if details else json.loads(text)
+    # Only a result with details can have tags; at cluster version 1 such a key is the program's.
+    return json.loads(text) if TAG in text and not details else decode(text.encode())

@@ -1,27 +1,71 @@
 """Values of replicated objects as JSON.
 
-A dict that plain JSON cannot restore exactly is written as ``{"$raftd": [kind, ...]}``. A
-subclass of a JSON type, such as a tuple or an IntEnum, becomes that type, with a warning.
-Everything else is refused. No name in the data is ever imported.
+A value that plain JSON cannot restore is written as ``{"$raftd": [tag, ..., payload]}``:
+
+    ["dict", [[key, value], ...]]       also OrderedDict, Counter, and defaultdict with its factory
+    ["set", [item, ...]]                also frozenset and tuple
+    ["Decimal", "1.50"]                 and the others of standard_types.py
+    ["class", [name, data]]             a class of classes.py
+    ["class", [name, fields, {"$raftd": ["defaults", "JSON text"]}]]
+
+The last form has the fields that equal their default apart from the others. Checksums leave them
+out, so members agree while a new field reaches them one by one.
+
+Any other subclass of a JSON type, such as an undeclared IntEnum, becomes that type, with a warning.
+So does a tuple, as in earlier releases, unless it is inside a set or a declared class. Everything
+else is refused. No name in the data is ever imported.
 """
 
 import json
 import logging
+import math
+import re
 from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
+from raftd.objects.format import classes, standard_types
+from raftd.objects.format.features import applying, using
+from raftd.objects.format.nesting import nesting, parse_without_stack
+from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
+
 TAG: Final = "$raftd"
 
+VALUE_DEPTH_MAX: Final = 200
+"""Levels of lists, dicts and other containers in an attribute, an item or a result."""
+
+VALUE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Size of one attribute or item of a replicated object, as JSON."""
+
+Need = tuple[str, ...]
+"""What a member needs to read a value: ``(tag,)``, ``("zone", key)``, ``("class", name)``, or the
+last with a field or member."""
+
 _TAG_BYTES: Final = b'"$raftd"'
+_CLASS_BYTES: Final = b'"$raftd":["class"'
+_DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
+_DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
+_TYPED: Final = re.compile(rb'"\$raftd": ?\["(?!(?:dict|OrderedDict|Counter|defaultdict)")')
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _FACTORIES: Final[dict[str, Any]] = {
     factory.__name__: factory for factory in (int, float, str, bool, list, dict, Counter)
 }
+_TYPED_FACTORIES: Final[dict[str, Any]] = {"set": set, "Decimal": Decimal, "timedelta": timedelta}
 _DICTS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (dict, OrderedDict, Counter)}
+_SETS: Final = frozenset({set, frozenset, OrderedSet, OrderedFrozenSet})
+_CONTAINERS: Final[dict[str, Any]] = {"tuple": tuple, "set": set, "frozenset": frozenset}
+_ORDERED_CONTAINERS: Final = _CONTAINERS | {"set": OrderedSet, "frozenset": OrderedFrozenSet}
 
 _log = logging.getLogger("raftd")
 _dumps = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+_dumps_utf8 = json.JSONEncoder(
+    separators=(",", ":"), check_circular=False, ensure_ascii=False
+).encode
 _parse_prefix = json.JSONDecoder().raw_decode
 _quote = json.encoder.encode_basestring_ascii
 
@@ -42,34 +86,131 @@ class ItemView:
         raise NotImplementedError
 
 
-def encode(value: Any, where: str, *, string_keys: bool = False, quiet: bool = False) -> bytes:
+def encode(
+    value: Any,
+    where: str,
+    *,
+    string_keys: bool = False,
+    quiet: bool = False,
+    exact: bool = False,
+    depth_max: float = math.inf,
+) -> bytes:
     """Return ``value`` as JSON.
 
     Args:
         where: The attribute or argument, for errors and warnings.
         string_keys: Convert the keys of dicts to strings, as cluster version 1 does.
         quiet: Convert without a warning.
+        exact: Keep tuples.
 
     Raises:
         Unstorable: It cannot be stored.
     """
     kind = type(value)
-    if kind is str:
+    if kind is str and value.isascii():
         return _quote(value).encode()
     if kind is int:
         return b"%d" % value
     if value is None:
         return b"null"
+    features = applying.features
     if kind not in _SCALARS:
-        value = _Encoder(where, string_keys, quiet).convert(value)
+        encoder = _Encoder(where, string_keys, quiet, exact, features.typed_values, depth_max)
+        value = encoder.convert(value)
+    return dump(value, utf8=features.utf8_text)
+
+
+def dump(value: Any, *, utf8: bool) -> bytes:
+    """Return plain JSON. Text with a lone surrogate has no UTF-8, and is always escaped."""
+    if utf8:
+        try:
+            return _dumps_utf8(value).encode()
+        except UnicodeEncodeError:
+            pass
     return _dumps(value).encode()
 
 
+def encode_result(value: Any, where: str) -> bytes:
+    """Return the result of a replicated method as JSON; Unstorable if it cannot be."""
+    if type(value) in _SCALARS or not applying.features.fixed_limits:
+        return encode(value, where, quiet=True)
+    return encode(value, where, quiet=True, depth_max=VALUE_DEPTH_MAX)
+
+
+def encode_row(value: Any, where: str, before: bytes | None, string_keys: bool) -> bytes:
+    """Return the JSON to store for a value; ``before`` itself if that means the same value.
+
+    Raises:
+        Unstorable: It cannot be stored.
+    """
+    features = applying.features
+    if not features.fixed_limits:
+        if before and type(value) not in _SCALARS and is_typed(before):
+            # An initial value that cannot be stored yet is no obstacle while it is unchanged.
+            with using(replace(features, typed_values=True)):
+                if encode(value, where, quiet=True) == _rewritten(before):
+                    return before
+        return encode(value, where, string_keys=string_keys)
+    try:
+        row = encode(value, where, string_keys=string_keys, depth_max=VALUE_DEPTH_MAX)
+    except Unstorable:
+        # Earlier releases had no limit. What they have stored may stay, and may shrink.
+        if nesting(before or b"") <= VALUE_DEPTH_MAX:
+            raise
+        row = encode(value, where, string_keys=string_keys)
+        if nesting(row) > nesting(before or b""):
+            raise
+    if row == before:
+        return row
+    if len(row) > VALUE_BYTES_MAX and len(row) > len(before or b""):
+        raise Unstorable(
+            f"{where} has {len(row)} bytes, and at most {VALUE_BYTES_MAX} can be stored; use a"
+            " raftd.ReplicatedDict with smaller items"
+        )
+    # Another version of a class, or of raftd, may have written the same value in another way.
+    may_differ = before and (_CLASS_BYTES in before or (b"\\u" in before and not row.isascii()))
+    return before if before and may_differ and _rewritten(before) == row else row
+
+
+def _rewritten(row: bytes) -> bytes:
+    return encode(decode(row), "", quiet=True)
+
+
 def decode(data: bytes) -> Any:
-    """Return the value that `encode` has converted to ``data``."""
-    if _TAG_BYTES in data:
-        return json.loads(data, object_hook=_restore)
-    return parse(data)
+    """Return the value that `encode` has converted to ``data``, however deep it is."""
+    try:
+        if _TAG_BYTES not in data:
+            return parse(data)
+        return (_ORDERED if applying.version else _PLAIN).parse(data.decode())
+    except RecursionError:
+        return parse_without_stack(data, (_ORDERED if applying.version else _PLAIN).restore)
+
+
+def decode_given(data: bytes, needs: set[Need], *, ordered: bool = False) -> Any:
+    """Decode a value of a command, which may be malformed; add to ``needs`` what it needs.
+
+    Raises:
+        ValueError: It is malformed, or has a type that the cluster version lacks.
+    """
+    try:
+        value = _Decoder(ordered, needs).parse(data.decode())
+    except (RecursionError, MemoryError, ImportError):
+        raise
+    except Exception as error:  # The hook of a class may raise anything.
+        raise ValueError(error) from None
+    if needs and not applying.features.typed_values:
+        raise ValueError(needs)
+    return value
+
+
+def is_typed(data: bytes) -> bool:
+    """Return whether JSON has a value that needs `Features.typed_values`."""
+    return _TAG_BYTES in data and _TYPED.search(data) is not None
+
+
+def without_defaults(data: bytes) -> bytes:
+    """Return JSON without the fields of declared classes that have their default."""
+    return _DEFAULTS_PART.sub(b"", data) if _DEFAULTS_BYTES in data else data
 
 
 def parse(data: bytes) -> Any:
@@ -115,46 +256,80 @@ def _warn(where: str, given: str, stored: str) -> None:
 class _Encoder:
     """Converts one value to a form that the json module writes without loss."""
 
-    __slots__ = ("_parents", "_quiet", "_string_keys", "_where")
+    __slots__ = ("_depth_max", "_exact", "_parents", "_quiet", "_string_keys", "_typed", "_where")
 
-    def __init__(self, where: str, string_keys: bool, quiet: bool) -> None:
+    def __init__(
+        self, where: str, string_keys: bool, quiet: bool, exact: bool, typed: bool, depth_max: float
+    ) -> None:
         self._where = where
         self._string_keys = string_keys
         self._quiet = quiet
+        self._exact = exact
+        self._typed = typed
+        self._depth_max = depth_max
         self._parents: set[int] = set()
 
     def convert(self, value: Any) -> Any:
-        if type(value) in _SCALARS:
+        kind = type(value)
+        if kind in _SCALARS:
             return value
-        if isinstance(value, ItemView):
-            return self.convert(value.copy())
-        if isinstance(value, (dict, list, tuple)):
-            if id(value) in self._parents:
-                raise Unstorable(f"{self._where} contains itself, which cannot be stored")
-            self._parents.add(id(value))
-            converted = self._dict(value) if isinstance(value, dict) else self._list(value)
-            self._parents.remove(id(value))
-            return converted
+        method: Callable[[Any], Any] | None = None
+        if kind is not dict and kind is not list and self._typed:
+            if standard := standard_types.BY_TYPE.get(kind):
+                return {TAG: [standard.tag, standard.write(value)]}
+            if kind in _SETS or kind in classes.BY_TYPE or kind is classes.Unknown:
+                method = self._exactly
+        if method is None:
+            if isinstance(value, ItemView):
+                return self.convert(value.copy())
+            if not isinstance(value, (dict, list, tuple)):
+                return self._scalar(value)
+            method = self._dict if isinstance(value, dict) else self._list
+        parents = self._parents
+        if id(value) in parents:
+            raise Unstorable(f"{self._where} contains itself, which cannot be stored")
+        if len(parents) >= self._depth_max:
+            raise Unstorable(
+                f"{self._where} is nested more than {VALUE_DEPTH_MAX} levels deep, which cannot be"
+                " stored; keep its parts in a list or a raftd.ReplicatedDict"
+            )
+        parents.add(id(value))
+        converted = method(value)
+        parents.remove(id(value))
+        return converted
+
+    def _scalar(self, value: Any) -> Any:
         for base in (str, int, float):
             if isinstance(value, base):
                 self._report_conversion(value, base)
                 return value
-        advice = "use dict, list, str, int, float, bool and None"
-        if isinstance(value, (set, frozenset)):
+        name = type(value).__name__
+        # The texts are part of results, so those without typed values stay as 0.2.0 has them.
+        if hasattr(value, "_raftd_marker") and self._typed:
+            advice = "a replicated object must be directly in an attribute"
+        elif self._typed:
+            advice = (
+                "declare its class with raftd.storable; if it belongs to this process, keep it in"
+                " a private attribute, and let methods change it only through a callback"
+            )
+        elif isinstance(value, (set, frozenset)):
             advice = "use a list, or make a raftd.ReplicatedSet an attribute"
+        else:
+            advice = "use dict, list, str, int, float, bool and None"
         raise Unstorable(
-            f"{self._where} holds a value of type {type(value).__name__}, which cannot be stored;"
-            f" {advice}"
+            f"{self._where} holds a value of type {name}, which cannot be stored; {advice}"
         )
 
     def _report_conversion(self, value: object, stored: type) -> None:
         if not self._quiet:
             _warn(self._where, f"a value of type {type(value).__name__}", stored.__name__)
 
-    def _list(self, value: list[Any] | tuple[Any, ...]) -> list[Any]:
-        if type(value) is not list:
-            self._report_conversion(value, list)
-        return [item if type(item) in _SCALARS else self.convert(item) for item in value]
+    def _list(self, value: list[Any] | tuple[Any, ...]) -> Any:
+        stored = tuple if self._exact and isinstance(value, tuple) else list
+        if type(value) is not stored:
+            self._report_conversion(value, stored)
+        items = [item if type(item) in _SCALARS else self.convert(item) for item in value]
+        return items if stored is list else {TAG: ["tuple", items]}
 
     def _dict(self, value: dict[Any, Any]) -> dict[str, Any]:
         kind = self._kind(value)
@@ -172,9 +347,12 @@ class _Encoder:
         if _DICTS.get(name) is type(value):
             return [name]
         if type(value) is defaultdict:
-            factory = getattr(value.default_factory, "__name__", "")
-            if factory in _FACTORIES and _FACTORIES[factory] is value.default_factory:
+            made = set if value.default_factory is OrderedSet else value.default_factory
+            factory = getattr(made, "__name__", "")
+            if factory in _FACTORIES and _FACTORIES[factory] is made:
                 return [name, factory]
+            if self._typed and factory in _TYPED_FACTORIES and _TYPED_FACTORIES[factory] is made:
+                return ["typed " + name, factory]
         self._report_conversion(value, dict)
         return ["dict"]
 
@@ -182,12 +360,119 @@ class _Encoder:
         return {TAG: [*kind, [[self._key(k), self.convert(v)] for k, v in value.items()]]}
 
     def _key(self, key: Any) -> Any:
-        return list(map(self._key, key)) if isinstance(key, tuple) else self.convert(key)
+        is_declared = self._typed and type(key) in classes.BY_TYPE
+        if not issubclass(type(key), tuple) or is_declared:
+            return self.convert(key)
+        return list(map(self._key, key))
+
+    def _exactly(self, value: Any) -> dict[str, Any]:
+        """Convert a set or a declared class. No earlier release has changed what is in them."""
+        outer = self._exact, self._string_keys
+        self._exact, self._string_keys = True, False
+        if type(value) in _SETS:
+            tagged = [type(value).__name__, [self.convert(item) for item in in_order(value)]]
+        elif type(value) is classes.Unknown:
+            name, data, *defaults = value._raftd_payload
+            tagged = ["class", [name, self.convert(data), *map(_defaults_part, defaults)]]
+        else:
+            tagged = ["class", self._instance(classes.BY_TYPE[type(value)], value)]
+        self._exact, self._string_keys = outer
+        return {TAG: tagged}
+
+    def _instance(self, form: classes.Form, value: Any) -> list[Any]:
+        data = form.write(value)
+        if not isinstance(form, classes.Record):
+            return [form.name, self.convert(data)]
+        fields = {name: self.convert(data[name]) for name in sorted(data)}
+        defaults = {
+            name: fields.pop(name)
+            for name in list(fields)
+            if name in form.defaults and _is_default(fields[name], form.defaults[name])
+        }
+        return [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
 
 
-def _restore(found: dict[str, Any]) -> Any:
-    if TAG not in found:
-        return found
-    kind, *factory, pairs = found[TAG]
-    items = {hashable(key): value for key, value in pairs}
-    return defaultdict(_FACTORIES[factory[0]], items) if factory else _DICTS[kind](items)
+def _defaults_part(text: str) -> dict[str, Any]:
+    """Return the fields with their default as one string, which a pattern can cut out."""
+    return {TAG: ["defaults", text]}
+
+
+def _is_default(converted: Any, default: Any) -> bool:
+    with suppress(Unstorable):
+        other = _Encoder("", False, True, True, True, math.inf).convert(default)
+        # The text tells 1 from True, and 0.0 from -0.0.
+        return bool(converted == other) and _dumps(converted) == _dumps(other)
+    return False
+
+
+class _Decoder:
+    """Restores tagged values.
+
+    Args:
+        ordered: The value is for a replicated method.
+        needs: If given, it receives what the value needs, and one that cannot be made is an error.
+    """
+
+    def __init__(self, ordered: bool, needs: set[Need] | None = None) -> None:
+        self.parse = json.JSONDecoder(object_hook=self.restore).decode
+        self._containers = _ORDERED_CONTAINERS if ordered else _CONTAINERS
+        self._needs = needs
+
+    def restore(self, found: dict[str, Any]) -> Any:
+        if TAG not in found:
+            return found
+        tag, *factory, payload = found[TAG]
+        value: Any
+        if tag == "typed defaultdict":
+            made = self._containers.get(factory[0]) or _TYPED_FACTORIES[factory[0]]
+            value = defaultdict(made, _items(payload))
+        elif factory:
+            return defaultdict(_FACTORIES[factory[0]], _items(payload))
+        elif tag in _DICTS:
+            return _DICTS[tag](_items(payload))
+        elif tag == "class":
+            value = self._instance(payload)
+        elif tag == "defaults":
+            value = str(payload)
+        elif tag in self._containers:
+            value = self._containers[tag](payload)
+        else:
+            value = standard_types.BY_TAG[tag].read(payload)
+        if self._needs is not None:
+            self._needs.add((tag,))
+            zone = getattr(value, "tzinfo", None) if tag in ("datetime", "time") else None
+            if isinstance(zone, standard_types.RecordedZone):
+                self._needs.add(("zone", zone.key))
+        return value
+
+    def _instance(self, payload: list[Any]) -> Any:
+        name, data, *rest = payload
+        if type(payload) is not list or {type(name), *map(type, rest)} != {str}:
+            raise ValueError("this is not an instance of a class")
+        form = classes.BY_NAME.get(name)
+        if self._needs is not None:
+            self._needs.add(("class", name))
+            if form is not None:
+                self._needs.update(("class", name, str(each)) for each in form.needs(data))
+        if form is None:
+            return classes.Unknown(payload)
+        try:
+            if rest:
+                defaults = self.parse(rest[0])
+                data = {key: defaults[key] for key in form.names if key in defaults} | data
+            return form.read(data)
+        except (RecursionError, MemoryError):
+            raise
+        except Exception:
+            if self._needs is not None and not form.is_enum:
+                raise
+            # The class has changed. That must not keep a node from starting.
+            return classes.Unknown(payload)
+
+
+def _items(pairs: list[Any]) -> dict[Any, Any]:
+    return {hashable(key): value for key, value in pairs}
+
+
+_PLAIN: Final = _Decoder(ordered=False)
+_ORDERED: Final = _Decoder(ordered=True)

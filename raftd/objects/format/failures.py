@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, cast
 
-from raftd.objects.format.codec import Unstorable, decode, encode
+from raftd.objects.format.codec import Unstorable, decode, encode, is_typed
 
 
 class MethodFailed(Exception):
@@ -22,17 +22,21 @@ class MethodFailed(Exception):
     __module__ = "raftd.objects.failures"  # Part of results and digests, so it never changes.
 
 
-def describe(error: Exception) -> dict[str, Any]:
-    """Return the class, arguments and attributes of an exception, as far as they are JSON."""
+def describe(error: BaseException) -> dict[str, Any]:
+    """Return the class, arguments and attributes of an exception, as far as they can be stored."""
     kind = type(error)
     kind = getattr(kind, "_raftd_original", kind)
     details: dict[str, Any] = {"module": _module_of(kind), "class": kind.__qualname__}
+    # Typed values have keys of their own, which a client of 0.2.0 passes over.
     with suppress(Unstorable, ValueError):
-        details["args"] = encode(error.args, "args", quiet=True).decode()
-    attributes = details["attributes"] = {}
+        args = encode(error.args, "args", quiet=True)
+        details["typed_args" if is_typed(args) else "args"] = args.decode()
+    details["attributes"] = {}
     for name, value in vars(error).items():
         with suppress(Unstorable, ValueError):
-            attributes[name] = encode(value, name, quiet=True).decode()
+            data = encode(value, name, quiet=True)
+            key = "typed_attributes" if is_typed(data) else "attributes"
+            details.setdefault(key, {})[name] = data.decode()
     return details
 
 
@@ -41,19 +45,20 @@ def rebuild(name: str, text: str, details: dict[str, Any]) -> Exception:
     kind = _find(name, details)
     if kind is None:
         return MethodFailed(f"{name}: {text}")
-    args = decode(details["args"].encode()) if "args" in details else [text]
+    given = details.get("args") or details.get("typed_args")
     try:
-        error = _create(kind, args, text)
+        error = _create(kind, decode(given.encode()) if given else [text], text)
     except Exception:
         return MethodFailed(f"{name}: {text}")
-    for attribute, value in details.get("attributes", {}).items():
-        vars(error)[attribute] = decode(value.encode())
+    for key in ("attributes", "typed_attributes"):
+        for attribute, value in details.get(key, {}).items():
+            vars(error)[attribute] = decode(value.encode())
     return error
 
 
 def _create(kind: type[Exception], args: list[Any], text: str) -> Exception:
     if kind is Unstorable or kind.__module__ == "builtins":
-        # UnicodeDecodeError and ExceptionGroup need arguments that are not JSON.
+        # Some, such as ExceptionGroup, need arguments that could not be stored.
         with suppress(TypeError):
             return kind(*args)
         if issubclass(kind, ExceptionGroup):

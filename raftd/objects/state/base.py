@@ -18,6 +18,9 @@ VIEWS: Final[dict[bytes, type[RowView]]] = {DICT: DictView, LIST: ListView}
 BUILT_IN: Final[dict[bytes, type["Stateful"]]] = {}
 """The built-in classes by their marker."""
 
+PLAIN_OBJECT: Final = OBJECT + b"Replicated"
+"""The marker of every class that is no collection."""
+
 
 class Place(NamedTuple):
     """The state that one of the program's objects belongs to, and its path there."""
@@ -34,7 +37,9 @@ class Scope:
     unique_id: Callable[[], str]  # Returns an id that is unique within the object.
     path: str = ""
     assigned: set[str] = field(default_factory=set)
-    borrowed: dict[str, Any] = field(default_factory=dict)  # Private attributes before the call.
+    deleted: set[str] = field(default_factory=set)  # Only private ones.
+    # For the attributes that are copies of the process's own: what to compare them with.
+    borrowed: dict[str, Any] = field(default_factory=dict)
 
 
 class Stateful:
@@ -50,6 +55,10 @@ def built_in(kind: Any) -> Any:
     kind._raftd_marker = OBJECT + kind.__name__.encode()
     BUILT_IN[kind._raftd_marker] = kind
     return kind
+
+
+def is_built_in(kind: type[Stateful]) -> bool:
+    return BUILT_IN.get(kind._raftd_marker) is kind
 
 
 class ItemTable:
@@ -133,6 +142,8 @@ def _inspect(kind: type) -> Layout:
             # Other decorators around the method have copied this attribute.
             elif isinstance(spec := getattr(value, "_raftd_spec", None), MethodSpec):
                 found.methods[name] = spec, value
+            elif isinstance(value, property) and hasattr(value.fget, "_raftd_spec"):
+                found.methods[name] = value.fget._raftd_spec, value.fget  # type: ignore[union-attr, assignment]
     return found
 
 
@@ -163,11 +174,9 @@ def assign(instance: Stateful, name: str, value: Any) -> None:
 
 
 def removal(instance: Stateful, name: str) -> tuple[Any, ...]:
-    """Like `assignment`, but for removing an attribute, which need not exist."""
+    """Like `assignment`, but for removing an attribute that the object has by then."""
     slot = layout(type(instance)).slots.get(name)
-    if slot is None or name not in attributes_of(instance):
-        return vars(instance).pop, name, None
-    return slot.__delete__, instance
+    return (vars(instance).pop, name, None) if slot is None else (slot.__delete__, instance)
 
 
 def class_at(state: State, path: str, marker: bytes) -> type[Stateful]:

@@ -4,12 +4,12 @@ An operation that waits, such as taking from a queue, is written once, as a `Pro
 it either in the caller's thread or in its event loop.
 """
 
-import threading
 from abc import ABC, abstractmethod
-from collections.abc import Generator
+from collections.abc import Awaitable, Generator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from raftd.objects.format.calls import ObjectCall
+from raftwire.steps import run_steps, run_steps_async
 
 T = TypeVar("T")
 
@@ -34,16 +34,10 @@ class Pause(NamedTuple):
     seconds: float
 
 
-Procedure = Generator[ObjectCall | Read | Pause, Any, T]
+_Step = ObjectCall | Read | Pause
+
+Procedure = Generator[_Step, Any, T]
 """Yields steps, and receives the result or the exception of each."""
-
-
-class _Applying(threading.local):
-    version = 0
-    """Version of the replicated method that this thread runs; 0: it runs none."""
-
-
-applying: Final = _Applying()
 
 
 class ObjectRoute(ABC):
@@ -92,39 +86,17 @@ class ObjectRoute(ABC):
 
     def run(self, procedure: Procedure[T]) -> T:
         """Carry out the steps of a procedure, and return its result."""
-        answer: Any = None
-        failure: Exception | None = None
-        while True:
-            try:
-                step = procedure.send(answer) if failure is None else procedure.throw(failure)
-            except StopIteration as end:
-                result: T = end.value
-                return result
-            answer = failure = None
-            try:
-                if isinstance(step, Pause):
-                    self.pause(step)
-                else:
-                    answer = self.read(*step) if isinstance(step, Read) else self.invoke(step)
-            except Exception as error:
-                failure = error
+        return run_steps(procedure, self._perform)
 
     async def run_async(self, procedure: Procedure[T]) -> T:
-        answer: Any = None
-        failure: Exception | None = None
-        while True:
-            try:
-                step = procedure.send(answer) if failure is None else procedure.throw(failure)
-            except StopIteration as end:
-                result: T = end.value
-                return result
-            answer = failure = None
-            try:
-                if isinstance(step, Pause):
-                    await self.pause_async(step)
-                elif isinstance(step, Read):
-                    answer = await self.read_async(*step)
-                else:
-                    answer = await self.invoke_async(step)
-            except Exception as error:
-                failure = error
+        return await run_steps_async(procedure, self._perform_async)
+
+    def _perform(self, step: _Step) -> object:
+        if isinstance(step, Pause):
+            return self.pause(step)
+        return self.read(*step) if isinstance(step, Read) else self.invoke(step)
+
+    def _perform_async(self, step: _Step) -> Awaitable[object]:
+        if isinstance(step, Pause):
+            return self.pause_async(step)
+        return self.read_async(*step) if isinstance(step, Read) else self.invoke_async(step)

@@ -1,7 +1,12 @@
-"""Publishes a committed transaction, or loaded tables, to the program's objects."""
+"""Publishes a committed transaction, or loaded tables, to the program's objects.
+
+The objects are a cache of the tables, and the tables one of the store. A commit and a load bring
+both up to date with the same functions, so a running member has what a restarted one would load.
+"""
 
 import operator
 from collections import deque
+from collections.abc import Container
 from itertools import starmap
 from typing import Any
 
@@ -19,12 +24,10 @@ from raftd.objects.state.base import (
     removal,
 )
 from raftd.objects.state.history import RowChange
+from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.timers import Timers
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
-
-_Step = tuple[Any, ...]
-"""A built-in function and its arguments."""
 
 
 def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = True) -> None:
@@ -38,125 +41,193 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
     if not drafts and not transaction.written:
         return
     changes = _changes(transaction, drafts) if announce else []
-    cleared: list[str] = []
+    written = transaction.written
+    grown: list[str] = []  # The objects that have a new attribute.
     with state.lock:
         for path, draft in drafts:
+            if path in state.objects and any(
+                draft.base.rows.get(name, DELETED) == DELETED for name in draft.writes
+            ):
+                grown.append(path)
             state.tables[path] = table = draft.commit()
             if draft.cleared:
-                cleared.append(path)
+                written = [*written, path.rpartition(".")[::2]]
             if table.timers is not None:
                 for key, row in draft.writes.items():
                     table.timers.restart(key, row)
-        if transaction.written or cleared:
-            _update_objects(transaction, cleared)
+        if written or grown:
+            _update_objects(state, transaction.adopted, written, grown)
         if announce:
             state.history.add(transaction.revision, changes)
     state.wake()
 
 
-def _update_objects(transaction: ObjectTransaction, cleared: list[str]) -> None:
+def _update_objects(
+    state: State, adopted: dict[str, Stateful], written: list[tuple[str, str]], grown: list[str]
+) -> None:
     """Assign the attributes that a committed transaction has written to the program's objects."""
-    state = transaction.state
-    steps: list[_Step] = []
-    state.prototypes |= transaction.adopted
-    emptied = [path.rpartition(".")[::2] for path in cleared]
-    for parent, name in dict.fromkeys([*transaction.written, *emptied]):
-        if parent in state.tables and name in state.tables[parent].rows:
-            _publish_attribute(state, parent, name, steps)
-    for path in cleared:
-        if not (state.row(path) or b"").startswith((OBJECT, *VIEWS)):
-            del state.tables[path]
-    _run_atomically(steps)
+    update = _Update(state)
+    for path, prototype in adopted.items():
+        state.prototypes[path] = prototype
+        state.initial_private.pop(path, None)
+    replaced: list[str] = []
+    for parent, name in dict.fromkeys(written):
+        path = join(parent, name)
+        if parent not in state.objects or any(is_below(parent, other) for other in replaced):
+            continue
+        row = state.tables[parent].rows[name]
+        if path in state.tables or row.startswith(b"@"):
+            replaced.append(path)
+            state.unstored -= {at for at in state.unstored if is_below(at, path) and at != path}
+            _complete(state, state.tables, path, row, state.unstored)
+            update.prune(path)
+        update.attribute(parent, name)
+    for path in grown:
+        if path in state.objects:
+            _sort(state.tables[path])
+            update.order(path)
+    update.run()
 
 
 def replace(state: State, stored: dict[str, Table], revision: int) -> None:
     """Publish loaded tables; attributes that they lack get their initial values."""
     unstored: set[str] = set()
-    _add_initial_values(stored, state.initial or {}, "", unstored)
-    steps: list[_Step] = []
+    _complete(state, stored, "", OBJECT, unstored)
+    update = _Update(state)
     with state.lock:
-        before = state.tables
         state.tables, state.unstored = stored, unstored
-        for path, instance in state.objects.items():
-            table = stored.get(path) or Table()
-            gone = before[path].rows.keys() - table.rows.keys() if path in before else ()
-            steps += [removal(instance, name) for name in gone]
-        for name in stored[""].rows:
-            _publish_attribute(state, "", name, steps)
-        _run_atomically(steps)
+        update.prune("")
+        update.bind("", state.objects[""])
+        update.run()
         state.history.reset(revision)
     state.wake()
 
 
-def _add_initial_values(
-    tables: dict[str, Table], initial: dict[str, Table], path: str, unstored: set[str]
+def _complete(
+    state: State, tables: dict[str, Table], path: str, marker: bytes, unstored: set[str]
 ) -> None:
-    """Add initial values to the object at ``path``."""
-    rows = tables.setdefault(path, Table()).rows
-    defaults = initial[path].rows if path in initial else {}
-    for name, row in defaults.items():
-        if name not in rows:
+    """Add the tables and initial values that the store lacks for the attribute at ``path``."""
+    if marker not in VIEWS and not marker.startswith(OBJECT):
+        return
+    table = tables.setdefault(path, Table())
+    if marker in VIEWS:
+        return
+    for name, row in state.initial_rows(path, marker).items():
+        if name not in table.rows:
             at = join(path, name)
-            rows[name] = row
+            table.rows[name] = row
             unstored.add(at)
             if row in VIEWS:
-                tables[at] = Table(initial[at].rows.copy())
-                tables[at].first = initial[at].first
-    for name, row in rows.items():
-        at = join(path, name)
+                assert state.initial is not None
+                tables[at] = Table(state.initial[at].rows.copy())
+                tables[at].first = state.initial[at].first
+    _sort(table)
+    for name, row in table.rows.items():
+        _complete(state, tables, join(path, name), row, unstored)
+
+
+def _sort(attributes: Table) -> None:
+    """Give the attributes of an object the one order that does not depend on their history."""
+    attributes.rows = dict(sorted(attributes.rows.items()))
+
+
+class _Update:
+    """Changes of the program's objects, which other threads see all at once."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._steps: list[tuple[Any, ...]] = []  # Each a built-in function and its arguments.
+        self._values: dict[tuple[int, str], tuple[Any, ...]] = {}  # What `_set` was given.
+
+    def run(self) -> None:
+        """Run the steps without any Python code between them, so that no other thread runs."""
+        deque(starmap(operator.call, self._steps), maxlen=0)
+
+    def _set(self, instance: Stateful, name: str, *value: Any) -> None:
+        """Assign an attribute; remove it if no value is given."""
+        if value:
+            self._steps.append(assignment(instance, name, *value))
+        elif self._value(instance, name):
+            self._steps.append(removal(instance, name))
+        self._values[id(instance), name] = value
+
+    def _value(self, instance: Stateful, name: str) -> tuple[Any, ...]:
+        """Return the value that an attribute has after the steps so far, or none."""
+        if (id(instance), name) in self._values:
+            return self._values[id(instance), name]
+        values = attributes_of(instance) if name in layout(type(instance)).slots else vars(instance)
+        return (values[name],) if name in values else ()
+
+    def prune(self, path: str) -> None:
+        """Forget the tables and objects at and below ``path`` that no row leads to."""
+        state = self._state
+        for at in sorted(at for at in state.tables if is_below(at, path)):
+            if at and not is_record(at) and not (state.row(at) or b"").startswith((OBJECT, *VIEWS)):
+                del state.tables[at]
+        for at in [at for at in state.objects if at and is_below(at, path)]:
+            if not (state.row(at) or b"").startswith(OBJECT):
+                self._unshadow(at, ())
+                del state.objects[at]
+
+    def attribute(self, path: str, name: str) -> None:
+        """Copy an attribute from its table to the program's object."""
+        state = self._state
+        instance, row = state.objects[path], state.tables[path].rows[name]
+        if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
+            state.shadowed[path][name] = self._value(instance, name)
         if row.startswith(OBJECT):
-            _add_initial_values(tables, initial if defaults.get(name) == row else {}, at, unstored)
+            at = join(path, name)
+            kind = class_at(state, at, row)
+            candidates = state.prototypes.get(at), state.objects.get(at)
+            child = next((each for each in candidates if type(each) is kind), None)
+            self.bind(at, object.__new__(kind) if child is None else child)
+            self._set(instance, name, state.objects[at])
         elif row in VIEWS:
-            tables.setdefault(at, Table())
+            table = state.tables[join(path, name)]
+            declared = layout(type(instance)).item_tables.get(name)
+            if declared is not None and declared.timed and table.timers is None:
+                table.timers = Timers(table.rows)
+            self._set(instance, name)
+        elif row == DELETED:
+            self._set(instance, name)
+        else:
+            self._set(instance, name, decode(row))
 
+    def bind(self, path: str, instance: Stateful) -> None:
+        """Make ``instance`` the object at ``path``, with the attributes of its table."""
+        state = self._state
+        rows = state.tables[path].rows
+        self._unshadow(path, rows if state.objects.get(path) is instance else ())
+        state.objects[path] = instance
+        vars(instance)["_raftd"] = Place(state, path)
+        for name in attributes_of(instance):
+            if name[0] != "_" and name not in rows:
+                self._set(instance, name)
+        for name in rows:
+            self.attribute(path, name)
+        self.order(path)
 
-def _publish_attribute(state: State, path: str, name: str, steps: list[_Step]) -> None:
-    """Add the steps that copy an attribute from its table to the program's object."""
-    instance, at = state.objects[path], join(path, name)
-    row = state.tables[path].rows[name]
-    if row.startswith(OBJECT):
-        kind = class_at(state, at, row)
-        child = state.prototypes.get(at)
-        if type(child) is not kind:
-            child = state.objects.get(at)
-        if type(child) is not kind:
-            child = object.__new__(kind)
-        _bind(state, at, child, steps)
-        steps.append(assignment(instance, name, child))
-        return
-    if at in state.objects:
-        for inner in [inner for inner in state.objects if is_below(inner, at)]:
-            del state.objects[inner]
-    if row in VIEWS:
-        table = state.tables.setdefault(at, Table())
-        declared = layout(type(instance)).item_tables.get(name)
-        if declared is not None and declared.timed and table.timers is None:
-            table.timers = Timers(table.rows)
-    if row in VIEWS or row == DELETED:
-        steps.append(removal(instance, name))
-    else:
-        steps.append(assignment(instance, name, decode(row)))
+    def _unshadow(self, path: str, stored: Container[str]) -> None:
+        """Give the object at ``path`` its own private attributes back, unless they are stored."""
+        shadowed = self._state.shadowed.get(path, {})
+        for name in [name for name in shadowed if name not in stored]:
+            self._set(self._state.objects[path], name, *shadowed.pop(name))
 
-
-def _bind(state: State, path: str, child: Stateful, steps: list[_Step]) -> None:
-    state.objects[path] = child
-    vars(child)["_raftd"] = Place(state, path)
-    rows = state.tables.setdefault(path, Table()).rows
-    for name in attributes_of(child):
-        if name[0] != "_" and name not in rows:
-            steps.append(removal(child, name))
-    for name in rows:
-        _publish_attribute(state, path, name, steps)
-
-
-def _run_atomically(steps: list[_Step]) -> None:
-    """Run the steps without any Python code between them, so that no other thread runs either."""
-    deque(starmap(operator.call, steps), maxlen=0)
+    def order(self, path: str) -> None:
+        """Put the stored attributes of an object in the order of their table."""
+        instance = self._state.objects[path]
+        slots = layout(type(instance)).slots
+        for name in self._state.tables[path].rows:
+            if name not in slots and (value := self._value(instance, name)):
+                self._set(instance, name)
+                self._set(instance, name, *value)
 
 
 def _changes(transaction: ObjectTransaction, drafts: Drafts) -> list[RowChange]:
     changes: list[RowChange] = []
     for path, draft in drafts:
+        if is_record(path):
+            continue
         marker = transaction.row(path) if path else OBJECT
         if marker not in VIEWS:
             for name, row in draft.writes.items():

@@ -1,23 +1,27 @@
 """Runs calls and reads on a state, in the same way with and without a node."""
 
+import decimal
 from collections.abc import Callable
 from threading import get_ident
 from typing import Any, Final
 
 from raftd.objects.format.calls import Command, MethodSpec, join
-from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.codec import decode, encode_result
+from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Listing, Part
 from raftd.objects.format.signatures import mismatch
-from raftd.objects.format.tables import OBJECT, is_below
-from raftd.objects.state.base import BUILT_IN, VIEWS, Place, Stateful, layout
-from raftd.objects.state.link import applying
+from raftd.objects.format.standard_types import DECIMAL_CONTEXT
+from raftd.objects.format.tables import DELETED, OBJECT, is_below
+from raftd.objects.state.absorb import absorb
+from raftd.objects.state.base import BUILT_IN, PLAIN_OBJECT, VIEWS, Place, Stateful, layout
+from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.objects.state.views import RowView
 from raftd.state_machine.interface import CannotApply
 
 LOCAL_FAULTS: Final = (MemoryError, RecursionError, ImportError, CannotApply)
-"""Exceptions that may occur on one member alone, and so are never the result of a call."""
+"""Exceptions that may occur on one member alone, and so are not simply the result of a call."""
 
 
 def describe_need(command: Command) -> str:
@@ -48,7 +52,9 @@ def find_method(state: State, command: Command) -> tuple[str, Callable[..., Any]
         spec, method = layout(type(instance)).methods.get(name, (None, None))
         if spec and method and not spec.readonly and fits(command, spec.signature, spec.version):
             return path, method
-    if path and _was_replaced(state, path, name):
+    if is_gone(state, command):
+        if not applying.features.records_shapes and _has_gone_with_its_owner(state, path):
+            raise KeyError(path)  # The result on those members of 0.2.0 that did not stop.
         raise AttributeError(f"{path} is no longer an object with the method {name}")
     kind = type(state.objects[""])
     needed = max(command.version, command.caller_version)
@@ -61,32 +67,72 @@ def find_method(state: State, command: Command) -> tuple[str, Callable[..., Any]
     )
 
 
-def _was_replaced(state: State, path: str, method: str) -> bool:
-    at = ""
-    for name in path.split("."):
+def built_in_methods(command: Command) -> dict[bytes, MethodSpec]:
+    """Return the methods of built-in classes that a call may be for, by their class's marker."""
+    name = command.name.rpartition(".")[2]
+    found = {marker: layout(kind).methods.get(name) for marker, kind in BUILT_IN.items()}
+    return {
+        marker: method[0]
+        for marker, method in found.items()
+        if method and not method[0].readonly and fits(command, method[0].signature, 1)
+    }
+
+
+def is_gone(state: State, command: Command) -> bool:
+    """Return whether a call that finds no method is for an object that was removed or replaced.
+
+    If it is not, it needs other code.
+    """
+    path, at = command.name.rpartition(".")[0], ""
+    markers = built_in_methods(command)
+    for name in path.split(".") if path else ():
         row = state.row(at := join(at, name))
         if row is None:
-            return False
+            # The outermost object keeps a row for all that it has had; any other may be a new one.
+            return "." in at and bool(markers)
         prototype = state.prototypes.get(at)
         if not row.startswith(OBJECT) or (prototype is not None and prototype._raftd_marker != row):
             return True
     # One call has created a collection, and a later one has replaced it by another kind.
-    built_in = any(method in layout(kind).methods for kind in BUILT_IN.values())
-    return built_in and path not in state.prototypes
+    if any(has_been(state, path, marker) for marker in markers):
+        return True
+    may_be_unknown_class = applying.features.records_shapes and state.row(path) == PLAIN_OBJECT
+    return bool(path and markers) and path not in state.prototypes and not may_be_unknown_class
+
+
+def _has_gone_with_its_owner(state: State, path: str) -> bool:
+    """Return whether the nearest object above ``path`` is there, and has no row for it."""
+    parent = path.rpartition(".")[0]
+    if state.row(path) is not None:
+        return False
+    return parent in state.objects or _has_gone_with_its_owner(state, parent)
 
 
 def run_call(transaction: ObjectTransaction, command: Command) -> bytes:
-    """Run a call; return its encoded result. If it raises, the transaction must be dropped."""
+    """Run a call; return its encoded result. If it raises, the transaction must be dropped.
+
+    Raises:
+        CannotApply: The code lacks the method, or the class of a value that the method has used.
+    """
     path, method = find_method(transaction.state, command)
-    instance = transaction.working_copy(path)
     outer, applying.version = applying.version, command.version
+    outer_context = decimal.getcontext()
+    if applying.features.fixed_limits:
+        decimal.setcontext(DECIMAL_CONTEXT.copy())
     try:
-        result = method(instance, *command.args, **command.kwargs)
-        encoded = encode(result, f"the result of {command.name}", quiet=True)
-        transaction.absorb(instance, path)
+        result = method(transaction.working_copy(path), *command.args, **command.kwargs)
+        applying.version = outer
+        encoded = encode_result(result, f"the result of {command.name}")
+        # The method may have reached the objects around its own, through a private attribute.
+        path = "" if "" in transaction.copies else path
+        absorb(transaction, transaction.copies[path], path)
     finally:
         applying.version = outer
+        decimal.setcontext(outer_context)
         transaction.release()
+        if applying.lacking and not outer:
+            lacking, applying.lacking = applying.lacking, ""
+            raise CannotApply(lacking)
     return encoded
 
 
@@ -142,15 +188,25 @@ def _place(instance: Stateful) -> Place:
 
 
 def _attribute(instance: Stateful, name: str) -> list[Any]:
-    """Return ``[marker, None]`` for an attribute that is an object, else ``["", value]``."""
+    """Return ``["", value]``; or ``[marker, None]`` for an object or a deleted private one.
+
+    Raises:
+        AttributeError: It is not stored.
+    """
     state, path = _place(instance)
     row = state.row(join(path, name))
-    if row is not None and row.startswith(OBJECT):
+    if row is not None and (row.startswith(OBJECT) or (row == DELETED and name[:1] == "_")):
         return [row.decode(), None]
-    if row is None or name[:1] == "_":
+    if row is None or row == DELETED:
         raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}")
     # From the row, because the host program may have changed its copy in place.
     return ["", getattr(instance, name) if row.startswith(b"@") else decode(row)]
+
+
+def _node(instance: Stateful) -> list[int]:
+    """Return the id of the node, and the cluster version."""
+    machine = _place(instance).state.machine
+    return [machine.node_id, machine.cluster_version]
 
 
 def _changes(instance: Stateful, since: int | None) -> list[Any]:
@@ -171,5 +227,6 @@ def _changes(instance: Stateful, since: int | None) -> list[Any]:
 
 ATTRIBUTE: Final = MethodSpec(_attribute, "@attribute", "name", readonly=True)
 CHANGES: Final = MethodSpec(_changes, "@changes", "since", readonly=True)
+NODE: Final = MethodSpec(_node, "@node", "", readonly=True)
 
-_BUILT_IN_READS: Final = {spec.name: (spec, spec.function) for spec in (ATTRIBUTE, CHANGES)}
+_BUILT_IN_READS: Final = {spec.name: (spec, spec.function) for spec in (ATTRIBUTE, CHANGES, NODE)}

@@ -34,6 +34,10 @@ class State:
         # The tables and objects that ``__init__`` created; set when a node first starts.
         self.initial: dict[str, Table] | None = None
         self.prototypes: dict[str, Any] = {}
+        # By path and name: a `Fingerprint` of each private attribute that a prototype began with.
+        self.initial_private: dict[str, dict[str, Any]] = {}
+        # By path and name: the process's own value, or none, that a stored private attribute hides.
+        self.shadowed: dict[str, dict[str, tuple[Any, ...]]] = {}
         # Attributes that have their initial value, which is not in the node's store.
         self.unstored: set[str] = set()
         # The state began at cluster version 1, so its program expects keys to become strings.
@@ -46,6 +50,14 @@ class State:
         parent, _, name = path.rpartition(".")
         table = self.tables.get(parent)
         return None if table is None else table.rows.get(name)
+
+    def initial_rows(self, path: str, marker: bytes) -> dict[str, bytes]:
+        """Return the attributes that ``__init__`` gives an object of this kind at ``path``."""
+        tables = self.initial or {}
+        parent, _, name = path.rpartition(".")
+        if path not in tables or (path and tables[parent].rows.get(name) != marker):
+            return {}
+        return tables[path].rows
 
     def wake(self) -> None:
         """Wake all threads and tasks that wait for a change."""

@@ -1,36 +1,31 @@
-"""The changes of one call, found by comparing the working copy that the method has run on."""
+"""The drafts of one call, and the working copy that its method runs on.
 
-import copy
-from collections import deque
-from typing import Any, NamedTuple
+A working copy is made from the rows alone. Only private attributes that no call has changed come
+from the program's objects, as copies.
+"""
+
+from typing import Any
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import Unstorable, decode, encode
+from raftd.objects.format.codec import decode
+from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
+from raftd.objects.state import private, shapes
 from raftd.objects.state.base import (
+    BUILT_IN,
     VIEWS,
     Place,
     Scope,
     Stateful,
     assign,
     attributes_of,
-    class_at,
     layout,
 )
 from raftd.objects.state.state import State
 from raftd.objects.state.views import RowView
 
 Drafts = list[tuple[str, Draft]]
-"""Paths with their drafts."""
-
-
-class _Attribute(NamedTuple):
-    """An attribute to be written."""
-
-    parent: str  # The path of its object.
-    name: str
-    row: bytes
-    items: Any = None  # The new contents of a collection.
+"""Each draft with its path."""
 
 
 class ObjectTransaction:
@@ -48,7 +43,7 @@ class ObjectTransaction:
         # Objects of the program that `absorb` has found at new places.
         self.adopted: dict[str, Stateful] = {}
         self.written: list[tuple[str, str]] = []  # Parent and name of the attributes that were set.
-        self._copies: dict[str, Stateful] = {}
+        self.copies: dict[str, Stateful] = {}  # The working copies, by path.
         self._count = 0
 
     def draft(self, path: str) -> Draft:
@@ -75,12 +70,12 @@ class ObjectTransaction:
         self._count += 1
         return f"{self.revision}.{self._count}"
 
-    def _where(self, path: str) -> str:
+    def where(self, path: str) -> str:
         return f"{type(self.state.objects['']).__name__}.{path}"
 
     def _view(self, path: str, marker: bytes) -> Any:
         view = VIEWS[marker](
-            self.draft(path), self._where(path), self._stamp, self.state.string_keys
+            self.draft(path), self.where(path), self._stamp, self.state.string_keys
         )
         self.views[path] = view
         return view
@@ -89,12 +84,14 @@ class ObjectTransaction:
 
     def working_copy(self, path: str) -> Stateful:
         """Return a copy of the object at ``path``; its collections are views of the drafts."""
+        if path in self.copies:
+            return self.copies[path]
         original = self.state.objects[path]
-        kind = type(original)
+        kind: Any = type(original)
         instance: Stateful = object.__new__(kind)
-        self._copies[path] = instance
+        self.copies[path] = instance
         values, slots = vars(instance), layout(kind).slots
-        values["_raftd"] = Scope(self._borrow, self._unique_id, path)
+        values["_raftd"] = Scope(self.borrow, self._unique_id, path)
         rows, prefix = self.state.tables[path].rows, f"{path}." if path else ""
         for name, row in rows.items():
             if row in VIEWS:
@@ -112,38 +109,51 @@ class ObjectTransaction:
         # Private attributes are copied on first access, but a class attribute would hide these.
         for name in list(vars(original)):
             if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
-                self._borrow(instance, name)
+                self.borrow(instance, name)
+        if applying.features.tracks_private:
+            for name in private.class_values(kind):
+                if name not in values:
+                    self._lend(instance, name, getattr(kind, name))
         return instance
 
-    def _borrow(self, instance: Stateful, name: str) -> None:
+    def borrow(self, instance: Stateful, name: str) -> None:
         """Give a working copy a private attribute of the program's object, if it has that."""
         scope = instance._raftd
         assert isinstance(scope, Scope)
-        private = attributes_of(self.state.objects[scope.path])
-        if name[:1] == "_" and name in private and self.row(join(scope.path, name)) is None:
-            scope.borrowed[name] = private[name]
-            assign(instance, name, copy_containers(private[name]))
+        own = attributes_of(self.state.objects[scope.path])
+        if name[:1] != "_" or name not in own or self.row(join(scope.path, name)) is not None:
+            return
+        if not applying.features.tracks_private:
+            scope.borrowed[name] = own[name]
+            assign(instance, name, private.copy_containers(own[name]))
+        elif not (name in scope.borrowed or name in scope.assigned):
+            self._lend(instance, name, own[name])
+
+    def _lend(self, instance: Stateful, name: str, value: Any) -> None:
+        scope = instance._raftd
+        assert isinstance(scope, Scope)
+        copy = private.duplicate(value, self.where(join(scope.path, name)), self._stand_in)
+        scope.borrowed[name] = private.Fingerprint(copy, self.is_own).parts
+        assign(instance, name, copy)
+
+    def is_own(self, instance: Stateful) -> bool:
+        return private.is_in(self.state, instance)
+
+    def _stand_in(self, instance: Stateful) -> Stateful | None:
+        """Return the working copy of an object that a private attribute refers to."""
+        if not self.is_own(instance):
+            return None
+        assert isinstance(instance._raftd, Place)
+        if instance._raftd.path not in self.copies:
+            self.working_copy("")
+        return self.working_copy(instance._raftd.path)
 
     def release(self) -> None:
         """Break the reference cycle with the working copy, so that both are freed at once."""
-        self._copies.clear()
+        self.copies.clear()
         self.views.clear()
 
-    # --- from objects to rows -----------------------------------------------------------------
-
-    def absorb(self, instance: Stateful, path: str) -> None:
-        """Write the current attributes of an object, and of the objects in it, to the drafts.
-
-        Raises:
-            Unstorable: An attribute cannot be stored.
-        """
-        # Read everything before writing, because a collection may have moved to another attribute.
-        attributes: list[_Attribute] = []
-        self._collect(instance, path, attributes, {id(instance)}, new=False)
-        for view in self.views.values():
-            view.flush()
-        for attribute in attributes:
-            self.write(*attribute)
+    # --- writing ------------------------------------------------------------------------------
 
     def write(self, parent: str, name: str, row: bytes, items: Any = None) -> None:
         """Set an attribute. If it was an object or a collection, its contents are removed."""
@@ -161,114 +171,5 @@ class ObjectTransaction:
             else:
                 view.extend(items)
             view.flush()
-
-    def _collect(
-        self, instance: Stateful, path: str, found: list[_Attribute], seen: set[int], *, new: bool
-    ) -> None:
-        values = attributes_of(instance)
-        stored = {} if new else self.state.tables[path].rows
-        item_tables = layout(type(instance)).item_tables
-        if isinstance(instance._raftd, Place):
-            for name in item_tables.keys() - values.keys():
-                if not new:
-                    values[name] = _UNCHANGED
-                elif hasattr(instance, name):
-                    values[name] = getattr(instance, name)
-        prefix = f"{path}." if path else ""
-        for name, value in sorted(values.items()):
-            at = prefix + name
-            if value is _UNCHANGED or (not new and value is self.views.get(at, _UNCHANGED)):
-                continue
-            if name[0] == "_" and name not in stored and not _is_state(instance, name, value, seen):
-                continue
-            if "." in name and isinstance(values.get(name.partition(".")[0]), Stateful):
-                raise Unstorable(f"the name {at!r} is also the path of an attribute in an object")
-            if isinstance(value, Stateful):
-                if "." in name or "\0" in name:
-                    raise Unstorable(f"{at!r} cannot be the name of a replicated object")
-                self._collect_object(value, at, found, seen, _state_of(instance), new=new)
-            elif name in item_tables and item_tables[name].accepts(value):
-                found.append(_Attribute(path, name, item_tables[name].marker, value.copy()))
-            else:
-                row = encode(value, self._where(at), string_keys=self.state.string_keys)
-                if row != stored.get(name):
-                    found.append(_Attribute(path, name, row))
-        for name, row in stored.items():
-            if name not in values and row != DELETED:
-                found.append(_Attribute(path, name, DELETED))
-
-    def _collect_object(
-        self,
-        child: Stateful,
-        path: str,
-        found: list[_Attribute],
-        seen: set[int],
-        parent_state: State | None,
-        *,
-        new: bool,
-    ) -> None:
-        if id(child) in seen:
-            raise Unstorable(f"{self._where(path)} is an object that another attribute holds too")
-        seen.add(id(child))
-        in_call = bool(self._copies)
-        if new or child is not (self._copies if in_call else self.state.objects).get(path):
-            where = self._where(path)
-            if _has_another_owner(child, (self.state, parent_state)):
-                raise Unstorable(f"{where} is an object that a node or another object has already")
-            if not in_call:
-                self.adopted[path] = child
-            elif type(child) is not class_at(self.state, path, child._raftd_marker):
-                raise Unstorable(
-                    f"{where} cannot be given a {type(child).__name__}: a member could not tell its"
-                    " class after a restart; give it one of that class in __init__"
-                )
-            parent, _, name = path.rpartition(".")
-            found.append(_Attribute(parent, name, child._raftd_marker))
-            new = True
-        self._collect(child, path, found, seen, new=new)
-
-
-_UNCHANGED = object()
-
-
-def _state_of(instance: Stateful) -> State | None:
-    return instance._raftd.state if isinstance(instance._raftd, Place) else None
-
-
-def _has_another_owner(instance: Stateful, own: tuple[State | None, ...]) -> bool:
-    """Return whether an object belongs to a node, or is an attribute outside the states ``own``."""
-    place = instance._raftd
-    if not isinstance(place, Place) or place.state.objects.get(place.path) is not instance:
-        return False
-    return not place.state.link.local or (bool(place.path) and place.state not in own)
-
-
-def _is_state(instance: Stateful, name: str, value: Any, seen: set[int]) -> bool:
-    """Return whether a private attribute is stored: it is a collection, or a call changed it."""
-    if name in layout(type(instance)).item_tables:
-        return True
-    binding = instance._raftd
-    if isinstance(binding, Scope):
-        if name in binding.assigned or name not in binding.borrowed:
-            return True
-        before = binding.borrowed[name]
-        return value is not before and bool(value != before)
-    if isinstance(value, Stateful):
-        # Any other object may be a reference to something outside, such as the parent.
-        is_collection = value._raftd_marker != OBJECT + b"Replicated"
-        foreign = _has_another_owner(value, (_state_of(instance),))
-        return is_collection and id(value) not in seen and not foreign
-    return binding is not None and binding.state.row(join(binding.path, name)) is not None
-
-
-def copy_containers(value: Any) -> Any:
-    """Return a copy that shares no built-in container with ``value``; other objects are shared."""
-    if not isinstance(value, (dict, list, set, deque, bytearray)):
-        return value
-    result: Any = copy.copy(value)
-    if isinstance(value, dict):
-        for key, item in value.items():
-            result[key] = copy_containers(item)
-    elif isinstance(value, list):
-        result[:] = map(copy_containers, value)
-    return result
+        elif row in BUILT_IN and self.copies and applying.features.records_shapes:
+            self.draft(shapes.KINDS).put(shapes.kind_key(path, row), b"1")

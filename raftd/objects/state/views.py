@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
 from typing import Any, Final, NoReturn
 
-from raftd.objects.format.codec import ItemView, decode, encode, is_scalar, string_key
+from raftd.objects.format.codec import ItemView, decode, encode_row, is_scalar, string_key
 from raftd.objects.format.tables import STAMP, Draft
 
 _STAMP_BYTES: Final = STAMP.size
@@ -42,7 +42,7 @@ class RowView(ItemView):
     def _write(self, key: str, prefix: bytes, value: Any) -> None:
         if is_scalar(value):
             self._mutable.pop(key, None)
-            self.draft.put(key, prefix + encode(value, self._where))
+            self.draft.put(key, prefix + encode_row(value, self._where, None, False))
         else:
             self._mutable[key] = value
             # The value itself is written by `flush`.
@@ -55,8 +55,9 @@ class RowView(ItemView):
     def flush(self) -> None:
         """Write the values that may have been changed in place."""
         for key, value in list(self._mutable.items()) if self._mutable else ():
-            prefix = (self.draft.get(key) or b"")[: self._prefix_bytes]
-            self.draft.put(key, prefix + encode(value, self._where, string_keys=self._string_keys))
+            row, skip = self.draft.get(key) or b"", self._prefix_bytes
+            data = encode_row(value, self._where, row[skip:], self._string_keys)
+            self.draft.put(key, row[:skip] + data)
 
     def clear(self) -> None:
         self._mutable.clear()

@@ -1,0 +1,180 @@
+"""What the code of a member can apply, and what a command needs of every member.
+
+A command that some member could not apply is refused before it is proposed.
+"""
+
+import json
+from functools import cached_property, lru_cache
+from typing import NamedTuple
+
+from raftd.objects.calling.local import capture
+from raftd.objects.format import classes
+from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
+from raftd.objects.format.calls import (
+    COMMAND_DEPTH_MAX,
+    INITIALIZE,
+    Command,
+    MethodSpec,
+    join,
+    parse_command,
+)
+from raftd.objects.format.codec import Need
+from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION
+from raftd.objects.format.nesting import is_deeper
+from raftd.objects.format.standard_types import find_zone
+from raftd.objects.state.base import is_built_in, layout
+from raftd.objects.state.runner import built_in_methods, describe_need, fits, is_gone
+from raftd.objects.state.state import State
+
+
+class _Parsed(NamedTuple):
+    data: bytes
+    command: Command
+    calls: list[Command]  # One for each signature in it.
+
+
+class _Announced(NamedTuple):
+    methods: dict[str, tuple[str, int]]  # The signature and version of each.
+    classes: dict[str, list[str]]  # The fields or members of each.
+
+
+class Abilities:
+    """Answers the node's questions about the commands of one object."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._parsed: _Parsed | None = None
+
+    def features(self) -> frozenset[str]:
+        """Return the declared classes, and each method as ``path(signature) version``."""
+        state = self._state
+        capture(state)
+        methods = {
+            f"{join(path, name)}({spec.signature}) {spec.version}"
+            for path, instance in {"": state.objects[""], **state.prototypes}.items()
+            for name, (spec, _) in layout(type(instance)).methods.items()
+            if not spec.readonly
+        }
+        declared = {form.feature() for form in classes.BY_NAME.values()}
+        return frozenset({*methods, *declared, BATCH_FEATURE})
+
+    def _parse(self, data: bytes) -> _Parsed:
+        """Parse a command. The node asks several questions about each, so the last one is kept."""
+        if self._parsed is None or self._parsed.data is not data:
+            if is_deeper(data, COMMAND_DEPTH_MAX):
+                raise RecursionError
+            command = parse_command(data)
+            calls = _distinct_calls_in(command) if command.name == BATCH else [command]
+            self._parsed = _Parsed(data, command, calls)
+        return self._parsed
+
+    def lacks(self, data: bytes, features: frozenset[str]) -> str:
+        """Return what a member with these features lacks for a command; empty if nothing."""
+        try:
+            _, command, calls = self._parse(data)
+        except RecursionError:
+            return "the stack for arguments that are nested so deeply"
+        if command.name == INITIALIZE:
+            return ""
+        if command.name == BATCH and BATCH_FEATURE not in features:
+            return "batches of calls"
+        announced = _announced(features)
+        for call in calls:
+            if not self._has_method(call, announced) and not self._is_for_replaced(call):
+                return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
+        for need in sorted(command.needs):
+            if lacking := _lacking(need, announced):
+                return lacking
+        return ""
+
+    def _spec(self, call: Command) -> MethodSpec | None:
+        """Return the method of a call in the object that is at its path now."""
+        path, _, name = call.name.rpartition(".")
+        instance = self._state.objects.get(path)
+        found = None if instance is None else layout(type(instance)).methods.get(name)
+        return None if found is None or found[0].readonly else found[0]
+
+    def _has_method(self, call: Command, announced: _Announced) -> bool:
+        path, method = call.name.rpartition(".")[0], announced.methods.get(call.name)
+        if method is None and path and path not in self._state.prototypes:
+            # A collection that a call has created has a built-in class on every member.
+            spec = self._spec(call)
+            method = None if spec is None else (spec.signature, 1)
+        return method is not None and fits(call, *method)
+
+    def _is_for_replaced(self, call: Command) -> bool:
+        """Return whether a call is for a collection that is gone, or has replaced another object.
+
+        Every member applies it, at worst with an AttributeError; but 0.2.0 may stop.
+        """
+        state, path = self._state, call.name.rpartition(".")[0]
+        spec = self._spec(call)
+        if spec is None or not fits(call, spec.signature, spec.version):
+            return bool(built_in_methods(call)) and is_gone(state, call)
+        instance = state.objects[path]
+        return state.prototypes.get(path, instance) is not instance and is_built_in(type(instance))
+
+    def cluster_version_needed(self, data: bytes) -> int:
+        try:
+            _, command, calls = self._parse(data)
+        except RecursionError:
+            return 1  # `lacks` refuses it.
+        if command.name == INITIALIZE:
+            return ROWS_VERSION
+        is_plain = command.name != BATCH and not command.extended and "." not in command.name
+        needed = TYPES_VERSION if command.needs else 1 if is_plain else ROWS_VERSION
+        for call in calls:
+            spec = self._spec(call)
+            needed = max(needed, spec.cluster_version if spec else 1)
+            if self._is_for_replaced(call) and not self._has_method(call, _announced(self._own)):
+                return TYPES_VERSION
+        return needed
+
+    @cached_property
+    def _own(self) -> frozenset[str]:
+        return self.features()
+
+    def frees_space(self, data: bytes) -> bool:
+        try:
+            specs = map(self._spec, self._parse(data).calls)
+        except (ValueError, RecursionError):
+            return False
+        return all(spec is not None and spec.frees_space for spec in specs)
+
+
+def _lacking(need: Need, announced: _Announced) -> str:
+    match need:
+        case "zone", key if find_zone(key) is None:
+            return f"the time zone {key}"
+        case "class", name if name not in announced.classes:
+            return f"the class {name} (raftd.storable, before the node is started)"
+        case "class", name, part if part not in announced.classes.get(name, (part,)):
+            return f"{name}.{part}"
+    return ""
+
+
+def _distinct_calls_in(batch: Command) -> list[Command]:
+    try:
+        groups = groups_in(batch)
+    except ValueError:
+        return []  # Applying refuses it, but only at cluster version 2, which must be checked.
+    return [
+        group.call(args, batch)
+        for group in groups
+        for args in {len(args): args for args in group.arguments}.values()
+    ]
+
+
+@lru_cache(256)
+def _announced(features: frozenset[str]) -> _Announced:
+    found = _Announced({}, {})
+    for feature in features:
+        if feature.startswith(classes.FEATURE_PREFIX):
+            name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))
+            found.classes[name] = parts
+            continue
+        name, _, rest = feature.partition("(")
+        signature, _, version = rest.rpartition(") ")
+        if version.isdecimal() and feature != BATCH_FEATURE:
+            found.methods[name] = signature, int(version)
+    return found

@@ -1,0 +1,73 @@
+"""The behaviour of objects at each cluster version, and the call that a thread is applying."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Final, NoReturn
+
+from raftd.state_machine.interface import CannotApply
+
+ROWS_VERSION: Final = 2
+"""The cluster version that brings rows, nested objects, batches and initial values in the log."""
+
+TYPES_VERSION: Final = 3
+"""The cluster version that brings all of `Features`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Features:
+    """What applying a call does beyond release 0.2.0; without them, results are that release's."""
+
+    typed_values: bool  # Bytes, sets, times, decimals and declared classes can be stored.
+    utf8_text: bool  # Text is not escaped as ASCII.
+    fixed_limits: bool  # Depth and size of a value have limits, and Decimal has a fixed context.
+    tracks_private: bool  # Any change of a private attribute is stored or refused.
+    records_shapes: bool  # See `raftd.objects.state.shapes`.
+    portable_digest: bool  # The digest leaves out what depends on the versions of Python and code.
+
+
+_NONE: Final = Features(False, False, False, False, False, False)
+_ALL: Final = Features(True, True, True, True, True, True)
+
+
+def features_at(cluster_version: int) -> Features:
+    return _ALL if cluster_version >= TYPES_VERSION else _NONE
+
+
+class _Applying(threading.local):
+    version = 0
+    """Version of the replicated method that this thread runs; 0: it runs none."""
+
+    features = replace(_ALL, utf8_text=False)
+    """Outside an entry text is escaped, so that arguments and initial values suit any version."""
+
+    lacking = ""
+    """The code that the running method has missed; it is kept in case the method catches errors."""
+
+
+applying: Final = _Applying()
+
+
+@contextmanager
+def using(features: Features) -> Iterator[None]:
+    """Let this thread encode and run calls with these features."""
+    outer, applying.features = applying.features, features
+    try:
+        yield
+    finally:
+        applying.features = outer
+
+
+def lacking(what: str) -> NoReturn:
+    """Report that a stored value is used for which this process lacks ``what``.
+
+    Raises:
+        CannotApply: In a replicated method, whose result would differ from that of other members.
+        LookupError: Elsewhere.
+    """
+    text = f"a stored value needs {what}, which this program lacks"
+    if not applying.version:
+        raise LookupError(text)
+    applying.lacking = text
+    raise CannotApply(text)

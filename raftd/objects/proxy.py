@@ -1,0 +1,155 @@
+"""Objects whose state is in another process: their attributes are read from the node."""
+
+import dis
+import inspect
+from abc import abstractmethod
+from collections.abc import Iterator
+from types import CodeType
+from typing import Any, Final
+
+from raftd.objects.format.calls import ObjectCall, join
+from raftd.objects.format.features import applying
+from raftd.objects.format.tables import DELETED, DICT
+from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
+from raftd.objects.state.link import ObjectRoute
+from raftd.objects.state.private import belongs_to_process
+from raftd.objects.state.runner import ATTRIBUTE
+from raftd.objects.state.state import State
+from raftd.objects.state.views import FrozenItems, FrozenList
+from raftwire.errors import AdminError
+
+_CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
+_ANY_NAME: Final = "*"
+
+_own = object.__getattribute__
+
+
+class RemoteRoute(ObjectRoute):
+    """The route of a proxy.
+
+    Attributes:
+        assigned: The names of the attributes that the methods of the objects assign or delete.
+        stored: The paths of private and other attributes that the node was seen to have.
+    """
+
+    remote = True
+
+    def __init__(self) -> None:
+        self.assigned: set[str] = set()
+        self.stored: set[str] = set()
+
+    @property
+    @abstractmethod
+    def expects_node(self) -> bool:
+        """Whether the program relies on a running node, rather than setting up or cleaning up."""
+
+    @abstractmethod
+    def read_once(self, call: ObjectCall) -> Any:
+        """Read linearizably, without retries."""
+
+
+def make_proxies(state: State) -> None:
+    """Let the objects of a state, whose route is remote, read their attributes from the node."""
+    assert isinstance(state.link, RemoteRoute)
+    for instance in state.objects.values():
+        state.link.assigned.update(_assigned_by(type(instance)))
+        object.__setattr__(instance, "__class__", _proxy_class(type(instance)))
+
+
+def _assigned_by(kind: type) -> Iterator[str]:
+    codes: list[CodeType] = []
+    for base in kind.__mro__:
+        for name, value in vars(base).items() if base.__module__[:6] != "raftd." else ():
+            function = inspect.unwrap(value) if hasattr(value, "_raftd_spec") else value
+            if inspect.isfunction(function) and name not in ("__init__", "__post_init__"):
+                codes.append(function.__code__)
+    while codes:
+        code = codes.pop()
+        codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+        if {"setattr", "delattr"} & set(code.co_names):
+            yield _ANY_NAME
+        for instruction in dis.get_instructions(code):
+            if instruction.opname in ("STORE_ATTR", "DELETE_ATTR"):
+                yield instruction.argval
+
+
+def _proxy_class(kind: type[Stateful]) -> type[Stateful]:
+    if kind not in _CLASSES:
+
+        def get(instance: Stateful, name: str) -> Any:
+            is_internal = name.startswith(("__", "_raftd"))
+            return _own(instance, name) if is_internal else _get(instance, kind, name)
+
+        def missing(instance: Stateful, name: str) -> Any:
+            raise AttributeError(f"the node's {kind.__name__} has no attribute {name!r}")
+
+        namespace = {
+            "__getattribute__": get,
+            "__getattr__": missing,
+            "__slots__": (),
+            "__module__": kind.__module__,
+            "__qualname__": kind.__qualname__,
+        }
+        _CLASSES[kind] = type(kind)(kind.__name__, (kind,), namespace)  # type: ignore[misc]
+    return _CLASSES[kind]
+
+
+def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
+    state, parent = _own(instance, "_raftd")
+    link, path = state.link, join(parent, name)
+    is_state = state.row(path) or name in layout(kind).item_tables
+    if path in state.objects:
+        # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.
+        if link.assigned.isdisjoint((name, _ANY_NAME)):
+            return _own(instance, name)
+    elif is_state or not (name[0] == "_" or hasattr(kind, name)):
+        return _value(
+            state, kind, path, *link.read(ObjectCall(ATTRIBUTE, parent, (name,), {}), True)
+        )
+    elif _is_never_stored(instance, kind, name):
+        return _own(instance, name)
+    # This process has a value of its own, which counts unless a call has stored one.
+    call = ObjectCall(ATTRIBUTE, parent, (name,), {})
+    try:
+        found = link.read(call, True) if link.expects_node else link.read_once(call)
+    except AttributeError:
+        if path in state.objects and name[0] != "_":
+            raise
+        return _own(instance, name)
+    except AdminError:
+        if link.expects_node or path in link.stored:
+            raise
+        return _own(instance, name)
+    if path not in state.objects:
+        link.stored.add(path)
+    return _value(state, kind, path, *found)
+
+
+def _is_never_stored(instance: Stateful, kind: type[Stateful], name: str) -> bool:
+    """Return whether an attribute is a method, a constant, or a lock or the like."""
+    if applying.version:
+        return True  # A callback of the node in this process, which could not answer meanwhile.
+    own = attributes_of(instance)
+    if name in own:
+        return belongs_to_process(own[name])
+    if name in layout(kind).slots or not hasattr(kind, name):
+        return False
+    value = inspect.getattr_static(kind, name)
+    is_constant = name.rpartition("__")[2].isupper()
+    return is_constant or hasattr(type(value), "__get__") or belongs_to_process(value)
+
+
+def _value(state: State, kind: type[Stateful], path: str, marker: str, value: Any) -> Any:
+    """Return the attribute that the node has described."""
+    if marker.encode() == DELETED:
+        raise AttributeError(path)
+    if marker:
+        child: Stateful | None = state.objects.get(path)
+        if child is None or child._raftd_marker != marker.encode():
+            child = object.__new__(_proxy_class(BUILT_IN[marker.encode()]))
+            vars(child)["_raftd"] = Place(state, path)
+        return child
+    declared = layout(kind).item_tables.get(path.rpartition(".")[2])
+    if declared is not None and declared.accepts(value):
+        return FrozenItems(value) if declared.marker == DICT else FrozenList(value)
+    return value

@@ -1,0 +1,242 @@
+"""Finds what has changed in the objects that a call has run on, and writes it to the drafts."""
+
+from typing import Any, Final, NamedTuple
+
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import Unstorable, decode, encode, encode_row
+from raftd.objects.format.features import applying
+from raftd.objects.format.tables import DELETED
+from raftd.objects.state import shapes
+from raftd.objects.state.base import (
+    PLAIN_OBJECT,
+    Place,
+    Scope,
+    Stateful,
+    attributes_of,
+    class_at,
+    layout,
+)
+from raftd.objects.state.private import Fingerprint
+from raftd.objects.state.state import State
+from raftd.objects.state.transaction import ObjectTransaction
+
+OBJECT_DEPTH_MAX: Final = 32
+"""Levels of replicated objects in the attributes of others."""
+
+_UNCHANGED: Final = object()
+
+
+class _Attribute(NamedTuple):
+    """An attribute to be written."""
+
+    parent: str  # The path of its object.
+    name: str
+    row: bytes
+    items: Any = None  # The new contents of a collection.
+
+    @classmethod
+    def of(cls, initial: shapes.Initial) -> "_Attribute":
+        parent, _, name = initial.path.rpartition(".")
+        items = None if initial.items is None else decode(initial.items.encode())
+        return cls(parent, name, initial.row.encode(), items)
+
+    def as_initial(self) -> shapes.Initial:
+        items = None if self.items is None else encode(self.items, "", quiet=True).decode()
+        return shapes.Initial(join(self.parent, self.name), self.row.decode(), items).as_utf8()
+
+
+def absorb(transaction: ObjectTransaction, instance: Stateful, path: str) -> None:
+    """Write the current attributes of an object, and of the objects in it, to the drafts.
+
+    Raises:
+        Unstorable: An attribute cannot be stored.
+    """
+    # Read everything before writing, because a collection may have moved to another attribute.
+    collector = _Collector(transaction, instance)
+    collector.collect(instance, path, new=False)
+    for view in transaction.views.values():
+        view.flush()
+    for attribute in collector.found:
+        transaction.write(*attribute)
+
+
+class _Collector:
+    def __init__(self, transaction: ObjectTransaction, root: Stateful) -> None:
+        self.found: list[_Attribute] = []
+        self._transaction = transaction
+        self._state = transaction.state
+        self._seen = {id(root)}
+        self._in_call = bool(transaction.copies)
+        self._tracks_private = self._in_call and applying.features.tracks_private
+
+    def collect(self, instance: Stateful, path: str, *, new: bool) -> None:
+        """Collect the changed attributes of an object; all of them if it is new at ``path``."""
+        binding = instance._raftd
+        if new and self._tracks_private and isinstance(binding, Scope):
+            self._take_along(instance, binding, path)
+        values = attributes_of(instance)
+        if isinstance(binding, Place):
+            for name in layout(type(instance)).item_tables.keys() - values.keys():
+                if not new:
+                    values[name] = _UNCHANGED
+                elif hasattr(instance, name):
+                    values[name] = getattr(instance, name)
+        if new and self._in_call and applying.features.records_shapes:
+            self._collect_shaped(instance, path, values)
+            return
+        stored = {} if new else self._state.tables[path].rows
+        borrowed = binding.borrowed if isinstance(binding, Scope) else ()
+        prefix, views = f"{path}." if path else "", self._transaction.views
+        for name, value in sorted(values.items()):
+            if value is _UNCHANGED or (not new and value is views.get(prefix + name, _UNCHANGED)):
+                continue
+            is_optional = name in borrowed or (name[0] == "_" and name not in stored)
+            if not is_optional or self._is_state(instance, name, value):
+                self._add(instance, path, name, values, stored.get(name), new=new)
+        for name, row in stored.items():
+            if name not in values and row != DELETED:
+                self.found.append(_Attribute(path, name, DELETED))
+        if self._tracks_private and isinstance(binding, Scope) and binding.deleted:
+            for name in sorted(binding.deleted - values.keys() - stored.keys()):
+                self.found.append(_Attribute(path, name, DELETED))
+
+    def _add(
+        self,
+        instance: Stateful,
+        path: str,
+        name: str,
+        values: dict[str, Any],
+        before: bytes | None,
+        *,
+        new: bool,
+    ) -> None:
+        value, at = values[name], join(path, name)
+        if "." in name and isinstance(values.get(name.partition(".")[0]), Stateful):
+            raise Unstorable(f"the name {at!r} is also the path of an attribute in an object")
+        if isinstance(value, Stateful):
+            if "." in name or "\0" in name:
+                raise Unstorable(f"{at!r} cannot be the name of a replicated object")
+            self._add_object(value, at, _state_of(instance), new=new)
+            return
+        declared = layout(type(instance)).item_tables.get(name)
+        if declared is not None and declared.accepts(value):
+            self.found.append(_Attribute(path, name, declared.marker, value.copy()))
+            return
+        row = encode_row(value, self._transaction.where(at), before, self._state.string_keys)
+        if row != before:
+            self.found.append(_Attribute(path, name, row))
+
+    def _add_object(self, child: Stateful, path: str, owner: State | None, *, new: bool) -> None:
+        transaction, state = self._transaction, self._state
+        if id(child) in self._seen:
+            where = transaction.where(path)
+            raise Unstorable(f"{where} is an object that another attribute holds too")
+        self._seen.add(id(child))
+        if new or child is not (transaction.copies if self._in_call else state.objects).get(path):
+            where = transaction.where(path)
+            if _has_another_owner(child, (state, owner)):
+                raise Unstorable(f"{where} is an object that a node or another object has already")
+            if path.count(".") >= OBJECT_DEPTH_MAX and applying.features.fixed_limits:
+                raise Unstorable(f"{where} is nested in more than {OBJECT_DEPTH_MAX} objects")
+            if not self._in_call:
+                transaction.adopted[path] = child
+            elif type(child) is not class_at(state, path, child._raftd_marker):
+                raise Unstorable(
+                    f"{where} cannot be given a {type(child).__name__}: a member could not tell its"
+                    " class after a restart; give it one of that class in __init__"
+                )
+            parent, _, name = path.rpartition(".")
+            self.found.append(_Attribute(parent, name, child._raftd_marker))
+            new = True
+        self.collect(child, path, new=new)
+
+    # --- private attributes -------------------------------------------------------------------
+
+    def _is_state(self, instance: Stateful, name: str, value: Any) -> bool:
+        """Return whether to store a private attribute: it is a collection, or has changed."""
+        if name in layout(type(instance)).item_tables:
+            return True
+        binding = instance._raftd
+        if isinstance(binding, Scope):
+            if name in binding.assigned or name not in binding.borrowed:
+                return True
+            before = binding.borrowed[name]
+            if self._tracks_private:
+                return bool(Fingerprint(value, self._transaction.is_own).parts != before)
+            return value is not before and bool(value != before)
+        if isinstance(value, Stateful):
+            # Any other object may be a reference to something outside, such as the parent.
+            is_collection = value._raftd_marker != PLAIN_OBJECT
+            foreign = _has_another_owner(value, (_state_of(instance),))
+            return is_collection and id(value) not in self._seen and not foreign
+        return binding is not None and binding.state.row(join(binding.path, name)) is not None
+
+    def _take_along(self, instance: Stateful, scope: Scope, path: str) -> None:
+        """Have the private attributes of a moved object stored, if those at ``path`` differ."""
+        there = self._state.initial_private.get(path, {})
+        for name, here in self._state.initial_private.get(scope.path, {}).items():
+            if here.differs_from(there.get(name)):
+                self._transaction.borrow(instance, name)
+                scope.assigned.add(name)
+
+    def _differs_from_initial(self, path: str, name: str, value: Any) -> bool:
+        """Return whether a new object's private attribute is not what a restart would give it."""
+        own = Fingerprint(value, lambda other: id(other) in self._seen, identities=False)
+        return own.differs_from(self._state.initial_private.get(path, {}).get(name))
+
+    # --- objects that a call has made or moved ------------------------------------------------
+
+    def _collect_shaped(self, instance: Stateful, path: str, values: dict[str, Any]) -> None:
+        """Collect an object so that a restart gives the same one, with any version of the code."""
+        state, binding, marker = self._state, instance._raftd, instance._raftd_marker
+        initial = state.initial_rows(path, marker)
+        recorded = shapes.recorded_names(state, path, marker)
+        deleted = self._deleted_in(instance)
+        for name in sorted({*values, *initial, *deleted, *(recorded or ())}):
+            is_unrecorded = name in initial and recorded is not None and name not in recorded
+            if name in values:
+                is_optional = name[0] == "_" and name not in initial
+                if isinstance(binding, Scope):
+                    if name in binding.borrowed and not self._is_state(
+                        instance, name, values[name]
+                    ):
+                        continue
+                    is_unrecorded = is_unrecorded and join(binding.path, name) in state.unstored
+                elif is_optional and not (
+                    self._is_state(instance, name, values[name])
+                    or self._differs_from_initial(path, name, values[name])
+                ):
+                    continue
+                start = len(self.found)
+                self._add(instance, path, name, values, None, new=True)
+                if is_unrecorded and self._is_own_shape(self.found[start:], path, name):
+                    del self.found[start:]
+            elif name in deleted or (name in initial and not is_unrecorded):
+                self.found.append(_Attribute(path, name, DELETED))
+            elif name not in initial:
+                self.found += map(_Attribute.of, shapes.recorded_shape(state, join(path, name)))
+
+    def _deleted_in(self, instance: Stateful) -> set[str]:
+        binding = instance._raftd
+        if binding is None:
+            return set()
+        state = self._state if isinstance(binding, Scope) else binding.state
+        table = state.tables.get(binding.path)
+        names = {name for name, row in table.rows.items() if row == DELETED} if table else set()
+        return names | binding.deleted if isinstance(binding, Scope) else names
+
+    def _is_own_shape(self, found: list[_Attribute], path: str, name: str) -> bool:
+        own = [part.as_utf8() for part in shapes.own_shape(self._state, path, name)]
+        return own == [attribute.as_initial() for attribute in found]
+
+
+def _state_of(instance: Stateful) -> State | None:
+    return instance._raftd.state if isinstance(instance._raftd, Place) else None
+
+
+def _has_another_owner(instance: Stateful, own: tuple[State | None, ...]) -> bool:
+    """Return whether an object belongs to a node, or is an attribute outside the states ``own``."""
+    place = instance._raftd
+    if not isinstance(place, Place) or place.state.objects.get(place.path) is not instance:
+        return False
+    return not place.state.link.local or (bool(place.path) and place.state not in own)

@@ -1,0 +1,333 @@
+"""Copies and compares the private attributes that are not stored.
+
+A method gets a copy of such an attribute. If the copy has changed when the method returns, it is
+stored, or the call is refused. So no change stays in the memory of one process.
+
+What serves the process is shared instead, and its changes are its own: callbacks, locks, loggers,
+files and connections.
+"""
+
+import copy
+import dataclasses
+import enum
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import cached_property, lru_cache, partial
+from types import MethodType, ModuleType
+from typing import Any, Final, NoReturn
+
+from raftd.objects.format import classes, standard_types
+from raftd.objects.format.codec import Unstorable
+from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
+from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
+from raftd.objects.state.state import State
+
+Own = Callable[[Stateful], Stateful | None]
+"""Returns the stand-in for an object of the state in question; None for any other."""
+
+_PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
+_IMMUTABLE: Final = frozenset({float, complex, range, re.Pattern, *standard_types.BY_TYPE})
+_SETS: Final[dict[type, Any]] = {
+    set: OrderedSet,
+    frozenset: OrderedFrozenSet,
+    OrderedSet: OrderedSet,
+    OrderedFrozenSet: OrderedFrozenSet,
+}
+_SHARED_PACKAGES: Final = frozenset(
+    "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
+    " queue selectors socket ssl threading weakref zoneinfo"
+    " datadog loguru opentelemetry prometheus_client raftwire statsd structlog".split()
+)
+_SHARED_PROTOCOLS: Final = (
+    ("__call__",),
+    ("__enter__",),
+    ("__aenter__",),
+    ("acquire", "release"),
+    ("debug", "info", "warning", "error"),
+)
+
+
+@lru_cache(1024)
+def _is_shared(kind: type) -> bool:
+    """Return whether the instances of a class belong to the process, or never change."""
+    if issubclass(kind, (enum.Enum, ModuleType, classes.Unknown)):
+        return True
+    if kind in classes.BY_TYPE or dataclasses.is_dataclass(kind):
+        return False
+    names = {name for base in kind.__mro__ for name in vars(base)}
+    return (
+        any(base.__module__.partition(".")[0] in _SHARED_PACKAGES for base in kind.__mro__)
+        or any(names.issuperset(protocol) for protocol in _SHARED_PROTOCOLS)
+        or ("__del__" in names and "__next__" not in names)  # A copy would release what it holds.
+    )
+
+
+def _has_a_node(instance: Stateful) -> bool:
+    binding = instance._raftd
+    return binding is not None and not (isinstance(binding, Place) and binding.state.link.local)
+
+
+@lru_cache(1024)
+def class_values(kind: type) -> tuple[str, ...]:
+    """Return the attributes of a class that a method could change in place through ``self``.
+
+    Those with names in capitals are taken to be constants, and are not copied for each call.
+    """
+    found = {name: value for base in kind.__mro__[::-1] for name, value in vars(base).items()}
+    return tuple(
+        name
+        for name, value in sorted(found.items())
+        if not name.startswith(("__", "_raftd", "_abc_"))
+        and not name.rpartition("__")[2].isupper()
+        and not hasattr(type(value), "__get__")
+        and type(value) not in {*_PLAIN, *_IMMUTABLE, tuple, frozenset}
+        and (isinstance(value, Stateful) or not _is_shared(type(value)))  # type: ignore[arg-type]
+    )
+
+
+def note_initial_private(state: State) -> None:
+    """Note the private attributes of nested objects that have not been noted yet."""
+    for path in state.prototypes.keys() - state.initial_private.keys():
+        values = attributes_of(state.prototypes[path])
+        for name, own in state.shadowed.get(path, {}).items():
+            values.pop(name, None)
+            if own:
+                values[name] = own[0]
+        state.initial_private[path] = {
+            name: Fingerprint(value, partial(is_in, state), identities=False)
+            for name, value in values.items()
+            if name[0] == "_"
+        }
+
+
+def is_in(state: State, instance: Stateful) -> bool:
+    """Return whether an object is one of the program's objects of this state."""
+    place = instance._raftd
+    return isinstance(place, Place) and state.objects.get(place.path) is instance
+
+
+def belongs_to_process(value: Any) -> bool:
+    """Return whether a value is shared with methods, such as a lock or a callback."""
+    kind: Any = type(value)
+    return not issubclass(kind, (enum.Enum, Stateful)) and _is_shared(kind)
+
+
+def _contents(instance: Stateful) -> dict[str, Any]:
+    """Return the attributes of an object without a node, including the items of a collection."""
+    values = attributes_of(instance)
+    for name in layout(type(instance)).item_tables:
+        if hasattr(instance, name):
+            values[name] = getattr(instance, name).copy()
+    return dict(sorted(values.items()))
+
+
+def _parts(value: Any) -> list[Any] | None:
+    """Return factory, arguments, state, items and pairs of an object; None if it does not tell."""
+    try:
+        reduced = value.__reduce_ex__(4)
+    except RecursionError:
+        raise
+    except Exception:
+        return None
+    if isinstance(reduced, str):
+        return None
+    factory, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    if type(state) is dict:  # To fill a cache is no change.
+        cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
+        state = {key: item for key, item in state.items() if key not in cached} or None
+    return [factory, arguments, state, list(items or ()), list(pairs or ())]
+
+
+class _Unusable:
+    """Stands for an iterator, which each use would change."""
+
+    def __init__(self, where: str) -> None:
+        self._where = where
+
+    def __iter__(self) -> "_Unusable":
+        return self
+
+    def __next__(self) -> NoReturn:
+        raise Unstorable(f"{self._where} holds an iterator, which cannot be stored; use a number")
+
+
+def duplicate(value: Any, where: str, own: Own, *, ordered: bool = True) -> Any:
+    """Return a copy of a value that shares only what belongs to the process.
+
+    Args:
+        ordered: The copy is for a replicated method, so its sets have a fixed order.
+    """
+    return value if type(value) in _PLAIN else _Copier(where, own, ordered).copy(value)
+
+
+class _Copier:
+    def __init__(self, where: str, own: Own, ordered: bool) -> None:
+        self._where = where
+        self._own = own
+        self._ordered = ordered
+        # By id. The original is kept, so that its id is not used again.
+        self._done: dict[int, tuple[Any, Any]] = {}
+
+    def _note(self, value: Any, result: Any) -> Any:
+        self._done[id(value)] = value, result
+        return result
+
+    def copy(self, value: Any) -> Any:
+        kind: Any = type(value)
+        if kind in _PLAIN or kind in _IMMUTABLE:
+            return value
+        if id(value) in self._done:
+            return self._done[id(value)][1]
+        if kind is list:
+            result = self._note(value, [])
+            result += [item if type(item) in _PLAIN else self.copy(item) for item in value.copy()]
+            return result
+        if kind is dict:
+            result = self._note(value, {})
+            for key, item in value.copy().items():
+                result[self.copy(key)] = item if type(item) in _PLAIN else self.copy(item)
+            return result
+        if kind is tuple:
+            return tuple([self.copy(item) for item in value])
+        if kind in _SETS:
+            made = _SETS[kind] if self._ordered else kind
+            return self._note(value, made([self.copy(item) for item in value.copy()]))
+        if issubclass(kind, Stateful):
+            return self._replicated(value)
+        if kind is MethodType or hasattr(kind, "_raftd_rebound"):
+            return self._method(value)
+        if _is_shared(kind):
+            return value
+        if self._ordered and issubclass(kind, Iterator):
+            return _Unusable(self._where)
+        return self._object(value)
+
+    def _replicated(self, instance: Stateful) -> Any:
+        if (stand_in := self._own(instance)) is not None:
+            return stand_in
+        if _has_a_node(instance):
+            return instance
+        result = self._note(instance, object.__new__(type(instance)))
+        for name, value in _contents(instance).items():
+            assign(result, name, self.copy(value))
+        return result
+
+    def _method(self, method: Any) -> Any:
+        """Bind a method of the object itself to its stand-in; any other is a callback."""
+        target = method.__self__
+        if not isinstance(target, Stateful) or (stand_in := self._own(target)) is None:
+            return method
+        if type(method) is MethodType:
+            return MethodType(method.__func__, stand_in)
+        return method._raftd_rebound(stand_in)
+
+    def _object(self, value: Any) -> Any:
+        parts = _parts(value)
+        if parts is None or type(value) is object:
+            return value
+        factory, arguments, state, items, pairs = parts
+        try:
+            result = self._note(value, factory(*self.copy(arguments)))
+            if state is not None:
+                _set_state(result, self.copy(state))
+            for item in items:
+                result.append(self.copy(item))
+            for key, item in pairs:
+                result[self.copy(key)] = self.copy(item)
+        except RecursionError:
+            raise
+        except Exception:
+            return self._note(value, value)  # What cannot be copied is no mere data.
+        return result
+
+
+def _set_state(instance: Any, state: Any) -> None:
+    if hasattr(type(instance), "__setstate__"):
+        instance.__setstate__(state)
+        return
+    attributes, slots = state if type(state) is tuple else (state, {})
+    if attributes:
+        vars(instance).update(attributes)
+    for name, value in slots.items():
+        object.__setattr__(instance, name, value)
+
+
+class Fingerprint:
+    """The types, contents and order of a value at one moment.
+
+    Args:
+        is_own: Tells the objects of the state in question, whose contents are not included.
+        identities: Tell one lock or callback from another.
+    """
+
+    def __init__(
+        self, value: Any, is_own: Callable[[Stateful], bool], *, identities: bool = True
+    ) -> None:
+        self._has_shared = self._has_data = False
+        self._is_own = is_own
+        self._identities = identities
+        self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
+        self.parts = self._of(value)
+        del self._seen, self._is_own
+
+    def differs_from(self, initial: "Fingerprint | None") -> bool:
+        """Return whether the value must be stored, in an object that would get ``initial``.
+
+        Locks and callbacks are always those of the process, and so are the places for them: a
+        program may fill in None or an empty list on some members only.
+        """
+        if not self._has_data and (self._has_shared or (initial and initial._has_shared)):
+            return False
+        return initial is None or bool(self.parts != initial.parts)
+
+    def _of(self, value: Any) -> Any:
+        kind: Any = type(value)
+        if kind in _PLAIN or kind in _IMMUTABLE or issubclass(kind, enum.Enum):
+            self._has_data = self._has_data or value is not None
+            return value if kind is str else (kind, repr(value) if kind in _IMMUTABLE else value)
+        if kind is tuple:
+            return kind, *map(self._of, value)
+        if kind in _SETS:
+            return _SETS[kind], frozenset(map(self._of, value))
+        is_replicated = issubclass(kind, Stateful)
+        if (self._is_own(value) or _has_a_node(value)) if is_replicated else _is_shared(kind):
+            return self._shared(value)
+        if id(value) in self._seen:
+            return self._seen[id(value)][0]
+        self._seen[id(value)] = len(self._seen), value
+        if kind is list:
+            return kind, *map(self._of, value)
+        if kind is dict:
+            return kind, *map(self._of, value), *map(self._of, value.values())
+        if is_replicated:
+            return kind, self._of(_contents(value))
+        parts = None if issubclass(kind, Iterator) else _parts(value)
+        return self._shared(value) if parts is None else (kind, self._of(parts[1:]))
+
+    def _shared(self, value: Any) -> Any:
+        if isinstance(value, type):  # The arguments of most objects name their class.
+            return type, value
+        self._has_shared = True
+        return "shared", id(value) if self._identities else 0
+
+
+def copy_containers(value: Any, *, declared: bool = False) -> Any:
+    """Return a copy that shares no built-in container with ``value``.
+
+    Args:
+        declared: Copy tuples and declared classes too. Other objects are always shared.
+    """
+    if declared and type(value) in classes.BY_TYPE:
+        return duplicate(value, "", lambda instance: instance, ordered=False)
+    if declared and type(value) is tuple:
+        return tuple([copy_containers(item, declared=True) for item in value])
+    if not isinstance(value, (dict, list, set, deque, bytearray)):
+        return value
+    result: Any = copy.copy(value)
+    if isinstance(value, dict):
+        for key, item in value.items():
+            result[key] = copy_containers(item, declared=declared)
+    elif isinstance(value, list):
+        result[:] = [copy_containers(item, declared=declared) for item in value]
+    return result
