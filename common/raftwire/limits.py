@@ -102,7 +102,5 @@ CLUSTER_ID_BYTES: Final = 16
 ADDR_BYTES_MAX: Final = 262
 #: Members of a cluster, voters and learners of both configurations together.
 MEMBERS_MAX: Final = 64
-# A busy cluster appends this many in a fraction of a second. With a much lower limit no learner
-# would catch up under full load; with a much higher one, commits would wait for the new voter.
-#: Entries by which a learner may lag and still be promoted.
+# Kept for programs that import it: up to 0.2.0, the entries by which a new voter could lag.
 CAUGHT_UP_LAG_MAX: Final = 1_000

@@ -284,7 +284,7 @@ def _add_learner(
 
 
 def _add_voter(member: int, addr: str, **options: Unpack[MemberOptions]) -> Call[MemberChangeReply]:
-    """Add a voter; it catches up as a learner first, unless ``unsafe``."""
+    """Add a voter; it catches up as a learner first, unless ``force``."""
     return admin.member_change("add_voter", member=member, addr=addr, **options)
 
 

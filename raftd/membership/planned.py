@@ -11,6 +11,7 @@ and still does after a roll call. The core's own automatic steps are off for tha
 
 import math
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -65,8 +66,7 @@ class PlannedChange:
         self._cluster_id = cluster_id
         self._timer: Timer | None = None
         self._cleared_at = self._handed_over_at = -math.inf
-        # Plans in flight. No step is taken meanwhile, since they may cancel the current one.
-        self._recording = 0
+        self._holders = 0
         self.roll_call = RollCall(node)
         self.recorded_at = -math.inf  # When this node first saw the latest plan, in loop time.
         self._seen = (0, 0, "")  # The term that this node leads, the configuration, and the plan.
@@ -92,7 +92,7 @@ class PlannedChange:
         return self._node.is_leader and bool(unfinished or self.request)
 
     def _note_changes(self) -> None:
-        node, (term, _, plan) = self._node, self._seen
+        node, (term, config_index, plan) = self._node, self._seen
         seen = (
             node.leading_term,
             node.raft.prs.config_index,
@@ -104,6 +104,8 @@ class PlannedChange:
         self.roll_call.reset()
         if node.leading_term != term:
             self._forced = frozenset()
+        if node.raft.prs.config_index != config_index:
+            self._handed_over_at = -math.inf
         if self._applier.settings.planned_change not in ("", plan):
             self.recorded_at = self._loop.time()
         target = self.target()
@@ -116,7 +118,7 @@ class PlannedChange:
             return
         raft = self._node.raft
         try:
-            if self.is_settled() and not self._recording and not raft.lead_transferee:
+            if self.is_settled() and not self._holders and not raft.lead_transferee:
                 self._advance()
         except ConfChangeError as error:
             if error.reason in _PERMANENT:
@@ -156,15 +158,21 @@ class PlannedChange:
         except AdminError:
             return None
 
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Take no step during the ``with`` block."""
+        self._holders += 1
+        try:
+            yield
+        finally:
+            self._holders -= 1
+
     async def record(self, request: MemberChangeRequest | None, seconds: float) -> int:
         """Record a change, or cancel the planned one with None; return the entry's index."""
         hit("change.propose")
-        self._recording += 1
-        try:
+        with self.holding():  # The entry in flight may cancel the current plan.
             # Under a later leader the configuration may no longer be the one that was checked.
             applied = await self._node.proposals.control(self.command(request), seconds, local=True)
-        finally:
-            self._recording -= 1
         self._note_changes()
         self.roll_call.reset()  # Also if the same plan was recorded again.
         return applied.index

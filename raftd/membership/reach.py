@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Final
 
 from raft import majority
 from raftd.consensus.loop import RaftLoop
@@ -12,6 +13,9 @@ from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
 Probe = Callable[[int, str], Awaitable[object]]
 """Connects to (id, address). Raises OSError if nothing answers, RemoteError if another node does.
 """
+
+_OTHER_NODE: Final = (Code.WRONG_NODE, Code.SAME_ID)
+"""Refusals of a probe by a node with another id."""
 
 
 class Reachability:
@@ -33,6 +37,14 @@ class Reachability:
                     raise _wrong_node(node_id, address, failure_of) from None
             raise
         except HelloRefused as error:
+            if error.code not in _OTHER_NODE:
+                # It runs there, but with another release, state machine or cluster.
+                text = f"the node at {address} cannot be node {node_id} of this cluster"
+                raise AdminError(
+                    Code.WRONG_NODE,
+                    f"{text}: {error.message}; nothing was changed",
+                    hint=error.hint or None,
+                ) from None
             # A node refuses a handshake from itself, which confirms its own address.
             if node_id != self._node.id or error.code != Code.SAME_ID:
                 raise _wrong_node(node_id, address, error.message) from None

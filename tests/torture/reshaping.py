@@ -32,6 +32,7 @@ class Reshape(Membership):
 
     def begin(self):
         scene, rng = self.scene, self.rng
+        scene.asked(lambda client: client.wait("healthy"), 10.0)
         self.old = scene.voters()
         new = [newcomer(scene) for _ in range(rng.choice((0, 1, 3, 3)))]
         self.target = sorted({*self.old, *new} - {*rng.sample(self.old, len(new) or 1)})

@@ -300,15 +300,14 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
                 satisfied=len(acked) >= needed,
             )
         )
-    if node.is_leader:
-        learners = members.learner_ids()
-        reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in learners)
     target = planned.target()
     if target is not None:
         reply.planned.CopyFrom(configuration_message(target))
     if node.is_leader:
         reply.waits_for.update(dict.fromkeys(state.awaiting_promotion, "is about to be promoted"))
         reply.waits_for.update({k: problem.text for k, problem in planned.waits_for().items()})
+        behind = {*members.learner_ids(), *reply.waits_for}
+        reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in behind)
     reply.advice = "; ".join(filter(None, next_step(node, planned)))
     reply.addrs.update({**member.book.waiting(member.loop.time()), **member.book.replicated})
     return reply

@@ -38,6 +38,7 @@ QUICK: Final = (
     ("snapshot-without-data", 2, "I13"),
     ("transfer-to-a-lagging-node", 0, "I14"),
     ("window-not-freed", 2, "liveness"),
+    ("change-finalized-at-once", 1, "change_rollback"),
 )
 """At least one planted bug for each check of the simulator."""
 NEIGHBOURS: Final = 25
@@ -49,6 +50,12 @@ def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
     verdict = hunt(name, seed, NEIGHBOURS)
     assert verdict.caught
     assert verdict.check in {check, *MUTANTS[name].caught_by}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith("change-")])
+def test_the_operator_finds_a_missing_check(name: str) -> None:
+    assert hunt(name, 0, 1000).check in MUTANTS[name].caught_by
 
 
 @pytest.mark.parametrize(
