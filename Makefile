@@ -161,7 +161,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too
 
 .PHONY: upgrade
 upgrade: setup
-	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,refusals}.py $(ARGS)
+	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,refusals,unequal}.py $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (5 min)
 
 .PHONY: siege

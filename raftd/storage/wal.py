@@ -168,7 +168,8 @@ def _is_cut(data: bytes, offset: int) -> bool:
         return True
     _, length, kind = _FRAGMENT.unpack_from(data, offset)
     size = _FRAGMENT.size + length
-    return _FULL <= kind <= _LAST and offset % _BLOCK + size <= _BLOCK and offset + size > len(data)
+    is_header = _FULL <= kind <= _LAST and offset % _BLOCK + size <= _BLOCK
+    return bool(is_header and offset + size > len(data))
 
 
 def _diagnose(

@@ -1,8 +1,12 @@
 """Read leases between members whose settings differ."""
 
+import signal
+from functools import partial
+from pathlib import Path
+
 import pytest
 
-from raftwire import AdminError
+from raftwire import AdminError, Client
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import Cluster, wait_for
 from tests.harness.proxied import ProxiedCluster
@@ -12,21 +16,28 @@ LEASES = ("--state-machine", "kv", "--read-mode", "lease", "--heartbeat", "50ms"
 LONG, SHORT = ("--election-timeout", "8s"), ("--election-timeout", "500ms")
 
 
-def reads_by_lease(node):
-    """Return whether the leader answers a read without a round of heartbeats."""
-    with node.client() as client:
-        before = read_rounds(client)
-        client.kv.get("k")
-        return read_rounds(client) == before
+def is_suspended(node):
+    return Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
-def read_rounds(client):
-    lines = client.metrics().splitlines()
-    return next(line for line in lines if line.startswith("raftd_read_rounds"))
+def has_lease(cluster):
+    """Return whether node 1, the leader, answers a read while the others are suspended."""
+    others = [node for node in cluster.running() if node.id != 1]
+    with Client(str(cluster[1].socket), timeout=0.3, retries=False) as client:
+        for node in others:
+            node.signal(signal.SIGSTOP)
+            wait_for("it to stop", partial(is_suspended, node))
+        try:
+            return client.kv.get("k") is not None
+        except AdminError:
+            return False
+        finally:
+            for node in others:
+                node.signal(signal.SIGCONT)
 
 
-def lead(cluster):
-    cluster.start()
+def lead(cluster, *ids):
+    cluster.start(*ids)
     with cluster[1].client(30.0) as client:
         client.kv.put("k", "old")
         client.transfer_leader(1)
@@ -42,16 +53,22 @@ def check_no_stale_read(cluster):
         client.kv.get("k")
 
 
-@pytest.mark.parametrize("others", [SHORT, (*SHORT, "--read-mode", "readindex")], ids=" ".join)
-def test_a_lease_ends_with_the_shortest_promise(others):
+@pytest.mark.long
+def test_only_a_member_in_lease_mode_gives_a_lease():
+    with Cluster(2, *LEASES, *LONG) as cluster:
+        cluster[2].start("--read-mode", "readindex")
+        lead(cluster)
+        assert not has_lease(cluster)
+        cluster[2].kill()
+        lead(cluster)
+        wait_for("a lease", lambda: has_lease(cluster))
+
+
+def test_a_lease_ends_with_the_shortest_promise():
     with ProxiedCluster(3, *LEASES) as cluster:
         for node in cluster.nodes.values():
-            node.arguments += LONG if node.id == 1 else others
+            node.arguments += LONG if node.id == 1 else SHORT
         lead(cluster)
-        if "readindex" in others:
-            assert not any(reads_by_lease(cluster[1]) for _ in range(20))
-        else:
-            wait_for("a lease", lambda: reads_by_lease(cluster[1]))
         cluster.links.rule(between([1], [2, 3]), CUT)
         check_no_stale_read(cluster)
 
@@ -61,7 +78,7 @@ def test_a_lease_ends_with_the_shortest_promise(others):
 def test_a_promise_outlives_a_restart_with_other_settings(others):
     with ProxiedCluster(3, *LEASES, *LONG) as cluster:
         lead(cluster)
-        wait_for("a lease", lambda: reads_by_lease(cluster[1]))
+        wait_for("a lease", lambda: has_lease(cluster))
         cluster.links.rule(between([1], [2, 3]), CUT)
         for _ in range(2):
             for node in (cluster[2], cluster[3]):

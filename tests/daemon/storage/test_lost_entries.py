@@ -138,8 +138,26 @@ def test_a_member_with_other_committed_entries_than_the_leader_stops():
 def test_a_loss_that_the_leader_has_proven_is_remembered():
     with running_cluster(3, "--state-machine", "kv", "--election-timeout", "10s") as cluster:
         # A WAL that ends between two records shows nothing.
-        leader, damaged, _ = write_and_lose(cluster, os.truncate, leader_survives=True)
+        leader, damaged, lagging = write_and_lose(cluster, os.truncate, leader_survives=True)
         damaged.start()
         assert damaged.wait() == NOT_THIS_NODES_DATA
         assert mark_of(damaged).exists()
-        assert leader.running
+
+        with leader.client(30.0) as client:
+            client.transfer_leader(lagging.id)
+        cluster.start()
+        wait_for("the log to be complete", lambda: not mark_of(damaged).exists())
+        cluster.check_equal()
+
+
+def test_a_write_that_a_kill_has_cut_short_costs_no_vote():
+    with running_cluster(1) as cluster:
+        node = cluster[1]
+        with node.client() as client:
+            client.kv.put("key", "v")
+        assert node.terminate() == 0
+        with wal_files(node.data_dir / "db")[-1].open("ab") as wal:
+            wal.write(b"\x01\x02\x03\x04\x00\x02\x01 the start of a record of 512 bytes")
+        cluster.start()
+        assert "torn write dropped" in node.log_path.read_text()
+        assert "log may be incomplete" not in node.log_path.read_text()
