@@ -18,12 +18,7 @@ from raftd.consensus.tolerance import obstacles, own_problems, problems_in_words
 from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preview import (
-    assuming_connected,
-    configuration_message,
-    judge_outcome,
-    quorum_of,
-)
+from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
 from raftd.membership.reach import Probe, Reachability, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.rollback import win_for_rollback
@@ -197,7 +192,6 @@ class Membership:
         # What the reply promises must not rest on a member that has just frozen.
         if voters != present and not request.unsafe:
             facts = await self._roll_call(voters | present, deadline)
-            facts = assuming_connected(facts, addresses.keys())
             _judge(reply, request, target, replace(facts, missing={**facts.missing, **unreachable}))
         for learner in sorted(unreachable.keys() - voters):
             reply.warnings.append(f"node {learner} does not answer: {unreachable[learner]}")
@@ -205,7 +199,8 @@ class Membership:
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
         """Return the facts after a roll call. If another node leads by then, no voter counts."""
-        facts = await self.planned.roll_call.take(voters, deadline)
+        with self.planned.holding():  # Or this leader might hand over before it has the result.
+            facts = await self.planned.roll_call.take(voters, deadline)
         if facts is None:
             unknown = dict.fromkeys(voters, Lag("was not checked, because the leader changed"))
             facts = replace(self._node.cluster.facts(), lagging=unknown)

@@ -5,6 +5,7 @@ answer.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from raft.eraftpb import ConfState, member_ids
@@ -13,7 +14,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preview import assuming_connected, configuration_message, judge_outcome
+from raftd.membership.preview import configuration_message, judge_outcome
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind, reached
 from raftd.storage.entry_text import ids_in_words
@@ -166,9 +167,12 @@ class Outcomes:
         same_voters = voters == {*(before.voters_outgoing or before.voters)}
         if same_voters or node.cluster.outside or not reply.HasField("quorum_after"):
             return
+        facts = node.cluster.facts()
         # The leader has just seen the new voters answer. Their reports may not be here yet.
-        again, new = MemberChangeReply(leader_leaves=reply.leader_leaves), voters - {*before.voters}
-        judge_outcome(again, assuming_connected(node.cluster.facts(), new), voters, new)
+        new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
+        unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
+        again = MemberChangeReply(leader_leaves=reply.leader_leaves)
+        judge_outcome(again, replace(facts, unreached=unreached), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             learners = tuple(f"node {learner} " for learner in reply.after.learners)

@@ -252,15 +252,13 @@ class PlannedChange:
         """Yield the steps that are due in the configuration ``now``."""
         request, voters = self.request, frozenset(now.voters)
         if now.voters_outgoing:
-            asked = request is not None and request.kind == Kind.FINALIZE
             raft = self._node.raft
-            if (asked or now.auto_leave) and not (
-                raft.membership_log or raft.leave_joint.requested
-            ):
-                forced = voters == self._forced or (
-                    asked and request is not None and request.unsafe
-                )
-                yield _Step(voters, partial(self._finalize, ends_plan=asked, forced=forced), forced)
+            asked = request if request is not None and request.kind == Kind.FINALIZE else None
+            ending = raft.membership_log or raft.leave_joint.requested
+            if (asked is not None or now.auto_leave) and not ending:
+                forced = voters == self._forced or (asked is not None and asked.unsafe)
+                finalize = partial(self._finalize, ends_plan=asked is not None, forced=forced)
+                yield _Step(voters, finalize, forced)
             return
         if request is not None and not reached(request, now) and self.target() is not None:
             yield self._planned_step(request, now)

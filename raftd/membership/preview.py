@@ -1,7 +1,6 @@
 """Describes a membership change in its reply: the configurations, and what they tolerate."""
 
 from collections.abc import Set
-from dataclasses import replace
 
 from raft import majority
 from raft.eraftpb import ConfState
@@ -25,15 +24,6 @@ def configuration_message(state: ConfState) -> Configuration:
         learners_outgoing=sorted(state.learners_outgoing),
         begin_index=state.begin_index,
         successor=state.successor,
-    )
-
-
-def assuming_connected(facts: Facts, ids: Set[int]) -> Facts:
-    """Return ``facts`` without the broken links of ``ids``: new nodes that are still connecting."""
-    return replace(
-        facts,
-        missing={k: why for k, why in facts.missing.items() if k not in ids},
-        unreached={k: {*others} - ids for k, others in facts.unreached.items() if k not in ids},
     )
 
 
