@@ -21,6 +21,7 @@ _PLAIN_RAFTD = SimpleNamespace(
     ReplicatedSet=set,
     replicated=lambda method: method,
     readonly=lambda method: method,
+    storable=lambda kind: kind,
 )
 
 
