@@ -71,6 +71,7 @@ from raftwire.peer import (
 from raftwire.proto.peer_pb2 import MemberInfo
 from tests.fuzz.client_port import Http2, JsonCodec
 from tests.fuzz.mutate import change_message, damaged
+from tests.fuzz.objects import ObjectCommands, ObjectValues
 from tests.fuzz.target import Finding, Target
 from tests.harness.network import Loop, Network
 from tests.unit.raftd import builders
@@ -598,6 +599,8 @@ TARGETS: Final[tuple[type[Target], ...]] = (
     Configuration,
     JsonCodec,
     Http2,
+    ObjectValues,
+    ObjectCommands,
 )
 
 

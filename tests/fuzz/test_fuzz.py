@@ -18,6 +18,7 @@ COUNTS = {
     "conf_change": 500,
     "http2": 300,
     "json": 1000,
+    "object_command": 200,
 }
 """The number of damaged inputs of slow targets; others have 3,000."""
 

@@ -7,6 +7,7 @@ import raftd
 from raftd.state_machine.applier import Applier
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
+from raftwire.proto.peer_pb2 import ControlCommand
 from tests.objects import programs
 from tests.unit.raftd import builders
 
@@ -49,8 +50,15 @@ class Member:
 
     def apply(self, command):
         """Return the `Applied` of the next entry."""
+        return self._append(builders.proposal, command)
+
+    def raise_version(self, version):
+        command = ControlCommand(set_version={"version": version, "members": [1, 2, 3]})
+        self._append(builders.control, command)
+
+    def _append(self, make_entry, command):
         store, index = self._store, self._applier.index + 1
-        entries, batch = [builders.proposal(index, command)], store.new_batch()
+        entries, batch = [make_entry(index, command)], store.new_batch()
         store.append(batch, entries)
         state = store.initial_state().hard_state
         state.term, state.commit = 1, index

@@ -7,6 +7,7 @@ state of its disk, and applies the log from there. The third misses entries, and
 import os
 import random
 from dataclasses import dataclass, field
+from functools import partial
 
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.format.batch import batch_command, results_in
@@ -80,6 +81,28 @@ class Calls:
 
         return path + method, selected
 
+    def command(self, drawn, module):
+        """Return the command of one call, or the batch of several."""
+        calls, utf8 = [], features_at(self.cluster_version).utf8_text
+        for name, arguments in drawn:
+            path, _, method = name.rpartition(".")
+            calls.append(ObjectCall(MethodSpec(self.draw, method, ""), path, arguments(module), {}))
+        if len(calls) > 1:
+            return batch_command(calls, (), 1, utf8=utf8)
+        return calls[0].command(utf8=utf8)
+
+    def check_applied(self, drawn, applied):
+        """Check the results of a `command`; return the calls that its batch has left out."""
+        if applied.outcome != ApplyOutcome.APPLIED:
+            if len(drawn) > 1:
+                raise Difference(f"a batch was refused: {applied.result}")
+            self.check(*drawn[0], "refused")
+            return []
+        results = results_in(applied.result) if len(drawn) > 1 else [applied.result]
+        for (name, arguments), result in zip(drawn, results, strict=False):
+            self.check(name, arguments, described(partial(outcome, result), name))
+        return drawn[len(results) :]
+
     def check(self, name, arguments, got):
         """Compare the description of a result, or the name of an exception, with the oracle's."""
         expected = self.oracle.call(name, arguments)
@@ -123,7 +146,7 @@ class Run:
         self._initialize(chance.choice(self._members))
         for _ in range(STEPS):
             count = chance.choice([1, 1, 1, 2, 4])
-            self._call([self.calls.draw() for _ in range(count)], batched=count > 1)
+            self._call([self.calls.draw() for _ in range(count)])
             if chance.random() < 0.5:
                 self._disk = self.restarting.checkpoint()
             if chance.random() < 0.2:
@@ -171,28 +194,11 @@ class Run:
             if command := make(member.machine.state, features_at(self.calls.cluster_version)):
                 self._append(command)
 
-    def _call(self, drawn, batched=False):
+    def _call(self, drawn):
+        applied = self._append(self.calls.command(drawn, self.steady.module))
         self.steady.enter()
-        calls = []
-        for name, arguments in drawn:
-            path, _, method = name.rpartition(".")
-            spec = MethodSpec(self._call, method, "")
-            calls.append(ObjectCall(spec, path, arguments(self.steady.module), {}))
-        utf8 = features_at(self.calls.cluster_version).utf8_text
-        applied = self._append(
-            batch_command(calls, (), 1, utf8=utf8) if batched else calls[0].command(utf8=utf8)
-        )
-        if applied.outcome != ApplyOutcome.APPLIED:
-            if batched:
-                raise Difference(f"a batch was refused: {applied.result}")
-            return self.calls.check(*drawn[0], "refused")
-        self.steady.enter()
-        results = results_in(applied.result) if batched else [applied.result]
-        for (name, arguments), result in zip(drawn, results, strict=False):
-            self.calls.check(name, arguments, described(lambda: outcome(result), name))  # noqa: B023
-        for call in drawn[len(results) :]:
+        for call in self.calls.check_applied(drawn, applied):
             self._call([call])
-        return None
 
     def _look(self):
         self._call([("look", lambda module: [])])

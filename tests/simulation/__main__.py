@@ -48,6 +48,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--profile", choices=("operator",), help="only membership commands among handicaps"
     )
+    parser.add_argument("--objects", action="store_true", help="host a replicated object too")
     parser.add_argument(
         "--failures", type=int, default=1, help="stop after so many violations; 0: never"
     )
@@ -64,6 +65,8 @@ def main(arguments: list[str] | None = None) -> int:
     fixed: dict[str, Any] = {"mode": options.mode} if options.mode else {}
     if options.profile:
         fixed["profile"] = options.profile
+    if options.objects:
+        fixed |= {"mode": "engine", "objects": True}
     if options.mutant:
         with MUTANTS[options.mutant]():
             return _run(options, {**MUTANTS[options.mutant].needs, **fixed})

@@ -171,6 +171,8 @@ def take_apart(
     recording = Recording(seed, git_commit(), str(violation), settings, mutant=mutant)
     if settings.profile:
         say("the text of the violation lists the faults and commands")
+    elif settings.objects:
+        say(f"repeat it with --objects --start {seed} --seeds 1")
     elif violation.check == "liveness":
         for line in _standstill(seed, settings):
             say(line)

@@ -277,7 +277,7 @@ class ReadOnlyMethod(Method[P, R]):
     def __init__(self, function: Callable[..., Any], spec: MethodSpec) -> None:
         super().__init__(function, spec)
         # The built-in collections return copies anyway.
-        self._copies = not function.__module__.startswith("raftd.objects.")
+        self._copies = not (function.__module__ or "").startswith("raftd.objects.")
 
     if TYPE_CHECKING:  # A plain call is never awaited.
 
@@ -384,10 +384,10 @@ def _problem_of(function: Any, *, readonly: bool) -> str:
     """Return why a function cannot be a replicated or read-only method; empty if it can."""
     if isinstance(function, (property, functools.cached_property)):
         return "cannot be a replicated method; mark a method instead"
-    if isinstance(function, (staticmethod, classmethod)) or not signature_of(function).parameters:
-        return "must take self: a replicated or read-only method belongs to one object"
     if isinstance(function, Method):
         return "is marked twice; keep one of @raftd.replicated and @raftd.readonly"
+    if isinstance(function, (staticmethod, classmethod)) or not signature_of(function).parameters:
+        return "must take self: a replicated or read-only method belongs to one object"
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         return "cannot be async: it runs between two entries of the log"
     if inspect.isgeneratorfunction(function) and not readonly:

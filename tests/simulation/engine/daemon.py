@@ -23,6 +23,7 @@ from raftd.snapshot.install import Stager, clear_stage
 from raftd.snapshot.make import header_of
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome, EntryKind
 from raftd.state_machine.registry import create
+from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.identity import Identity, KnownData
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
 from raftwire import kv
@@ -118,6 +119,9 @@ class SimKv(MemoryStore):
 class DaemonNode(SimNode):
     """A node with the daemon's storage, state machine and snapshots."""
 
+    first_settings: ClusterSettings | None = None
+    """The settings of a new cluster, if they are not the daemon's."""
+
     def __init__(self, world: World, node_id: int) -> None:
         super().__init__(world, node_id)
         self.kv = SimKv()
@@ -157,6 +161,7 @@ class DaemonNode(SimNode):
             applied=FIRST_APPLIED,
             conf_state=conf_state,
             addresses={i: f"host{i}" for i in members},
+            settings=self.first_settings,
         )
         self._bootstrapped = True
         known = KnownData(self.kv)
@@ -187,7 +192,8 @@ class DaemonNode(SimNode):
         self.store = LogStore.open(self.kv, node_id=self.id)
         self._positions = []
         clear_stage(self.kv, self.store.load_epoch())
-        self.applier = Applier(self.store, create(world.settings.machine), self._on_conf_entry)
+        machine, named = create(world.settings.machine), self.named_machines()
+        self.applier = Applier(self.store, machine, self._on_conf_entry, machines=named)
         self.applier.save_entries = world.settings.save_entries
         self.replica = Replica(self.store, self.applier)
         self.applied = self.applier.index
@@ -204,6 +210,10 @@ class DaemonNode(SimNode):
         world.checker.started(self, self.raw, self.applied)
         world.checker.digest_is(self.id, self.applied, self.applier.digest)
         self.check_state()
+
+    def named_machines(self) -> dict[str, Any]:
+        """Return new state machines, which the node hosts beside the default one."""
+        return {}
 
     def _compare_with_shadow(self) -> None:
         """Check that the store has loaded everything that was durable."""
@@ -297,15 +307,19 @@ class DaemonNode(SimNode):
             raise Violation("I3", f"node {self.id} keeps entries that its snapshot contradicts")
         for applied in results:
             if applied.kind is EntryKind.PROPOSAL:
-                checker.result(self, applied.entry_index, self.plain(applied))
-                if applied.deduplicated:
-                    checker.count("session_hit")
+                self.check_result(applied)
         self.applied = self.applier.index
         self._check_clock()
         self.conf_state = self.store.conf_state
         checker.digest_is(self.id, self.applier.index, self.applier.digest)
         self.point("after_write")
         return results
+
+    def check_result(self, applied: Applied) -> None:
+        """Compare the result of a client's command with the model's."""
+        self.world.checker.result(self, applied.entry_index, self.plain(applied))
+        if applied.deduplicated:
+            self.world.checker.count("session_hit")
 
     def _shadow(self, before: int, ready: Ready | None) -> None:
         """Repeat the writes of the store on the `MiniDisk`."""

@@ -560,6 +560,8 @@ def run_settings(seed: int, settings: Settings) -> Outcome:
     from tests.simulation.operating.scenario import OperatorRun  # It is a subclass of `Run`.
 
     kind = OperatorRun if settings.profile == "operator" else Run
+    if settings.objects:
+        from tests.simulation.objects import ObjectRun as kind  # noqa: N813
     enabled = gc.isenabled()
     gc.collect(0)  # Older objects are then not examined at the end.
     gc.disable()

@@ -22,6 +22,8 @@ class Settings:
 
     profile: str = ""
     """``operator``: see `tests.simulation.operating`; empty: all faults, then a calm phase."""
+    objects: bool = False
+    """Whether the nodes host a replicated object too; see `tests.simulation.objects`."""
     # The cluster.
     voters: int = 3
     learners: int = 0
