@@ -37,7 +37,7 @@ def set_up() -> None:
     # Otherwise each of RocksDB's threads keeps free memory of its own.
     _call_glibc("mallopt", _M_ARENA_MAX, 1)
     # Otherwise asyncio's own loop fills 256 KiB for each TLS connection, however idle.
-    sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES  # type: ignore[misc]
+    sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES
 
 
 def cgroups() -> Iterator[tuple[Path, str]]:
