@@ -5,9 +5,11 @@ published port is, so that no local socket matches it; or it may be another user
 """
 
 import asyncio
+import contextlib
 import errno
 import ipaddress
 import os
+import socket
 import struct
 from pathlib import Path
 from typing import Final
@@ -18,6 +20,12 @@ _TABLES: Final = (Path("/proc/self/net/tcp"), Path("/proc/self/net/tcp6"))
 _LOCAL, _REMOTE, _STATE, _UID = 1, 2, 3, 7
 _ESTABLISHED: Final = "01"
 _MAPPED: Final = bytes(10) + b"\xff\xff"
+
+# See sock_diag(7).
+_NETLINK_SOCK_DIAG, _BY_FAMILY, _REQUEST, _TCP_ESTABLISHED = 4, 20, 1, 1
+_QUESTION: Final = struct.Struct("=IHH8x BB2xI 2s2s16s16s4x8s")
+_ANSWER: Final = struct.Struct("=4xH10x xB2x48x12xI")
+"""The type of the message, and the socket's state and user."""
 
 UNKNOWN: Final = -1
 """The uid of a local peer that has closed its socket, so that its user is unknown."""
@@ -46,7 +54,39 @@ def refuse_other_users(transport: asyncio.BaseTransport) -> None:
 def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:
     """Return the uid of a local peer, or None for a remote one; OSError without /proc."""
     if peer[0] != own[0] and not ipaddress.ip_address(peer[0].partition("%")[0]).is_loopback:
-        return None  # Skip the tables, which can be long.
+        return None
+    with contextlib.suppress(OSError, AttributeError):
+        if (uid := _look_up(peer, own)) is not None:
+            return uid
+        # A kernel that cannot look sockets up says the same, but then of this end too.
+        if _look_up(own, peer) is not None:
+            return UNKNOWN
+    return _search_tables(peer, own)
+
+
+def _look_up(local: tuple[str, int], remote: tuple[str, int]) -> int | None:
+    """Ask the kernel for the user of one socket; None if it finds none."""
+    hosts = [ipaddress.ip_address(end[0].partition("%")[0]) for end in (local, remote)]
+    family = socket.AF_INET if hosts[0].version == 4 else socket.AF_INET6
+    question = _QUESTION.pack(
+        *(_QUESTION.size, _BY_FAMILY, _REQUEST, family, socket.IPPROTO_TCP, 2**32 - 1),
+        *(local[1].to_bytes(2), remote[1].to_bytes(2), hosts[0].packed, hosts[1].packed),
+        b"\xff" * 8,  # Any cookie.
+    )
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as sock:
+        sock.setblocking(False)  # The kernel has answered when the send returns.
+        sock.send(question)
+        answer, (sender, _) = sock.recvfrom(1024)
+    if sender or len(answer) < _ANSWER.size:
+        return None
+    kind, state, uid = _ANSWER.unpack_from(answer)
+    if kind != _BY_FAMILY:
+        return None
+    return int(uid) if state == _TCP_ESTABLISHED else UNKNOWN
+
+
+def _search_tables(peer: tuple[str, int], own: tuple[str, int]) -> int:
+    """Search all sockets of the host, which takes long if there are thousands."""
     ends = [(_encoded(*peer, mapped), _encoded(*own, mapped)) for mapped in (False, True)]
     ipv4, ipv6 = _TABLES
     tables = [ipv4, ipv6] if ipv6.exists() else [ipv4]

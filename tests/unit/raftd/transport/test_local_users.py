@@ -1,6 +1,7 @@
 """Without TLS, a connection whose local user cannot be determined is refused."""
 
 import asyncio
+import os
 import socket
 import struct
 
@@ -54,3 +55,20 @@ def test_a_host_without_ipv6_still_refuses_unknown_users(tmp_path, monkeypatch):
     (tmp_path / "tcp").write_text("header\n")
     monkeypatch.setattr(local_users, "_TABLES", (tmp_path / "tcp", tmp_path / "tcp6"))
     assert local_users.user_at(("127.0.0.1", 5000), ("127.0.0.1", 7001)) == local_users.UNKNOWN
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_the_user_is_found_without_reading_all_sockets_of_the_host(host, monkeypatch):
+    try:
+        server = socket.create_server((host, 0), family=socket.getaddrinfo(host, 0)[0][0])
+    except OSError:
+        pytest.skip(f"this host has no address {host}")
+    with server, socket.create_connection(server.getsockname()[:2]) as client:
+        peer, own = client.getsockname()[:2], server.getsockname()[:2]
+        assert local_users._search_tables(peer, own) == os.geteuid()
+        if local_users._look_up(own, ("0.0.0.0" if "." in host else "::", 0)) is None:
+            pytest.skip("this kernel cannot look sockets up")
+        monkeypatch.delattr(local_users, "_search_tables")
+        assert local_users.user_at(peer, own) == os.geteuid()
+        client.close()
+        assert local_users.user_at(peer, own) == local_users.UNKNOWN
