@@ -37,7 +37,7 @@ class Program(TorturedNode):
         python, variables = self.interpreter()
         self.starts += 1
         kind = NODE_CLASSES[(self.id + self.starts) % len(NODE_CLASSES)]
-        command = [*GUARD, *python, Path(__file__).with_name("program.py"), kind]
+        command = [*GUARD, *self.prefix, *python, Path(__file__).with_name("program.py"), kind]
         command += [",".join(self.modules), "--id", str(self.id), "--data-dir", self.data_dir]
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
