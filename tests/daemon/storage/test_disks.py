@@ -240,6 +240,13 @@ def test_a_snapshot_is_sent_again_when_the_receiver_has_space() -> None:
                     status = node.status()
                     assert status is not None, "the node has stopped"
                     assert status.applied == 0
+
+                    def both_name_the_cause() -> bool:
+                        said = (client.status(), node.status())
+                        return all(one and "to install, and" in str(one.health) for one in said)
+
+                    wait_for("health to name the lack of space", both_name_the_cause)
+                    assert "member add" not in str(node.status().health)
                 wait_for(
                     "the new node to catch up",
                     lambda: (
