@@ -11,7 +11,8 @@
 ``change_rollback``
     No Finalize is appended before a majority of the new voters has stored its Begin.
 
-The first two are not promised after ``--force``, or if a fault follows the command.
+The first two are not promised after ``--force``, or if a fault follows the command. Below cluster
+version 3 that includes a fault that the members' regular reports cannot have shown yet.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ from tests.simulation.operating.network import HandicappedRun
 _COMMAND_SECONDS = 3.0
 _NOTICE_MS = 4500.0
 """After this time every node has noticed a handicap, and has reported it."""
+_REPORTED_MS = 2100.0
+"""A node checks its disk once a second, and reports once a second."""
 _ELECTIONS_MAX = 15
 """Election timeouts that a majority may need, after a failure, until a write succeeds."""
 _ADVICE_MAX = 8
@@ -45,7 +48,7 @@ class OperatorRun(HandicappedRun):
         super().__init__(*args)
         self._story = []
         self._writes = 0
-        self._cut_at = -_NOTICE_MS
+        self._cut_at = self._filled_at = -2 * _NOTICE_MS
         self._forced = False  # Whether a forced change may still be in progress.
 
     def phases(self):
@@ -89,6 +92,8 @@ class OperatorRun(HandicappedRun):
             self.wait(rng.choice((0.0, 0.0, 0.0, 30.0, 700.0, _NOTICE_MS)))
         served = self.serves(200.0) and not self._majority_full()
         before = self._conf
+        # Below cluster version 3 a full disk is known only from the members' regular reports.
+        unreported = self.settings.holds_version and self.now - self._filled_at < _REPORTED_MS
         command, answer = self._command(newcomers)
         disturbed = rng.random() < 0.25
         if disturbed:
@@ -101,7 +106,7 @@ class OperatorRun(HandicappedRun):
         done = answer.response is not None
         self._tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
-        if not (disturbed or self._forced):
+        if not (disturbed or unreported or self._forced):
             if done and command.kind != Change.ABORT and self._conf.quorums() != before.quorums():
                 self._check_done(answer.response.member_change)
             elif served:
@@ -129,6 +134,8 @@ class OperatorRun(HandicappedRun):
             self.sever(links)
             return
         self._tell(f"{kind} {node_id}")
+        if kind == "fill":
+            self._filled_at = self.now
         if kind == "backlog":
             self.slow_down(node_id)
             self.write_much()
