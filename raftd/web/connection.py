@@ -14,10 +14,10 @@ from typing import Any, Final, cast
 from raftd.consensus.pending import over_limit
 from raftd.service.capacity import Capacity
 from raftd.transport.dial import tune
+from raftd.transport.tcp import acknowledged_if_sending
 from raftd.transport.tls import Admission, Security, SecurityError
 from raftwire.errors import AdminError
 from raftwire.limits import KIB, MIB
-from raftwire.tcp import acknowledged_if_sending
 
 HTTP1: Final = "http/1.1"
 HTTP2: Final = "h2"

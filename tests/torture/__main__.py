@@ -24,7 +24,7 @@ from types import FrameType
 from tests.harness import cgroup
 from tests.simulation.campaign import git_commit
 from tests.torture import disks, outside, power, spaces
-from tests.torture.embedded.scene import EmbeddedRound, EmbeddedScene, embedded_kinds
+from tests.torture.embedded.scene import EmbeddedRound, EmbeddedScene
 from tests.torture.faults import Fault
 from tests.torture.kinds import KINDS
 from tests.torture.round import Round
@@ -138,7 +138,7 @@ def stages(
         ("loopback", "", Scene, KINDS)
     ]
     if mode == "embedded":
-        there.append(("embedded", "", EmbeddedScene, embedded_kinds()))
+        there.append(("embedded", "", EmbeddedScene, KINDS))
     if not no_spaces:
         there += [
             ("namespaces", "", spaces.SpaceScene, spaces.kinds()),

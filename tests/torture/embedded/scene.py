@@ -11,16 +11,10 @@ import raftd
 from tests.harness.checkers import Violation
 from tests.harness.processes import DEADLINE, environment, wait_for
 from tests.torture.embedded.history import History
-from tests.torture.kinds import KINDS
 from tests.torture.round import Round
 from tests.torture.scene import GUARD, Scene, TorturedNode
 
 NODE_CLASSES = ("Node", "BlockingNode", "SharedNode")
-
-
-def embedded_kinds():
-    """Return the faults, without those that test the daemon's own ports, limits and log."""
-    return [kind for kind in KINDS if kind.kind != "host"]
 
 
 class Program(TorturedNode):

@@ -1,7 +1,5 @@
 """The progress of a TCP connection's output, which a program cannot tell from its own writes."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from struct import Struct
