@@ -174,6 +174,7 @@ class Connection(asyncio.Protocol):
         self._first_bytes = b""
         self._admission: Admission | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._refusal_timer: asyncio.TimerHandle | None = None
         self._deadline = self._timer_due = math.inf
 
     @property
@@ -193,7 +194,8 @@ class Connection(asyncio.Protocol):
         self.refusal = pool.admit(self, self._socket.fileno())
         self.abort_after(self.limits.request)
         if self.refusal is not None:
-            self._loop.call_later(self.limits.request, self._end_refused)
+            # Not a deadline, which its protocol would move.
+            self._refusal_timer = self._loop.call_later(self.limits.request, self.dismiss)
         if tls is not None:
             try:
                 self._admission = pool.security.admit_client(transport, lambda _: self.abort())
@@ -201,10 +203,6 @@ class Connection(asyncio.Protocol):
                 self.abort()
                 return
             self._start_protocol(name)
-
-    def _end_refused(self) -> None:
-        if self in self._pool.refused:
-            self.dismiss()
 
     def _start_protocol(self, name: str) -> asyncio.Protocol:
         if name == HTTP1 and self.refusal is not None:
@@ -244,6 +242,8 @@ class Connection(asyncio.Protocol):
         if self._admission is not None:
             self._pool.security.forget(self._admission)
         self._pool.forget(self)
+        if self._refusal_timer is not None:
+            self._refusal_timer.cancel()
         protocol, self._protocol = self._protocol, None
         self.on_idle = self.on_wind_down = self.on_shutdown = None
         if protocol is not None:
