@@ -52,8 +52,9 @@ class Worker:
     """The connections of one thread, to one node, and the operations on them."""
 
     def __init__(self, cluster, node_id, large_bytes):
-        self._cluster, self._node_id, self._large_bytes = cluster, node_id, large_bytes
+        self._cluster, self._large_bytes = cluster, large_bytes
         self._port = cluster.ports[node_id]
+        self._endpoints = str(cluster[node_id].socket), cluster.url(node_id)
         self._rng = random.Random()
         self._context = ssl.create_default_context(cafile=cluster.files["cacert"])
         self._context.load_cert_chain(cluster.files["cert"], cluster.files["key"])
@@ -65,8 +66,9 @@ class Worker:
             each.close()
 
     def _raftwire(self):
-        way = self._cluster.by(self._rng.choice(("unix", "tls")))
-        return way.client(Client, self._node_id, timeout=_TIMEOUT)
+        endpoint = self._rng.choice(self._endpoints)
+        files = self._cluster.files if endpoint.startswith("https:") else {}
+        return Client(endpoint, timeout=_TIMEOUT, discover=False, **files)
 
     def _https(self):
         return http.client.HTTPSConnection(
@@ -207,7 +209,10 @@ class Load(Threads):
 
     def _follow(self):
         """One watch that lasts for the whole soak."""
-        with self._cluster.by("tls").client(Client, timeout=_TIMEOUT) as client:
+        cluster = self._cluster
+        with Client(
+            [*map(cluster.url, cluster.ports)], timeout=_TIMEOUT, **cluster.files
+        ) as client:
             for _ in client.kv.watch("small/", prefix=True):
                 if self._stop.is_set():
                     return
@@ -215,7 +220,7 @@ class Load(Threads):
     def stop(self):
         """Stop the threads; a last change wakes those that watch."""
         self._stop.set()
-        with contextlib.suppress(AdminError), self._cluster.client(timeout=_TIMEOUT) as client:
+        with contextlib.suppress(AdminError), self._cluster.client(1, timeout=_TIMEOUT) as client:
             for thread in self._threads:
                 while thread.is_alive():
                     client.kv.put("small/last", "x")
