@@ -11,10 +11,10 @@ PEERS = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102", 3: "127.0.0.1:7103"}
 async def main(id):
     """Count together with the other members."""
     counter = raftd.ReplicatedCounter()
-    async with raftd.Node(id, PEERS, data_dir=f"data-{id}", state_machine=counter) as node:
+    async with raftd.Node(id, PEERS, data_dir=f"data-{id}", objects={"counter": counter}) as node:
         await node.ready()
         while True:
-            print(await counter.add(), flush=True)  # On a majority's disks when it returns.
+            print(await counter.add.aio(), flush=True)  # On a majority's disks when it returns.
             await asyncio.sleep(1)
 
 

@@ -164,15 +164,15 @@ def test_a_state_machine_of_your_own(terminal):
 @pytest.mark.long
 def test_the_commands_of_an_upgrade(terminal):
     """Only this release runs here; `make upgrade` follows the page with the earlier ones."""
-    (hold,) = blocks("upgrade.md", "From 5dae991", "toml")
-    prepare, start = blocks("upgrade.md", "From 5dae991")
+    (hold,) = blocks("upgrade.md", "A rolling upgrade", "toml")
+    prepare, start = blocks("upgrade.md", "A rolling upgrade")
     (terminal.folder / "1.toml").write_text(hold)
     service = ONE_NODE.replace("--id 1", "--id 1 --config 1.toml")
     run(terminal, start.replace("systemctl start raftd@1", service), prepare)
-    assert "cluster version 1 of 3; held back" in run(terminal, "raftctl status")
+    assert "cluster version 2 of 3; held back" in run(terminal, "raftctl status")
     run(terminal, ": > 1.toml", "raftctl reload")
     wait_for("version 3", lambda: "cluster version 3\n" in run(terminal, "raftctl status"), 120)
-    assert "all members agree" in run(terminal, *blocks("upgrade.md", "From 8f384db"))
+    assert "all members agree" in run(terminal, *blocks("upgrade-0.1a.md", "The cluster"))
 
 
 def test_the_protocol_page_finds_the_proto_files(terminal):
