@@ -14,11 +14,11 @@ async def main(id):
     counter = raftd.ReplicatedCounter()
     how = {"peers": FIRST} if id in FIRST else {"join": FIRST.values(), "listen": ADDRESS % id}
     async with raftd.Node(
-        id, data_dir=f"data-{id}", admin_socket=f"{id}.sock", state_machine=counter, **how
+        id, data_dir=f"data-{id}", admin_socket=f"{id}.sock", objects={"counter": counter}, **how
     ) as node:
         await node.ready()
         while True:
-            print(await counter.add(), flush=True)
+            print(await counter.add.aio(), flush=True)
             await asyncio.sleep(0.1)
 
 

@@ -1,34 +1,42 @@
 """Tests of a replicated class, without a node and on a cluster."""
 
+from asyncio import run
+from datetime import UTC, datetime
+from decimal import Decimal
+
 import pytest
-from account import Account, NotEnoughMoney
+from account import Account, NotEnoughMoney, Payment
+
+TEA = Payment("tea", Decimal(3), datetime.now(UTC))
 
 
 def test_a_failed_payment_changes_nothing():
     """Without a node, calls run in this thread by the same rules."""
     account = Account()
-    account.deposit(10)
+    run(account.deposit.aio(Decimal(1)))
     with pytest.raises(NotEnoughMoney):
-        account.pay("rent", 500)
-    assert account.balance == 10
-    assert "rent" not in account.payments
+        run(account.pay.aio(TEA))
+    assert account.balance == 1
+    assert "tea" not in account.payments
 
 
 def test_a_repeated_payment_is_made_once(raftd_cluster):
     """The second call goes to another member, after the first one's death."""
-    cluster = raftd_cluster(Account)
-    cluster[1].deposit(10)
-    assert cluster[1].pay.options(idempotency_key="order-17")("tea", 3) == 7
+    cluster = raftd_cluster(objects={"account": Account})
+    first, second = cluster.object(1, "account"), cluster.object(2, "account")
+    run(first.deposit.aio(Decimal(10)))
+    assert run(first.pay.options(idempotency_key="order-17").aio(TEA)) == 7
     cluster.kill(1)
-    assert cluster[2].pay.options(idempotency_key="order-17")("tea", 3) == 7
+    assert run(second.pay.options(idempotency_key="order-17").aio(TEA)) == 7
 
 
 def test_a_member_that_was_cut_off_catches_up(raftd_cluster):
     """The other two are a majority."""
-    cluster = raftd_cluster(Account)
+    cluster = raftd_cluster(objects={"account": Account})
+    first, third = cluster.object(1, "account"), cluster.object(3, "account")
     cluster.partition(3)
-    cluster[1].deposit(10)
-    assert cluster[3].balance == 0
+    run(first.deposit.aio(Decimal(10)))
+    assert third.balance == 0
     cluster.heal()
     cluster.sync()
-    assert cluster[3].balance == 10
+    assert third.balance == 10

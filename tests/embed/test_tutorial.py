@@ -4,6 +4,9 @@ import re
 import runpy
 import subprocess
 import sys
+from dataclasses import dataclass
+from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 
@@ -35,16 +38,17 @@ def fragment(heading):
 
 
 def run(heading, **names):
-    names["raftd"] = raftd
+    names |= {"raftd": raftd, "__name__": __name__}
     exec(fragment(heading), names)
     return names
 
 
 def test_the_fragment_on_retries(start):
-    cluster = start(runpy.run_path(ROOT / "man/examples/account.py")["Account"])
+    example = runpy.run_path(ROOT / "man/examples/account.py")
+    cluster = start(example["Account"])
     cluster[1].deposit(10)
     lose_the_answer(cluster.node(1), applied=None)
-    run("Retries", account=cluster[1])
+    run("Retries", account=cluster[1], payment=example["Payment"]("tea", 3, None))
     assert cluster[1].balance == 7
 
 
@@ -68,3 +72,9 @@ def test_the_fragment_on_watching():
 
 def test_the_fragment_on_versions():
     assert run("Versions of your code")["Shop"]().price() == 12
+
+
+def test_the_fragment_on_classes():
+    names = run("Your own classes", dataclass=dataclass, Decimal=Decimal, Fraction=Fraction)
+    values = [names["Order"](Decimal(1)), Fraction(1, 3)]
+    assert raftd.ReplicatedDict().setdefault("a", values) == values

@@ -172,7 +172,7 @@ RULES = {
             "raftd.state_machine",
         ),
         ("asyncio", "time", "datetime", "socket", "select", "threading", "concurrent", "signal"),
-        save=("threading.RLock",),  # It starts nothing, and never blocks a program of one thread.
+        but=("raftd.state_machine.stack",),  # Its caller waits for its thread, so nothing overlaps.
     ),
     "the harness has no clock, socket or thread": Rule(
         ("tests.harness", "tests.simulation.engine"),

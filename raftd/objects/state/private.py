@@ -81,7 +81,7 @@ def class_values(kind: type) -> tuple[str, ...]:
         if not name.startswith(("__", "_raftd", "_abc_"))
         and not name.rpartition("__")[2].isupper()
         and not hasattr(type(value), "__get__")
-        and type(value) not in {*_PLAIN, *_IMMUTABLE, tuple, frozenset}
+        and type(value) not in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
         and (isinstance(value, Stateful) or not _is_shared(type(value)))  # type: ignore[arg-type]
     )
 
