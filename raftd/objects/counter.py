@@ -4,7 +4,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Generic
 
 from raftd.objects.calling.methods import Marker, readonly, replicated
-from raftd.objects.format.features import ROWS_VERSION
+from raftd.objects.format.features import ROWS_VERSION, applying
 from raftd.objects.object import Replicated
 from raftd.objects.representation import represent
 from raftd.objects.state.base import built_in
@@ -39,7 +39,8 @@ class ReplicatedCounter(Replicated, Generic[N]):
     @Marker(cluster_version=ROWS_VERSION)
     def set(self, value: N) -> N:
         """Set the number, and return its previous value."""
-        if not isinstance(value, (int, float, Decimal)):
+        is_decimal = isinstance(value, Decimal) and applying.features.typed_values
+        if not (is_decimal or isinstance(value, (int, float))):
             raise TypeError(f"a counter holds a number, not {type(value).__name__}")
         before, self.value = self.value, value
         return before
@@ -56,8 +57,8 @@ class ReplicatedCounter(Replicated, Generic[N]):
         return float(self.value)
 
     def __repr__(self) -> str:
-        return represent(self._shown, repr)
+        return represent(self._repr_value, repr)
 
     @readonly
-    def _shown(self) -> N:
+    def _repr_value(self) -> N:
         return self.value

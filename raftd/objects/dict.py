@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly, replicated
 from raftd.objects.format.codec import string_key
-from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION
+from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, applying
 from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
 from raftd.objects.representation import ITEMS_SHOWN, listed, represent
@@ -151,12 +151,13 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         return ReplicatedDict.size(self)
 
     def __eq__(self, other: object) -> bool:
-        return ReplicatedDict.copy(self) == other if isinstance(other, Mapping) else NotImplemented
+        kind = Mapping if applying.features.compares_collections else dict
+        return ReplicatedDict.copy(self) == other if isinstance(other, kind) else NotImplemented
 
     __hash__ = object.__hash__
 
     @readonly
-    def _first(self) -> list[Any]:
+    def _repr_items(self) -> list[Any]:
         return [
             [[key, self.items[key]] for key in islice(self.items, ITEMS_SHOWN)],
             len(self.items),
@@ -166,7 +167,7 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         def text(found: list[Any]) -> str:
             return listed("{}", [f"{key!r}: {value!r}" for key, value in found[0]], found[1])
 
-        return represent(self._first, text)
+        return represent(self._repr_items, text)
 
 
 def _key(key: object) -> str:

@@ -299,11 +299,13 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
         return ReplicatedQueue.copy(self).index(value, start, stop)
 
     @readonly
-    def _first(self) -> list[Any]:
+    def _repr_items(self) -> list[Any]:
         return [self.items[:ITEMS_SHOWN], len(self.items)]
 
     def __repr__(self) -> str:
-        return represent(self._first, lambda found: listed("[]", [*map(repr, found[0])], found[1]))
+        return represent(
+            self._repr_items, lambda found: listed("[]", [*map(repr, found[0])], found[1])
+        )
 
 
 def _check_receipt(receipt: object) -> None:

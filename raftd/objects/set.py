@@ -149,14 +149,16 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
         return self.size()
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, AbstractSet):
+        if isinstance(other, (builtins.set, frozenset)):
+            return frozenset(self) == other
+        if isinstance(other, AbstractSet) and applying.features.compares_collections:
             return frozenset(self) == frozenset(other)
         return NotImplemented
 
     __hash__ = object.__hash__
 
     @readonly
-    def _first(self) -> list[Any]:
+    def _repr_items(self) -> list[Any]:
         return [list(islice(self.items.values(), ITEMS_SHOWN)), len(self.items)]
 
     def __repr__(self) -> str:
@@ -165,7 +167,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
                 found[1]
             )
 
-        return represent(self._first, text)
+        return represent(self._repr_items, text)
 
 
 def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:

@@ -181,6 +181,14 @@ def test_a_method_sees_a_set_in_one_order(member):
     ]
 
 
+def test_a_set_that_a_class_has_gained_is_in_order_too(member):
+    box = member(box_of(dataclass_of([("a",)])))
+    box.call("make", 1)
+    tags = dataclasses.field(default_factory=set)
+    box.restarted(box_of(dataclass_of([("a",), ("tags", tags)])))
+    assert box.call("get", "value.tags.update('qwertz') or ''.join(value.tags)") == "eqrtwz"
+
+
 def test_a_method_has_the_default_decimal_context(member):
     box = member(Box)
     with decimal.localcontext(prec=2, capitals=0) as mine:

@@ -460,6 +460,9 @@ class _Decoder:
             if rest:
                 defaults = self.parse(rest[0])
                 data = {key: defaults[key] for key in form.names if key in defaults} | data
+            for key, default in form.defaults.items():
+                if type(default) in _SETS and key not in data:  # A method needs it ordered, too.
+                    data = {**data, key: self._containers[type(default).__name__](default)}
             return form.read(data)
         except (RecursionError, MemoryError):
             raise

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import Final, NoReturn
 
 from raftd.state_machine.interface import CannotApply
@@ -24,11 +24,12 @@ class Features:
     fixed_limits: bool  # Depth and size of a value have limits, and Decimal has a fixed context.
     tracks_private: bool  # Any change of a private attribute is stored or refused.
     records_shapes: bool  # See `raftd.objects.state.shapes`.
+    compares_collections: bool  # Two replicated collections are equal if their items are.
     portable_digest: bool  # The digest leaves out what depends on the versions of Python and code.
 
 
-_NONE: Final = Features(False, False, False, False, False, False)
-_ALL: Final = Features(True, True, True, True, True, True)
+_NONE: Final = Features(*[False] * len(fields(Features)))
+_ALL: Final = Features(*[True] * len(fields(Features)))
 
 
 def features_at(cluster_version: int) -> Features:
