@@ -53,6 +53,7 @@ REAL: Final = (
     "tests.harness.false_peer",
     "tests.harness.forking",
     "tests.harness.processes",
+    "tests.harness.proxied",
     "tests.harness.remote",
     "tests.harness.secured",
     "tests.harness.snapshot_proxy",
