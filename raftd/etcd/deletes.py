@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from raftd.etcd import errors
 from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
+from raftwire.limits import REQUEST_TIMEOUT_MS
 from raftwire.proto import kv_pb2 as kv
 
 
@@ -28,6 +30,24 @@ class RemainingDeletes:
     ) -> None:
         self._call, self._following, self._done = call, following, done
         self._deleted = 0
+
+    def begin(self, command: kv.KvCommand) -> None:
+        """Propose the first command too, so that its result is seen even if the client has left."""
+        call = self._call
+        request = call.request()
+        request.propose.data = command.SerializeToString()
+        call.authorize(request)
+        # A command that waits for a leader must not be sent after its client has given up.
+        step = call.invoke(partial(_propose, outlasts=call.backend.has_leader), command)
+        step.add_done_callback(self._first_answered)
+
+    def _first_answered(self, step: "asyncio.Future[Any]") -> None:
+        try:
+            result = step.result()
+        except EtcdError as error:
+            self._call.later(self._call.fail, error)
+        else:
+            self.after(result)
 
     def after(self, result: kv.KvResult) -> None:
         """Continue after a command was applied."""
@@ -54,5 +74,8 @@ class RemainingDeletes:
         self.after(result)
 
 
-def _propose(call: EtcdCall, command: kv.KvCommand) -> None:
+def _propose(call: EtcdCall, command: kv.KvCommand, *, outlasts: bool = True) -> None:
+    """Answer with a command's result; ``outlasts``: wait for it beyond a short deadline."""
+    if outlasts:
+        call.deadline_ms = max(call.deadline_ms, REQUEST_TIMEOUT_MS)
     call.propose(command, call.answer)

@@ -117,9 +117,10 @@ def delete_range(call: EtcdCall, request: pb.DeleteRangeRequest) -> None:
     def done(result: kv.KvResult) -> None:
         call.answer_in_steps(steps(result), reads=False)
 
-    call.propose(
-        command, RemainingDeletes(call, following, done).after if wanted.in_steps else done
-    )
+    if wanted.in_steps:
+        RemainingDeletes(call, following, done).begin(command)
+    else:
+        call.propose(command, done)
 
 
 def _deletes_in_steps(call: EtcdCall) -> bool:

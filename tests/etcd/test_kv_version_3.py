@@ -8,6 +8,12 @@ from itertools import islice
 
 import pytest
 
+from raftd.etcd.call import EtcdCall
+from raftd.etcd.keys import delete_range
+from raftd.etcd.proto.etcd_pb2 import DeleteRangeRequest
+from raftd.service.access import Role, User
+from raftd.service.budget import Account
+from raftd.service.handler import seconds_within
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv import KvMachine, txn, work
 from raftwire import AdminError, Code, kv
@@ -134,6 +140,40 @@ def test_a_large_range_is_deleted_also_if_its_client_leaves(short_dir, monkeypat
         while machine.revision < first + 5:  # Four commands, and the put.
             await consensus.changed()
         assert await left(port) == 1
+
+    in_node(short_dir, monkeypatch, test)
+
+
+@pytest.mark.parametrize("deadline_ms", [0, 1])
+def test_a_delete_outlasts_a_client_that_leaves_in_its_first_step(
+    short_dir, monkeypatch, deadline_ms
+):
+    async def test(port, consensus, machine):
+        propose, first, waits = consensus.propose, machine.revision, []
+        call = EtcdCall(port.backend, User(0, 0, Role.WRITER, "test"), Account(limited=False))
+        call.deadline_ms = deadline_ms
+
+        def propose_and_leave(client, request_id, data, key, seconds, *more):
+            waits.append(seconds)
+            call.cancel()
+            return propose(client, request_id, data, key, seconds, *more)
+
+        consensus.propose = propose_and_leave
+        call.start(delete_range, call, DeleteRangeRequest(key=b"k/", range_end=b"k0"))
+        async with asyncio.timeout(DEADLINE):
+            while machine.revision < first + 4:
+                await consensus.changed()
+        assert await left(port) == 0
+        assert waits == [seconds_within(0)] * 4
+
+    in_node(short_dir, monkeypatch, test)
+
+
+def test_a_failure_of_the_first_step_keeps_its_own_error(short_dir, monkeypatch):
+    async def test(port, consensus, machine):
+        consensus.propose = lambda *_: AdminError(Code.NO_LEADER, "gone")
+        error = json.loads((await port.begin("kv/deleterange", ALL)[1]).body)
+        assert (error["code"], error["message"]) == (14, "etcdserver: no leader")
 
     in_node(short_dir, monkeypatch, test)
 
