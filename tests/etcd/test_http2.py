@@ -90,6 +90,14 @@ def test_a_bad_call_ends_only_itself(peer):
     assert dict(peer.until(events.ResponseReceived).headers)[":status"] == "415"
 
 
+def test_the_limit_on_headers_is_announced_and_a_watch_outlasts_all_that_are_read(port, peer):
+    watching = watch(peer, b"headers")
+    assert peer.h2.remote_settings.max_header_list_size == HEADER_BYTES_MAX
+    peer.open(PUT, A_PUT, padding="X" * (HEADER_BYTES_READ_MAX - 1000))
+    assert peer.outcome()["grpc-status"] == "8"
+    assert_watching(port, peer, watching, b"headers")
+
+
 MALFORMED = {
     "trailing space": {"token": "abc "},
     "upper case": {"Origin": "https://example.org"},
@@ -207,6 +215,10 @@ def far_too_long_headers(peer):
     peer.open(PUT, **{f"x{n}": "0" * 1000 for n in range(HEADER_BYTES_READ_MAX // 1000)})
 
 
+def one_far_too_long_header(peer):
+    peer.open(PUT, padding="X" * (HEADER_BYTES_READ_MAX + 1))  # Huffman's code has 8 bits for X.
+
+
 def endless_continuations(peer):
     peer.flush()
     frames = [HeadersFrame(1), *[ContinuationFrame(1)] * 100]
@@ -223,6 +235,7 @@ def data_without_a_stream(peer):
     [
         (too_many_resets, ErrorCodes.ENHANCE_YOUR_CALM),
         (far_too_long_headers, ErrorCodes.ENHANCE_YOUR_CALM),
+        (one_far_too_long_header, ErrorCodes.COMPRESSION_ERROR),
         (endless_continuations, ErrorCodes.ENHANCE_YOUR_CALM),
         (data_without_a_stream, ErrorCodes.PROTOCOL_ERROR),
     ],
