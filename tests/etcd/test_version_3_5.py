@@ -13,6 +13,7 @@ from raftd.etcd.proto import etcd_pb2 as pb
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.servers import Ports, b64, running_raftd
 from tests.harness.ctl import raftctl
+from tests.harness.false_peer import FalsePeer
 from tests.harness.needs import needs
 from tests.harness.processes import Cluster, wait_for
 
@@ -139,6 +140,27 @@ def test_a_dead_member_keeps_its_url_after_restarts_and_on_a_new_member():
             "the newcomer to know the dead member",
             lambda: urls[3][0] in [each.get("client_url") for each in members_of(newcomer)],
         )
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_urls_are_stored_and_passed_on_only_from_cluster_version_3(version):
+    with running_raftd(3, f"--max-cluster-version={version}") as cluster:
+        node, port = cluster[1], cluster.ports[1]
+        urls = {node_id: f"http://{each.address}" for node_id, each in cluster.ports.items()}
+        wait_for("the version", lambda: node.status().versions.cluster_version == version)
+        cluster[2].terminate()
+        cluster.start(2)  # A handshake, at which node 1 would store them.
+        wait_for("the link", lambda: all(m["reachable"] for m in members_of(node)))
+        assert client_urls(port) == {node_id: [url] for node_id, url in urls.items()}
+        cluster[3].kill()
+        node.terminate()
+        node.start()
+        wait_for("a leader", lambda: (status := node.status()) and status.leader)
+        assert client_urls(port)[3] == ([urls[3]] if version == 3 else None)
+        with FalsePeer(3, node, node.status().cluster_id) as peer:
+            reply = peer.hello()
+        assert reply.ok
+        assert bool(reply.client_urls) == (version == 3)
 
 
 def members_of(node):
