@@ -67,9 +67,9 @@ class LostEntries:
         self._lost_term = 0  # The last term of which entries may be missing.
         # A log that reaches this place has all that may be missing; None if this log is complete.
         self._enough: _Place | None = None
-        self._reports: dict[int, LogReport] = {}
-        # Earlier releases send no reports, but their vote requests say where their logs end.
-        self._requested: dict[int, _Place] = {}
+        # While this log is incomplete: where the peers' logs end, and the voters that they report.
+        self._ends: dict[int, _Place] = {}
+        self._voters_of: dict[int, set[int]] = {}
 
     def load(self, kv: KeyValueStore) -> None:
         """Read whether the stored log is incomplete, before the node starts. Blocks."""
@@ -118,7 +118,8 @@ class LostEntries:
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Record a peer's report."""
         if self._has_space_for(peer_id):
-            self._reports[peer_id] = report
+            self._ends[peer_id] = _Place(report.term, report.index)
+            self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
         if report.incomplete and peer_id in self._raft.prs.progress:
             self._cluster.incomplete.add(peer_id)
         else:
@@ -128,8 +129,8 @@ class LostEntries:
         """Return whether to remember a peer's log. A peer can claim any id."""
         if self._enough is None:
             return False
-        known = self._reports.keys() | self._requested.keys()
-        return peer_id in known or peer_id in self._raft.prs.progress or len(known) < MEMBERS_MAX
+        is_known = peer_id in self._ends or peer_id in self._raft.prs.progress
+        return is_known or len(self._ends) < MEMBERS_MAX
 
     def _voters(self) -> set[int]:
         """Return the nodes whose acknowledgements can have committed entries of this log."""
@@ -161,8 +162,9 @@ class LostEntries:
             return message.reject or self._may_lead(self._context.id, own, self._enough)
         if kind in _REQUESTS:
             end = _Place(message.log_term, message.index)
-            if self._has_space_for(message.from_):
-                self._requested[message.from_] = end
+            # Earlier releases send no reports, but their requests say where their logs end.
+            if message.from_ not in self._voters_of and self._has_space_for(message.from_):
+                self._ends[message.from_] = end
             # The core rejects a log that ends before its own, and the candidate learns from that.
             return end < own or self._may_lead(message.from_, end, self._enough)
         return True
@@ -171,14 +173,9 @@ class LostEntries:
         if end >= enough:
             return True
         # The dropped entries may have changed the voters, so those of the candidate count.
-        reported = self._reports.get(candidate)
-        voters = self._voters() if reported is None else set(reported.voters)
-        for voter in voters - {candidate, self._context.id}:
-            report = self._reports.get(voter)
-            other = _Place(report.term, report.index) if report else self._requested.get(voter)
-            if other is None or other > end:
-                return False
-        return True
+        voters = self._voters_of.get(candidate) or self._voters()
+        others = voters - {candidate, self._context.id}
+        return all(voter in self._ends and self._ends[voter] <= end for voter in others)
 
     def _admits_from_leader(self, message: Message) -> bool:
         places = list(_places(message))

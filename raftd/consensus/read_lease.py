@@ -71,7 +71,10 @@ class ReadLease:
 
     def heard(self, peer_id: int, promise: LeasePromise) -> None:
         """Record the promise of a connected node."""
-        self._promises[peer_id] = promise
+        # A copy: the message keeps its whole frame in memory.
+        self._promises[peer_id] = LeasePromise(
+            timeout_us=promise.timeout_us, tick_us=promise.tick_us
+        )
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's promise, since it may reconnect with other settings."""

@@ -1,6 +1,6 @@
 """Acknowledged entries that one disk loses in a power cut do not vanish from the cluster.
 
-`tests/simulation/test_lost_sectors.py` searches the orders of events; these are real WAL files.
+`tests.simulation.engine.lost_sectors` searches the orders of events; these are real WAL files.
 """
 
 import os
