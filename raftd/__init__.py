@@ -14,7 +14,7 @@ consensus/        the loop that owns the Raft core: proposals, reads, flushes, a
 duties/           periodic work beside the loop: clock, cluster version, leases, compaction, space
 membership/       the other members, their addresses, membership changes
 snapshot/         format, creating, sending, receiving, installing
-legacy/           data of release 8f384db: migration, its entries, its backups
+legacy/           data of release 0.1a: migration, its entries, its backups
 wiring.py         the parts around the Raft loop, connected; shared with the simulator
 member.py         all of the above in one object: a member of a cluster
 offline/          work on the data of a stopped node, recovery

@@ -126,7 +126,7 @@ def _check_migration(
     """Refuse a start that would fail, while the earlier release can still open its data."""
     if config.max_cluster_version == 1:
         raise StartRefused(
-            "this is data of release 8f384db, which can only be migrated to cluster version 2;"
+            "this is data of release 0.1a, which can only be migrated to cluster version 2;"
             " nothing was changed; start without --max-cluster-version 1"
         )
     expect(old.identity, node_id=config.node_id)

@@ -181,7 +181,7 @@ def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> It
     with closing(RocksStore.open_read_only(directory)) as store:
         if is_earlier(store):
             yield (
-                f"--data-dir {directory} holds data of release 8f384db, which can only be migrated "
+                f"--data-dir {directory} holds data of release 0.1a, which can only be migrated "
                 "to cluster version 2: start without --max-cluster-version 1"
             )
 

@@ -65,7 +65,7 @@ CHANGES: Final = {
 """Failpoints that are reached only during a membership change."""
 
 MIGRATION: Final = {
-    "migrate.copy": "a part of the data of release 8f384db is converted, beside the old data",
+    "migrate.copy": "a part of the data of release 0.1a is converted, beside the old data",
     "migrate.built": "all of it is converted and durable",
     "migrate.committed": "the directory has the new format; the old database is still in its place",
     "migrate.moved": "a file or folder of the converted data was moved into its place",

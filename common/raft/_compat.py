@@ -1,4 +1,4 @@
-"""Names of the first release (commit 8f384db) that have since been renamed or moved.
+"""Names of release 0.1a that have since been renamed or moved.
 
 Programs that were written against it keep working; new ones need none of these.
 """

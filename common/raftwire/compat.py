@@ -50,7 +50,7 @@ class _Previous(Sequence[KeyValue]):
 
 
 class _Result:
-    """A ``KvResult`` that also has the single ``prev`` and the ``current`` of the first release."""
+    """A ``KvResult`` that also has the single ``prev`` and the ``current`` of release 0.1a."""
 
     __slots__ = ("_message",)
 
@@ -118,7 +118,7 @@ def is_first_release(status: StatusReply) -> bool:
 
 
 def misread(request: Request, default_machine: str = "kv") -> str:
-    """Describe the request if a daemon of the first release would misread it; else return "".
+    """Describe the request if a daemon of release 0.1a would misread it; else return "".
 
     It numbered the commands of ``kv`` differently, and ignores fields that it does not know.
     """
@@ -150,10 +150,9 @@ def _misread_command(data: bytes) -> str:
 
 
 def too_old(endpoint: str, what: str) -> AdminError:
-    """Return the refusal of a request that a daemon of the first release would misread."""
+    """Return the refusal of a request that a daemon of release 0.1a would misread."""
     return AdminError(
         Code.UNSUPPORTED_VERSION,
-        f"{endpoint} is served by the first release of raftd, which would misread {what}. "
-        "Nothing was sent",
+        f"{endpoint} is served by raftd 0.1a, which would misread {what}. Nothing was sent",
         hint="upgrade raftd, or use the raftwire and raftctl that came with it",
     )

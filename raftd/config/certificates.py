@@ -6,7 +6,7 @@ A certificate names its owner in one URI among its alternative names:
     raftd-client://CLUSTER/ROLE/NAME              a client; ROLE is ro, rw or admin
     raftd-client://CLUSTER/ROLE/NAME?prefix=P     a client limited to keys that start with P
 
-Release 0.1 knows neither ``admin`` nor ``prefix``, and refuses a certificate that has one.
+Release 0.1b knows neither ``admin`` nor ``prefix``, and refuses a certificate that has one.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Restores a backup of release 8f384db, or one taken between an upgrade and the next election."""
+"""Restores a backup of release 0.1a, or one taken between an upgrade and the next election."""
 
 from collections.abc import Callable
 from dataclasses import replace

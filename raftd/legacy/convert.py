@@ -1,4 +1,4 @@
-"""Converts the records of release 8f384db to an inherited state, in steps of bounded size."""
+"""Converts the records of release 0.1a to an inherited state, in steps of bounded size."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple

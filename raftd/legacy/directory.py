@@ -1,7 +1,7 @@
-"""Migrates a data directory of release 8f384db, and reads one that is not migrated yet.
+"""Migrates a data directory of release 0.1a, and reads one that is not migrated yet.
 
 The converted database is built in ``db.migration``; the old one is only read. Replacing
-``identity.json`` commits the migration. Before that, a kill or a full disk leaves data that 8f384db
+``identity.json`` commits the migration. Before that, a kill or a full disk leaves data that 0.1a
 can open, and the next start begins again. After it, the directory has format 2, which earlier
 releases refuse, and the next process to open it moves the converted files into place.
 """
@@ -102,7 +102,7 @@ def open_store_blocking(
 
 
 def is_earlier(kv: KeyValueStore) -> bool:
-    """Return whether 8f384db wrote a store. Only one record's length differs from 5dae991."""
+    """Return whether 0.1a wrote a store. Only one record's length differs from 0.1b."""
     sealed = kv.get(_META, keys.APPLIED)
     return sealed is not None and len(sealed) == len(keys.seal(bytes(layout.APPLIED.size)))
 
@@ -110,14 +110,14 @@ def is_earlier(kv: KeyValueStore) -> bool:
 def readable(kv: KeyValueStore) -> KeyValueStore:
     """Wrap a store of any release so that ``LogStore.open(read_only=True)`` can read it.
 
-    For 8f384db this exposes the identity, log, configuration, position and clock, but not the
+    For 0.1a this exposes the identity, log, configuration, position and clock, but not the
     state.
     """
     return cast(KeyValueStore, _EarlierStore(kv)) if is_earlier(kv) else kv
 
 
 class _EarlierStore:
-    """Presents the position, clock and entries of an 8f384db store in their migrated form."""
+    """Presents the position, clock and entries of an 0.1a store in their migrated form."""
 
     def __init__(self, kv: KeyValueStore) -> None:
         self._kv = kv

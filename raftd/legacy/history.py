@@ -1,6 +1,6 @@
 """The history of an inherited state: stored in the current format, trimmed by the old rules.
 
-Release 8f384db trimmed one record at a time, by count, by its own measure of bytes, and by age. The
+Release 0.1a trimmed one record at a time, by count, by its own measure of bytes, and by age. The
 ledger has those sizes and times. That release looked up a change's previous pair in the history, so
 a change keeps that pair only as long as the record that created it is kept.
 
@@ -80,7 +80,7 @@ class InheritedHistory:
         self.bytes += size
 
     def trim(self) -> None:
-        """Drop the oldest records, as 8f384db did after each record and each clock update."""
+        """Drop the oldest records, as 0.1a did after each record and each clock update."""
         settings, ledger = self._records.settings, self._ledger
         age_ms = settings.history_age_ms
         while self.count:

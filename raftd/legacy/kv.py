@@ -1,4 +1,4 @@
-"""The ``kv`` commands as release 8f384db applied them, running on converted records.
+"""The ``kv`` commands as release 0.1a applied them, running on converted records.
 
 Results and refusal texts are part of the rolling digest, so they must not change.
 """
@@ -124,7 +124,7 @@ def _stored_key(key: bytes) -> bytes:
 
 
 def _span(command: Any) -> tuple[bytes, bytes]:
-    """Return the stored bounds of a range. In 8f384db an end of one zero byte is not special."""
+    """Return the stored bounds of a range. In 0.1a an end of one zero byte is not special."""
     key: bytes = command.key
     if command.prefix:
         if command.range_end:

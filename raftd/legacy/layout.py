@@ -1,4 +1,4 @@
-"""The storage formats of release 8f384db, where they differ from the current ones.
+"""The storage formats of release 0.1a, where they differ from the current ones.
 
 META      ``applied``            also holds the cluster's clock, as Unix time
 STATE     ``k`` + key            create revision, mod revision, version, value (``kv``)
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.records import AppliedState
 
-RELEASE: Final = "8f384db"
+RELEASE: Final = "0.1a"
 
 U64: Final = Struct(">Q")
 APPLIED: Final = Struct(">QQ16sQQQQ")
@@ -84,7 +84,7 @@ def history_records(chunk: bytes) -> Iterator[tuple[int, int, bytes]]:
 
 
 def changes(payload: bytes) -> Iterator[Change]:
-    """Yield the changes of one revision, with records as 8f384db stored them."""
+    """Yield the changes of one revision, with records as 0.1a stored them."""
     at = 0
     while at < len(payload):
         kind, key_bytes, record_bytes, previous = unpack(_EVENT, payload, "a change of 'kv'", at)
@@ -96,7 +96,7 @@ def changes(payload: bytes) -> Iterator[Change]:
 
 
 def change_bytes(key_bytes: int, value_bytes: int) -> int:
-    """Return the size that 8f384db counted for a change against the history's byte limit."""
+    """Return the size that 0.1a counted for a change against the history's byte limit."""
     reference = U64.size if value_bytes >= LARGE_VALUE_BYTES else 0
     return _EVENT.size + key_bytes + _PAIR.size + value_bytes + reference
 

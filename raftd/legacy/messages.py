@@ -1,4 +1,4 @@
-"""The ``kv`` commands and results of release 8f384db, whose field numbers were later reused.
+"""The ``kv`` commands and results of release 0.1a, whose field numbers were later reused.
 
 They are built at run time in a separate descriptor pool, so that clients cannot import them and
 changes to the current ``kv.proto`` cannot affect how old entries are read.

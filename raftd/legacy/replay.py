@@ -1,6 +1,6 @@
-"""Applies the entries of release 8f384db that a member had not applied before its upgrade.
+"""Applies the entries of release 0.1a that a member had not applied before its upgrade.
 
-They must produce the same results, refusals and rolling digest as in 8f384db, because other members
+They must produce the same results, refusals and rolling digest as in 0.1a, because other members
 may have applied them with that release.
 """
 
@@ -40,7 +40,7 @@ _DONE: Final = StoredOutcome(ApplyOutcome.APPLIED, b"")
 
 
 def mark(entry: Entry) -> None:
-    """Mark an entry as written by 8f384db, in a field that raftd does not otherwise use."""
+    """Mark an entry as written by 0.1a, in a field that raftd does not otherwise use."""
     entry.sync_log = True
 
 
@@ -173,7 +173,7 @@ class _BatchReplay:
         return b""
 
     def _call(self, method: Callable[[], bytes | None]) -> bytes:
-        """Call the state machine. An exception stops the node, as it did in 8f384db."""
+        """Call the state machine. An exception stops the node, as it did in 0.1a."""
         try:
             return method() or b""
         except (CommandRefused, StoreError):
@@ -201,7 +201,7 @@ class _BatchReplay:
                 return _refused(f"node {node} is not a member of the group")
             self.addresses[node] = command.set_addr.addr
         elif kind == "advance_clock":
-            # In 8f384db this was SetClock, whose only field was the leader's Unix time.
+            # In 0.1a this was SetClock, whose only field was the leader's Unix time.
             self.state.clock.now_ms = max(context.log_time_ms, command.advance_clock.since_index)
             self._advance()
         elif kind == "expire_sessions":

@@ -1,6 +1,6 @@
 """The idempotency keys of an inherited state.
 
-The ledger holds the table in the format of release 8f384db, and the old rules operate on it. Each
+The ledger holds the table in the format of release 0.1a, and the old rules operate on it. Each
 change is mirrored in the current table, which clients read and which outlives the ledger.
 """
 

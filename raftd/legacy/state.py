@@ -28,7 +28,7 @@ class InheritedState:
     Attributes:
         records: The state machine's records; also its ``ApplyContext``.
         history: The history of ``kv`` or ``log``; None for other state machines.
-        revision: The ``kv`` revision. In 8f384db an empty store had revision 0.
+        revision: The ``kv`` revision. In 0.1a an empty store had revision 0.
     """
 
     def __init__(
@@ -96,5 +96,5 @@ class InheritedState:
 
 
 def upgraded(settings: ClusterSettings) -> ClusterSettings:
-    """Return the settings of 8f384db with the cluster version of converted data."""
+    """Return the settings of 0.1a with the cluster version of converted data."""
     return replace(settings, cluster_version=CLUSTER_VERSION)

@@ -131,7 +131,7 @@ class Peers:
         self._members: tuple[int, ...] = ()
         self.connections: dict[int, Connection] = {}
         self._incarnations: dict[int, int] = {}
-        # Protocol 1 incarnations that have proved not to be release 8f384db.
+        # Protocol 1 incarnations that have proved not to be release 0.1a.
         self.vetted: dict[int, int] = {}
         # Each peer's previous incarnation, and duplicate processes that run under its id.
         self._replaced: dict[int, int] = {}

@@ -1,6 +1,6 @@
 """Names and methods that programs of earlier releases rely on.
 
-A `Replicated` of release 0.1 was its own state machine. Three exceptions name old modules.
+A `Replicated` of release 0.1b was its own state machine. Three exceptions name old modules.
 """
 
 import inspect

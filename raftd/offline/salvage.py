@@ -116,7 +116,7 @@ class _Salvage:
         if known is not None:
             last_index, term = self._copy_log(kv, known)
         if self._damaged.holes or self._damaged.lost:
-            # In a new term, or `raftd.legacy` could take it for an entry of release 8f384db.
+            # In a new term, or `raftd.legacy` could take it for an entry of release 0.1a.
             _put_entry(kv, _forget_history(last_index + 1, term + 1))
         node_id = self.identity.node_id
         identity = replace(self.identity, cluster_id=os.urandom(16), created_ms=now_ms())

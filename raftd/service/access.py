@@ -84,8 +84,8 @@ relayed them. Some others are allowed in certain forms; see `refusal`."""
 
 
 _LIMITED: Final = "+prefix"
-"""A prefix is relayed as part of the role. Release 0.1 would ignore a field of its own, but refuses
-a role that it does not know."""
+"""A prefix is relayed as part of the role. Release 0.1b would ignore a field of its own, but
+refuses a role that it does not know."""
 
 
 @dataclass(frozen=True, slots=True)

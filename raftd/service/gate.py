@@ -134,7 +134,7 @@ class Gate:
             except AdminError as error:
                 return error
             if body not in WITHOUT_DATA:
-                # Members of release 0.1 would apply a command without its scope.
+                # Members of release 0.1b would apply a command without its scope.
                 return self._member.versions.refusal(2, "a certificate with a prefix")
         return None
 

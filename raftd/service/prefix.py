@@ -101,7 +101,7 @@ def _confine_proposal(request: Request, prefix: bytes) -> None:
     # Encoded again, so that the state machine cannot read the bytes differently than this check.
     proposal.data = command.SerializeToString()
     if _is_translated(proposal.data):
-        raise _refusal(prefix, "may not use the encodings of the first release")
+        raise _refusal(prefix, "may not use the encodings of release 0.1a")
     if proposal.key:
         proposal.key = _own_key(proposal.key, prefix)
 

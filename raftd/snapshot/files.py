@@ -349,7 +349,7 @@ class SnapshotStore:
 
 def load(path: Path) -> SnapshotFile:
     """Read the header of an existing file. Its records are verified when it is used."""
-    # The first release named a file by its id alone.
+    # Release 0.1a named a file by its id alone.
     has_hash = not _ID.fullmatch(path.stem)
     snapshot_id = path.stem[:-_HASH_SUFFIX_DIGITS] if has_hash else path.stem
     if not _ID.fullmatch(snapshot_id):

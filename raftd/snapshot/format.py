@@ -68,7 +68,7 @@ class SnapshotHeader:
     applied: AppliedState  # Position, digest and counters of the state in the file.
     settings: ClusterSettings  # The settings that all members share.
     created_ms: int = 0  # Unix time in milliseconds, for display; 0 if unknown.
-    # The cluster's clock; set only in files of release 8f384db. Their records have the old layout,
+    # The cluster's clock; set only in files of release 0.1a. Their records have the old layout,
     # so only `raftd.legacy` may load them.
     log_time_ms: int | None = None
 

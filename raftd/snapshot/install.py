@@ -101,7 +101,7 @@ def clear_stage(kv: KeyValueStore, epoch: int) -> bool:
 def _check_header(header: SnapshotHeader, identity: Identity) -> None:
     if header.log_time_ms is not None:
         raise SnapshotRefused(
-            "the snapshot has the layout of the first release; upgrade the peer that sent it"
+            "the snapshot has the layout of release 0.1a; upgrade the peer that sent it"
         )
     if header.cluster_id != identity.cluster_id:
         raise SnapshotRefused(

@@ -136,7 +136,7 @@ def _set_version(
     if leaves_version_1 and not (
         state.clock.advanced_at or len(state.sessions) or any(context.scan(limit=1))
     ):
-        # Programs of the first release expect Unix time. The clock may jump to it only while no
+        # Programs of release 0.1a expect Unix time. The clock may jump to it only while no
         # earlier reading can have been stored.
         state.clock.start(context.index, wanted.unix_ms)
     state.set_settings(batch, replace(state.settings, cluster_version=wanted.version))

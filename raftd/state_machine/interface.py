@@ -18,7 +18,7 @@ from raftd.storage.cluster_settings import ClusterSettings
 
 POSITIONS_SKIPPED: Final = 10**12
 """Only data that was restored or recovered has log indexes above this one: a new timeline continues
-at the clock in microseconds, and release 5dae991 skipped this many indexes."""
+at the clock in microseconds, and release 0.1b skipped this many indexes."""
 
 
 class CommandRefused(Exception):

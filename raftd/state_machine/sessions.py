@@ -30,7 +30,7 @@ RESULT_BYTES_MAX: Final = 64 * 1024
 """A longer result is not remembered, only that the command was carried out and where."""
 
 UNKNOWN_COMMAND: Final = bytes(16)
-"""In place of the hash, in records of the first release: any command counts as the same."""
+"""In place of the hash, in records of release 0.1a: any command counts as the same."""
 
 _RECORD: Final = Struct(">QQB16s")
 _TOO_LONG: Final = 0x80

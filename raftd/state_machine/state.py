@@ -93,7 +93,7 @@ class ReplicatedState:
         counters = applied.sessions_next, applied.sessions_oldest, applied.sessions_floor
         self.sessions = Sessions(store.kv, epoch, counters)
         self.sessions.settled = self.clock.index_older_than(KEPT_MS)
-        # The state comes from the first release, whose entries `raftd.legacy` applies.
+        # The state comes from release 0.1a, whose entries `raftd.legacy` applies.
         self.inherited = self.sessions.get(keys.INHERITED) is not None
         self.catalog = Catalog(store.kv, epoch)
         self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)

@@ -30,7 +30,7 @@ def describe(entry: Entry) -> LogEntry:
         return shown
     shown.node, shown.incarnation, shown.sequence = origin.node, origin.incarnation, origin.sequence
     if origin.kind == CONTROL and entry.sync_log:  # See `raftd.legacy`.
-        shown.type, shown.description = "control", "control entry of release 8f384db"
+        shown.type, shown.description = "control", "control entry of release 0.1a"
     elif origin.kind == CONTROL:
         shown.type, shown.description = "control", _describe_control(entry.data)
     else:

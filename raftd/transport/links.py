@@ -33,7 +33,7 @@ _REMOVED_GRACE_SECONDS: Final = 3.0
 _SILENT_CHECKS: Final = 3
 """A peer counts as unreachable after this many once-a-second checks without a frame."""
 _UNVETTED: Final = "connected, but its release is not known yet"
-_FIRST_RELEASE: Final = "it seems to run release 8f384db, whose protocol is incompatible"
+_FIRST_RELEASE: Final = "it seems to run release 0.1a, whose protocol is incompatible"
 _FIRST_RELEASE_ADVICE: Final = (
     "stop all nodes of the cluster, upgrade them together, and start them again; that release "
     "allows no rolling upgrade"

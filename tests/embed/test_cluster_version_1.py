@@ -1,4 +1,4 @@
-"""Objects beside release 0.1: the same bytes at cluster version 1, and the conversion at 2."""
+"""Objects beside release 0.1b: the same bytes at cluster version 1, and the conversion at 2."""
 
 import json
 import subprocess
@@ -12,6 +12,7 @@ from raftctl.ports import free_port
 from raftd.state_machine.applier import ApplyError
 from raftwire import Client
 from tests.harness.processes import environment, wait_for
+from tests.releases import SECOND
 from tests.releases.build import build, clean_environment
 
 PROGRAMS = Path(__file__).with_name("release")
@@ -29,7 +30,7 @@ def test_commands_records_and_results_are_those_of_the_release():
 
 @pytest.mark.long
 def test_the_recording_is_the_releases_own():
-    release = output_of(build("5dae991").program("python"), clean_environment())
+    release = output_of(build(SECOND).program("python"), clean_environment())
     assert release == (PROGRAMS / "calls.txt").read_text()
 
 
@@ -97,7 +98,7 @@ def test_code_that_lacks_a_method_stops_at_version_1_too(start):
 
 @pytest.mark.long
 def test_a_rolling_upgrade_of_an_application_and_back(tmp_path_factory):
-    folder, release = tmp_path_factory.mktemp("up"), build("5dae991").program("python")
+    folder, release = tmp_path_factory.mktemp("up"), build(SECOND).program("python")
     peers, members, booked = [f"127.0.0.1:{free_port()}" for _ in range(3)], {}, []
 
     def ask(id, line):

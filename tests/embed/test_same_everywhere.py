@@ -210,7 +210,7 @@ def test_conversions_are_reported(subject, caplog):
 def test_exceptions_arrive_as_themselves(subject):
     with pytest.raises(Poor, match=r"^ann lacks 3$") as caught:
         subject.run("(self.visits.add(), fail(Poor('ann', missing=3)))")
-    assert isinstance(caught.value, raftd.MethodFailed), "programs of release 0.1 catch this"
+    assert isinstance(caught.value, raftd.MethodFailed), "programs of release 0.1b catch this"
     assert caught.value.missing == 3
     assert pickle.loads(pickle.dumps(caught.value)).missing == 3
     assert subject.visits.value == 0

@@ -70,7 +70,7 @@ def replay(commands, cluster_version=1):
             else:
                 total.update(b"applied" + machine.apply(context, command))
         except CommandRefused as error:
-            # If a delete covers several keys that were put, 5dae991 names any one of them.
+            # If a delete covers several keys that were put, 0.1b names any one of them.
             total.update(b"refused" + re.sub(r"b'(\w+)' twice", "", str(error)).encode())
             refusals.append(error)
         if context.index % 50 == 0:

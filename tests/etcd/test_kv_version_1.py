@@ -1,4 +1,4 @@
-"""At cluster version 1, ``kv`` applies every command exactly as release 5dae991 does."""
+"""At cluster version 1, ``kv`` applies every command exactly as release 0.1b does."""
 
 import random
 

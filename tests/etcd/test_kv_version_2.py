@@ -230,7 +230,7 @@ def test_a_deny_is_accepted_while_the_disks_are_full(store):
     assert not store.machine.frees_space(kv.txn(failure=[kv.put("k", "")]))
 
 
-# --- the first release's clients --------------------------------------------------------------
+# --- release 0.1a's clients --------------------------------------------------------------
 
 
 def old(**fields):

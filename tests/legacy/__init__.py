@@ -1,1 +1,1 @@
-"""Data of release 8f384db, written by that release's own code and opened by today's."""
+"""Data of release 0.1a, written by that release's own code and opened by today's."""

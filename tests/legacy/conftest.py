@@ -5,19 +5,21 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases import FIRST
+
 
 @pytest.fixture(scope="session")
 def old_source(tmp_path_factory):
-    """Return a folder with the packages of release 8f384db, which run on today's dependencies."""
+    """Return a folder with the packages of release 0.1a, which run on today's dependencies."""
     archive = subprocess.run(
-        ["git", "archive", "8f384db", "common", "raftd", "raftctl"],
+        ["git", "archive", FIRST, "common", "raftd", "raftctl"],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         check=False,
     )
     if archive.returncode:
-        pytest.skip("git does not have commit 8f384db here (git fetch --unshallow)")
-    folder = tmp_path_factory.mktemp("8f384db")
+        pytest.skip("git does not have release 0.1a here (git fetch --unshallow)")
+    folder = tmp_path_factory.mktemp(FIRST)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(folder, filter="data")
     return folder

@@ -1,4 +1,4 @@
-"""A state machine of a user's, written against release 8f384db; both releases run it."""
+"""A state machine of a user's, written against release 0.1a; both releases run it."""
 
 from raftd.state_machine import CommandRefused, StateMachine
 

@@ -1,4 +1,4 @@
-"""Logs as release 8f384db wrote them, and data directories that its code makes of them."""
+"""Logs as release 0.1a wrote them, and data directories that its code makes of them."""
 
 import json
 import pickle
@@ -176,7 +176,7 @@ def write_members(
 
 
 def assert_serves(node, old):
-    """Assert that a node has the pairs and the history that 8f384db had."""
+    """Assert that a node has the pairs and the history that 0.1a had."""
     expected = [e for page in old["history"] for e in KvWatchEvents.FromString(page).events]
     with node.client(30) as client:
         assert list(client.kv.range()) == list(KvQueryResult.FromString(old["state"]).kvs)

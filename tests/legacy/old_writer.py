@@ -1,4 +1,4 @@
-"""Runs under release 8f384db: applies a log, and writes members that stopped at given positions.
+"""Runs under release 0.1a: applies a log, and writes members that stopped at given positions.
 
 Reads a pickled job from standard input, and writes a pickled report to standard output. The job has
 ``folder``, ``machine``, ``peers``, ``entries`` (encoded, from index 2 on), and ``members``: for

@@ -1,4 +1,4 @@
-"""Members that were upgraded at different positions hold the same, and what 8f384db would hold."""
+"""Members that were upgraded at different positions hold the same, and what 0.1a would hold."""
 
 import random
 from contextlib import closing

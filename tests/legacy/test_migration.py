@@ -1,4 +1,4 @@
-"""Real nodes on data of release 8f384db: kills, full disks, refusals, and whole clusters."""
+"""Real nodes on data of release 0.1a: kills, full disks, refusals, and whole clusters."""
 
 import asyncio
 import json
@@ -37,7 +37,7 @@ KV = ("--state-machine", "kv")
 
 @pytest.fixture(scope="module")
 def lone(old_source, tmp_path_factory):
-    """Return the data of a single node with an unapplied tail, and what 8f384db makes of it."""
+    """Return the data of a single node with an unapplied tail, and what 0.1a makes of it."""
     folder, log = tmp_path_factory.mktemp("lone"), OldLog()
     log.wait(0)
     for number in range(300):
@@ -80,7 +80,7 @@ STEPS = [
     ("migrate.removed", False),
     ("migrate.replay", False),
 ]
-"""Places in the order in which restarts reach them, and whether 8f384db can still be started."""
+"""Places in the order in which restarts reach them, and whether 0.1a can still be started."""
 
 
 def test_a_migration_survives_a_kill_at_each_step(lone):

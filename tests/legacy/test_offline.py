@@ -1,4 +1,4 @@
-"""The offline commands on data directories and backups of release 8f384db."""
+"""The offline commands on data directories and backups of release 0.1a."""
 
 import json
 import random
@@ -77,7 +77,7 @@ def test_looking_changes_nothing(cluster, written):
     checked = raftctl("offline", "check", "--data-dir", data_dir)
     assert (checked["entries"], checked["snapshots"]) == (log.last - 1, 1)
     shown = run_ctl("offline", "log", "dump", "--data-dir", str(data_dir))
-    assert "control entry of release 8f384db" in shown.out, shown.err
+    assert "control entry of release 0.1a" in shown.out, shown.err
     inspected = raftctl("snapshot", "inspect", info["snapshots"][0]["file"])
     assert (inspected["index"], inspected["digest"]) == (APPLIED, info["digest"])
     assert contents() == before

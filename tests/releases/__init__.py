@@ -16,4 +16,4 @@ RELEASES = sorted(path.name for path in RECORDED.glob("*") if path.is_dir())
 """The commits that were released."""
 
 FIRST, SECOND, THIRD = "8f384db", "5dae991", "1d5127a"
-"""The commits of the preview, of 0.1.0 and of 0.2.0."""
+"""The commits of 0.1a, 0.1b and 0.2.0; man/upgrade.md defines these names."""

@@ -4,9 +4,11 @@ Nothing is added here to make a test pass: a name that was public gets an alias.
 in man/upgrade.md with the line to change.
 """
 
+from tests.releases import FIRST
+
 CONFLICTS = {
-    # 5dae991 gave these another meaning, and one program cannot serve both releases.
-    "8f384db": {
+    # 0.1b gave these another meaning, and one program cannot serve both releases.
+    FIRST: {
         "python": [
             "raft.Config(batch_append=)",
             "raft.Config(check_quorum=)",
@@ -21,7 +23,7 @@ CONFLICTS = {
             # The same fields under other names; Python has aliases.
             "eraftpb.ConfState 10[36]",
             "eraftpb.Message 100",
-            # Between members, and members of 8f384db are refused.
+            # Between members, and members of 0.1a are refused.
             "raftwire.peer.ControlCommand 4",
             "raftwire.peer.PeerFrame [78]",
             "raftwire.peer.Query*",

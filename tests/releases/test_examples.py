@@ -14,13 +14,13 @@ import pytest
 from raftctl.ports import free_port
 from tests.harness.processes import environment, running_cluster, wait_for
 from tests.harness.secured import Secured
-from tests.releases import RECORDED, RELEASES, ROOT, THIRD
+from tests.releases import FIRST, RECORDED, RELEASES, ROOT, SECOND, THIRD
 from tests.releases.fixtures import example, write_examples
 
 ALONE = [(path.parts[-3], path.stem) for path in sorted(RECORDED.glob("*/examples/*.out"))]
 WITH_A_SOCKET = {
-    ("8f384db", "readme_2"): r"\d+",
-    ("5dae991", "readme_1"): r"running, token \d+",
+    (FIRST, "readme_2"): r"\d+",
+    (SECOND, "readme_1"): r"running, token \d+",
     (THIRD, "raftwire_1"): "",
     (THIRD, "readme_client"): r"count 1 with fencing token \d+",
 }
@@ -32,15 +32,15 @@ WITH_ARGUMENTS = {
 }
 """The arguments before the socket, and the lines printed."""
 EMBEDDED = {
-    ("5dae991", "raftd_embed_1"): "\n10\n",
-    ("5dae991", "raftd_embed_2"): "working in term",
-    ("5dae991", "readme_2"): "working",
+    (SECOND, "raftd_embed_1"): "\n10\n",
+    (SECOND, "raftd_embed_2"): "working in term",
+    (SECOND, "readme_2"): "working",
     (THIRD, "counter"): "\n10\n",
     (THIRD, "leader_job"): "working in term",
     (THIRD, "readme_node"): "\n3\n",
 }
 """What each prints."""
-WEB = ("5dae991", "raftd_embed_3")
+WEB = (SECOND, "raftd_embed_3")
 WEB_SERVERS = {
     (THIRD, "flask_app"): "gunicorn -w 2 -b 127.0.0.1:{port} flask_app:app",
     (THIRD, "fastapi_app"): "uvicorn --port {port} fastapi_app:app",

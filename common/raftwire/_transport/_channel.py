@@ -69,7 +69,7 @@ class Channel:
         self._greeted = False
         self._greeting = False
         self._refresh_at = self._files_due_at = 0.0
-        # None: not known yet. The default state machine is looked up only for the first release.
+        # None: not known yet. The default state machine is looked up only for release 0.1a.
         self._is_first_release: bool | None = None
         self._default_machine = "kv"
         self._probing = False

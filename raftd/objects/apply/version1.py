@@ -1,6 +1,6 @@
 """Objects at cluster version 1, whose whole state is one JSON record.
 
-Every byte that is stored or returned here must stay as release 0.1 has it: members that run that
+Every byte that is stored or returned here must stay as release 0.1b has it: members that run that
 release apply the same log, and compare digests.
 """
 

@@ -1,6 +1,6 @@
 """Reads commands in the encodings of all releases, and classifies them.
 
-The first release numbered its commands differently. They are recognized only where no valid
+Release 0.1a numbered its commands differently. They are recognized only where no valid
 current command has the same bytes; ambiguous bytes are read as a current command, and refused.
 """
 
@@ -139,7 +139,7 @@ def _compare_and_swap(cas: pb.KvCompareAndSwap, scope: bytes) -> pb.KvCommand:
 
 
 def old_cas_result(result: pb.KvResult) -> bytes:
-    """Encode the result of a compare-and-swap for a client of the first release."""
+    """Encode the result of a compare-and-swap for a client of release 0.1a."""
     pairs = result.parts[-1].range.kvs
     return pb.KvResultV0(
         revision=result.revision,

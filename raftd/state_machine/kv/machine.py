@@ -5,7 +5,7 @@ A pair knows the revision that created it, the one that changed it last, how oft
 since it was created, and the lease with which it ends.
 
 A command that is refused changes nothing: all checks come before the first write.
-At cluster version 1, results and the texts of refusals are exactly those of the release before.
+At cluster version 1, results and the texts of refusals are exactly those of release 0.1b.
 """
 
 import hashlib

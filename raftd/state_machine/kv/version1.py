@@ -1,4 +1,4 @@
-"""Transactions at cluster version 1, whose results must stay those of release 5dae991."""
+"""Transactions at cluster version 1, whose results must stay those of release 0.1b."""
 
 from itertools import islice
 

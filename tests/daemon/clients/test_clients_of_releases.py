@@ -9,6 +9,7 @@ import pytest
 from raftctl.ports import free_port
 from raftwire import AdminError, Client, kv
 from tests.harness.processes import DEADLINE, running_cluster, wait_for
+from tests.releases import FIRST, SECOND
 from tests.releases.build import build, clean_environment
 
 
@@ -52,7 +53,7 @@ def excludes(client, name, command):
 
 @pytest.mark.long
 def test_the_first_release_loses_no_keys_to_a_new_client(short_dir):
-    with daemon_of("8f384db", short_dir) as client:
+    with daemon_of(FIRST, short_dir) as client:
         client.kv.put((1).to_bytes(8, "big"), "kept")
         for misread in (
             lambda: client.kv.txn(success=[kv.put("t", "1")]),
@@ -60,7 +61,7 @@ def test_the_first_release_loses_no_keys_to_a_new_client(short_dir):
             lambda: client.kv.delete_range("r"),
             client.lock("job").acquire,
         ):
-            with pytest.raises(AdminError, match="first release"):
+            with pytest.raises(AdminError, match=r"raftd 0\.1a"):
                 misread()
         assert client.kv.count() == 2
 
@@ -69,7 +70,7 @@ def test_the_first_release_loses_no_keys_to_a_new_client(short_dir):
 def test_a_new_client_works_with_the_second_release(short_dir):
     port = free_port()
     options = ("--client-listen", f"127.0.0.1:{port}", "--insecure-clients")
-    with daemon_of("5dae991", short_dir, *options) as client:
+    with daemon_of(SECOND, short_dir, *options) as client:
         assert client.kv.cas("x", "1", expect_absent=True).current.value == b"1"
         for start in range(0, 10_500, 500):
             client.kv.txn(success=[kv.put(f"job/k{n}", "") for n in range(start, start + 500)])
@@ -79,7 +80,7 @@ def test_a_new_client_works_with_the_second_release(short_dir):
         excludes(
             client,
             "job",
-            [build("5dae991").program("raftctl"), "-s", short_dir / "s", "lock", "job", "--"],
+            [build(SECOND).program("raftctl"), "-s", short_dir / "s", "lock", "job", "--"],
         )
         with pytest.raises(AdminError, match="cannot read at an earlier revision"):
             client.kv.get("x", rev=2)
@@ -90,7 +91,7 @@ def test_a_new_client_works_with_the_second_release(short_dir):
 @pytest.mark.long
 def test_locks_of_the_second_release_exclude_new_ones():
     with running_cluster(1, "--state-machine", "kv") as one, one.client() as client:
-        old = [build("5dae991").program("raftctl"), "-s", one[1].socket, "lock", "job", "--"]
+        old = [build(SECOND).program("raftctl"), "-s", one[1].socket, "lock", "job", "--"]
         excludes(client, "job", old)
 
 

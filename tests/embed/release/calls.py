@@ -1,6 +1,6 @@
 """Prints the bytes that replicated objects send, store and return at cluster version 1.
 
-It runs with release 0.1 and with today's code. calls.txt is its output with release 0.1.
+It runs with release 0.1b and with today's code. calls.txt is its output with release 0.1b.
 """
 
 import collections

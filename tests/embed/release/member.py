@@ -1,4 +1,4 @@
-"""A member with a replicated dict, for release 0.1 and today's code: evaluates each input line.
+"""A member with a replicated dict, for release 0.1b and today's code: evaluates each input line.
 
 python member.py ID PEERS OPTIONS
 """

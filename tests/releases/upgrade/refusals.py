@@ -81,7 +81,7 @@ def test_a_client_is_understood_or_refused(client, daemon):
         node = cluster[1]
         node.start()
         assert ctl(client, node, "wait", "leader").returncode == 0
-        # The first release read a transaction as the deletion of keys that begin like this one.
+        # Release 0.1a read a transaction as the deletion of keys that begin like this one.
         expected = {"\x01low": "kept"}
         assert ctl(daemon, node, "kv", "put", "\x01low", "kept").returncode == 0
         for command, succeeds, changes in STEPS:

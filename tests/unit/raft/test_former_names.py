@@ -1,4 +1,4 @@
-"""Names and arguments of the first release still work."""
+"""Names and arguments of release 0.1a still work."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A daemon of the first release is sent nothing that it would misread."""
+"""A daemon of release 0.1a is sent nothing that it would misread."""
 
 import asyncio
 
@@ -42,14 +42,14 @@ def daemon(*, first, machine="kv"):
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
 @pytest.mark.parametrize("what", MISREAD)
 def test_the_first_release_gets_nothing_that_it_would_misread(what, kind):
-    with daemon(first=True) as node, pytest.raises(AdminError, match="first release") as caught:
+    with daemon(first=True) as node, pytest.raises(AdminError, match=r"raftd 0\.1a") as caught:
         asyncio.run(MISREAD[what](kind(node.socket)))
     assert caught.value.code is Code.UNSUPPORTED_VERSION
     assert caught.value.outcome is Outcome.NOT_APPLIED
     assert [request.WhichOneof("body") for request in node.requests] == ["hello", "status"]
 
 
-def test_release_8f384db_gets_only_compatible_requests():
+def test_the_first_release_gets_only_compatible_requests():
     with daemon(first=True) as node, Client(node.socket) as client:
         client.kv.put("a", "1")
         client.kv.delete("a")

@@ -61,7 +61,7 @@ def test_the_idempotency_key_of_another_prefix_cannot_be_named():
         kv.txn([], [b""]),
         kv.look("a/1"),
         b"",
-        b"\x1a\x06\x0a\x02b/\x18\x01",  # The first release's delete of the prefix b/.
+        b"\x1a\x06\x0a\x02b/\x18\x01",  # Release 0.1a's delete of the prefix b/.
         b"\x1a\x06\x0a\x01a\x12\x01c",  # And of the range from a to c.
     ],
 )

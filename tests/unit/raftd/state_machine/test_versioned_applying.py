@@ -18,7 +18,7 @@ UNIX_MS = 1_800_000_000_000
 
 
 class Notes(StateMachine):
-    """Holds its writes back, as machines of the first release may."""
+    """Holds its writes back, as machines of release 0.1a may."""
 
     name = "notes"
 
