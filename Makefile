@@ -142,7 +142,7 @@ $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(co
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,sim-weak,tests.simulation.weak_members,simulate disks that lose synced sectors$(comma) and unequal timeouts: SEEDS=n))
-$(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (6 min),$$(SEEDS:%=--seeds %)))
+$(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (5 min)))

@@ -216,8 +216,8 @@ class NodeLink(ObjectRoute):
 
     def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
         record = self.access.running().applier.sessions.lookup(retries.batch_key.encode())
-        yield from ()
-        return record and (record.result, record.outcome == ApplyOutcome.APPLIED)
+        yield from ()  # The member has the answer, so there is nothing to wait for.
+        return None if record is None else (record.result, record.outcome == ApplyOutcome.APPLIED)
 
     def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
         return (yield self._back_off(retries, error))

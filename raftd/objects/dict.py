@@ -63,7 +63,7 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         self.items[key] = value
 
     @Marker(frees_space=True)
-    def pop(self, key: str, default: V | None = None) -> V | None:
+    def pop(self, key: str, default: V | None = None) -> V | None:  # type: ignore[override]
         """Remove ``key``, and return its value, or ``default`` if it is absent."""
         return self.items.pop(key, default)
 
@@ -87,7 +87,7 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         return self.items.setdefault(key, default)
 
     @Marker(cluster_version=ROWS_VERSION)
-    def update(self, items: Mapping[str, V]) -> None:
+    def update(self, items: Mapping[str, V]) -> None:  # type: ignore[override]
         """Set several keys in one call."""
         self.items.update(items)
 
@@ -97,17 +97,17 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         self.items.clear()
 
     @readonly
-    def get(self, key: str, default: V | None = None) -> V | None:
+    def get(self, key: str, default: V | None = None) -> V | None:  # type: ignore[override]
         """Return the value of ``key``, or ``default``."""
         return self.items.get(_key(key), default)
 
     @listing("keys")
-    def keys(self) -> list[str]:
+    def keys(self) -> list[str]:  # type: ignore[override]
         """Return all keys."""
         return list(self.items)
 
     @listing("values")
-    def values(self) -> list[V]:
+    def values(self) -> list[V]:  # type: ignore[override]
         """Return all values."""
         return list(self.items.values())
 

@@ -47,7 +47,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
         self.items = dict(_pairs(items))
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True)
-    def add(self, item: T) -> bool:
+    def add(self, item: T) -> bool:  # type: ignore[override]
         """Add ``item``; return whether it is new."""
         key = _key(item)
         if key in self.items:
@@ -62,7 +62,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
             self.items.setdefault(key, item)
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
-    def discard(self, item: T) -> bool:
+    def discard(self, item: T) -> bool:  # type: ignore[override]
         """Remove ``item``; return whether it was there."""
         return self.items.pop(_key(item), self) is not self
 

@@ -473,7 +473,7 @@ def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> No
     everything = sorted(number for id in (1, 2, 3, 4) for number in programs.numbers(id))
     assert len(everything) == len(set(everything)), "a call was applied twice or lost"
     for look, words in (
-        ("status", "ReplicatedCounter"),
+        ("status", '"node": 4'),
         ("doctor", '"check": "voters"'),
         ("top --count 1", '"error": null'),
     ):

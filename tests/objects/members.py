@@ -3,7 +3,6 @@
 It uses only what release 0.2.0 has too, so that `tests.objects.replay` can run it there.
 """
 
-import raftd
 from raftd.state_machine.applier import Applier
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
@@ -72,9 +71,8 @@ class Member:
 class GeneratedMember(Member):
     """A member that runs a generated program. Those of one process may run different versions."""
 
-    def __init__(self, code, cluster_version, typed):
-        self._code, self._typed = code, typed
-        self.module = programs.load(code, raftd)
+    def __init__(self, module, cluster_version, typed):
+        self.module, self._typed = module, typed
         self.enter()
         super().__init__(lambda: self.module.Root(), cluster_version)  # noqa: PLW0108
 
@@ -83,7 +81,7 @@ class GeneratedMember(Member):
         if self._typed:
             programs.declare(self.module)
 
-    def upgrade(self):
+    def upgrade(self, module):
         """Take the new code at the next restart."""
-        self.module = programs.load(self._code, raftd, upgraded=True)
+        self.module = module
         self.enter()

@@ -31,9 +31,11 @@ def differences(recordings, python=sys.executable, hash_seed=1):
 
 
 def _replay(seed, source, cluster_version, features, commands, digests):
+    import raftd
+    from tests.objects import programs
     from tests.objects.members import GeneratedMember
 
-    member = GeneratedMember(compile(source, "", "exec"), cluster_version, "types" in features)
+    member = GeneratedMember(programs.load(source, raftd), cluster_version, "types" in features)
     for command, digest in zip(commands, digests, strict=True):
         result = member.apply(command).result
         if member.digest != digest:

@@ -9,6 +9,7 @@ import random
 from dataclasses import dataclass, field
 from functools import partial
 
+import raftd
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.format.batch import batch_command, results_in
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
@@ -132,12 +133,14 @@ class Run:
         self.recording = Recording(
             seed, calls.source, calls.cluster_version, sorted(calls.features)
         )
+        module = programs.load(calls.code, raftd)
         self.steady, self.restarting, self.fed = self._members = [
-            GeneratedMember(calls.code, calls.cluster_version, "types" in calls.features)
+            GeneratedMember(module, calls.cluster_version, "types" in calls.features)
             for _ in range(3)
         ]
         self._disk = self.restarting.checkpoint()  # What it has saved.
         self._old = list(self._members) if "upgrade" in calls.features else []
+        self._upgraded = self._old and programs.load(calls.code, raftd, upgraded=True)
         self._results = []
         self._feeding = False
 
@@ -230,7 +233,7 @@ class Run:
     def _upgrade(self, member):
         if self._feeding:
             self._feed()
-        member.upgrade()
+        member.upgrade(self._upgraded)
         is_behind = member is self.restarting
         self._restart(member, self._disk if is_behind else member.checkpoint())
         if self._chance.random() < 0.5:  # Calls of other members may come before its own.
