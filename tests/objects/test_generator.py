@@ -6,7 +6,7 @@ import pytest
 
 from tests.objects import paths, programs, replay
 from tests.objects.__main__ import RELEASE
-from tests.objects.run import Run
+from tests.objects.run import Calls, Run
 from tests.releases.build import build
 
 
@@ -18,8 +18,14 @@ def _without_logs():
 
 
 def test_members_agree_with_each_other_with_plain_python_and_with_another_process():
-    recordings = [Run(seed).run() for seed in range(24)]
-    assert {name for each in recordings for name in each.features} == set(programs.FEATURES)
+    recordings, missing = [], set(programs.FEATURES)
+    for seed in range(200):
+        if seed < 10 or missing & Calls(seed).features:
+            recordings.append(Run(seed).run())
+            missing -= set(recordings[-1].features)
+        elif not missing:
+            break
+    assert not missing
     assert replay.differences([each for each in recordings if "upgrade" not in each.features]) == []
 
 

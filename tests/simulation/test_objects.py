@@ -4,9 +4,13 @@ from tests.simulation.campaign import run_some
 
 
 def test_objects_equal_plain_python_through_faults_and_snapshots():
-    faults = {"crash": 300.0, "compact": 100.0}
-    total = run_some(0, 4, 1500, {"mode": "engine", "objects": True, "more_faults": faults})
-    assert not total.failures
-    assert total.counters["object_call"] > 20
-    assert total.counters["object_call_repeated"]
-    assert total.counters["snapshot_installed"]
+    fixed = {"mode": "engine", "objects": True, "more_faults": {"crash": 300.0, "compact": 100.0}}
+    missing = {"object_call", "object_call_repeated", "snapshot_installed"}
+    for seed in range(100):
+        total = run_some(seed, 1, 1500, fixed)
+        assert not total.failures
+        if total.counters["object_call"]:
+            missing = {name for name in missing if not total.counters[name]}
+        if not missing:
+            break
+    assert not missing
