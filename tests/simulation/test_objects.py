@@ -4,7 +4,8 @@ from tests.simulation.campaign import run_some
 
 
 def test_objects_equal_plain_python_through_faults_and_snapshots():
-    fixed = {"mode": "engine", "objects": True, "more_faults": {"crash": 300.0, "compact": 100.0}}
+    fixed = {"mode": "engine", "objects": True, "voters": 3, "compact_keep": 0, "loss": 0.0}
+    fixed |= {"lost_types": {}, "faults": {"crash": 200.0, "compact": 40.0}}
     missing = {"object_call", "object_call_repeated", "snapshot_installed"}
     for seed in range(100):
         total = run_some(seed, 1, 1500, fixed)
