@@ -92,9 +92,10 @@ class Oracle:
         try:
             for attribute in path:
                 target = getattr(target, attribute)
-            if not _has_method(target, method):
+            given = arguments(self.module)
+            if not _has_method(target, method, len(given)):
                 raise AttributeError(name)
-            result = summary(getattr(target, method)(*arguments(self.module)), method)
+            result = summary(getattr(target, method)(*given), method)
         except BaseException as error:
             if type(error).__module__ not in ("builtins", "generated"):
                 raise  # The timeout of a test.
@@ -126,7 +127,10 @@ def _is_object(value):
     return isinstance(value, (Replicated, *_COLLECTIONS))
 
 
-def _has_method(target, method):
+def _has_method(target, method, count):
+    """A dict and a counter both have ``set``, but not with the same number of arguments."""
+    if method == "set":
+        return isinstance(target, ReplicatedDict if count == 2 else ReplicatedCounter)
     calls = programs.COLLECTIONS.get(type(target).__name__, ())
     return isinstance(target, Replicated) or any(call.startswith(f"{method}(") for call in calls)
 
