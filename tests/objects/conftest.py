@@ -48,7 +48,7 @@ def member():
 
 @pytest.fixture
 def declared(monkeypatch):
-    """Forget the classes that a test declares."""
-    monkeypatch.setattr(classes, "BY_TYPE", dict(classes.BY_TYPE))
-    monkeypatch.setattr(classes, "BY_NAME", dict(classes.BY_NAME))
+    """Begin without the classes that other tests have declared, and forget those of this one."""
+    monkeypatch.setattr(classes, "BY_TYPE", {})
+    monkeypatch.setattr(classes, "BY_NAME", {})
     return classes.BY_NAME
