@@ -82,6 +82,8 @@ class Replicated(StateMachineMethods):
 
         def __delattr__(self, name: str) -> None:
             binding = self._raftd
+            if type(binding) is Scope:
+                binding.invalidated.add(name)
             if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
                 hasattr(self, name)  # The working copy gets a private attribute at its first use.
                 object.__delattr__(self, name)

@@ -8,6 +8,7 @@ from types import CodeType
 from typing import Any, Final
 
 from raftd.objects.format.calls import ObjectCall, join
+from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
@@ -20,6 +21,7 @@ from raftwire.errors import AdminError
 
 _CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
 _ANY_NAME: Final = "*"
+_ANY_CACHE: Final = "__dict__"
 
 _own = object.__getattribute__
 
@@ -68,6 +70,8 @@ def _assigned_by(kind: type) -> Iterator[str]:
         codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
         if {"setattr", "delattr"} & set(code.co_names):
             yield _ANY_NAME
+        if {"__dict__", "vars"} & set(code.co_names):
+            yield _ANY_CACHE
         for instruction in dis.get_instructions(code):
             if instruction.opname in ("STORE_ATTR", "DELETE_ATTR"):
                 yield instruction.argval
@@ -106,6 +110,8 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
         return _value(
             state, kind, path, *link.read(ObjectCall(ATTRIBUTE, parent, (name,), {}), True)
         )
+    elif _may_be_outdated(link, instance, kind, name):
+        vars(instance).pop(name, None)
     elif _is_never_stored(instance, kind, name):
         return _own(instance, name)
     # This process has a value of its own, which counts unless a call has stored one.
@@ -123,6 +129,18 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     if path not in state.objects:
         link.stored.add(path)
     return _value(state, kind, path, *found)
+
+
+def _may_be_outdated(
+    link: RemoteRoute, instance: Stateful, kind: type[Stateful], name: str
+) -> bool:
+    """Return whether an attribute is a cached property with data that a call may invalidate."""
+    return (
+        name in layout(kind).caches
+        and not link.assigned.isdisjoint((name, _ANY_NAME, _ANY_CACHE))
+        and not applying.version
+        and is_storable(vars(instance).get(name))
+    )
 
 
 def _is_never_stored(instance: Stateful, kind: type[Stateful], name: str) -> bool:

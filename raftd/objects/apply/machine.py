@@ -21,6 +21,7 @@ from raftd.objects.format.codec import decode, encode
 from raftd.objects.format.features import ROWS_VERSION, applying, features_at
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
 from raftd.objects.state.base import VIEWS, Stateful
+from raftd.objects.state.caches import note_initial_caches
 from raftd.objects.state.private import note_initial_private
 from raftd.objects.state.publish import replace
 from raftd.objects.state.state import State
@@ -99,6 +100,7 @@ class ObjectMachine(StateMachine):
             capture(state)
             state.initial_private.clear()
             note_initial_private(state)
+            note_initial_caches(state)
             state.initial = state.tables
         self._recent_commands.clear()
         self._opened_with = reader

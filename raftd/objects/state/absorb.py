@@ -16,7 +16,7 @@ from raftd.objects.state.base import (
     class_at,
     layout,
 )
-from raftd.objects.state.private import Fingerprint
+from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 
@@ -96,9 +96,23 @@ class _Collector:
         for name, row in stored.items():
             if name not in values and row != DELETED:
                 self.found.append(_Attribute(path, name, DELETED))
-        if self._tracks_private and isinstance(binding, Scope) and binding.deleted:
-            for name in sorted(binding.deleted - values.keys() - stored.keys()):
+        if not isinstance(binding, Scope):
+            return
+        if self._tracks_private and (binding.deleted or binding.borrowed):
+            # One that was lent and is gone has been removed through ``__dict__``.
+            for name in sorted({*binding.deleted, *binding.borrowed} - {*values, *stored}):
                 self.found.append(_Attribute(path, name, DELETED))
+        if not new:
+            self._note_resets(instance, binding, path)
+
+    def _note_resets(self, instance: Stateful, scope: Scope, path: str) -> None:
+        """Note the caches that the call has reset, as with ``self._total = None``."""
+        stale = self._transaction.stale
+        for name in scope.assigned:
+            if name[0] == "_":
+                stale.append((path, name))
+        if scope.invalidated:
+            stale += [(path, name) for name in scope.invalidated & layout(type(instance)).caches]
 
     def _add(
         self,
@@ -158,8 +172,12 @@ class _Collector:
             return True
         binding = instance._raftd
         if isinstance(binding, Scope):
-            if name in binding.assigned or name not in binding.borrowed:
+            if name in binding.assigned:
                 return True
+            if name not in binding.borrowed:
+                # A cached property may have made a logger, which another member has already.
+                is_cache = self._tracks_private and name in layout(type(instance)).caches
+                return not (is_cache and belongs_to_process(value))
             before = binding.borrowed[name]
             if self._tracks_private:
                 return bool(Fingerprint(value, self._transaction.is_own).parts != before)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from threading import get_ident
 from types import MemberDescriptorType
 from typing import Any, ClassVar, Final, NamedTuple
@@ -38,6 +39,7 @@ class Scope:
     path: str = ""
     assigned: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)  # Only private ones.
+    invalidated: set[str] = field(default_factory=set)  # It has tried to remove these.
     # For the attributes that are copies of the process's own: what to compare them with.
     borrowed: dict[str, Any] = field(default_factory=dict)
 
@@ -114,12 +116,14 @@ def _no_stamp() -> bytes:
 
 
 class Layout(NamedTuple):
-    """The slots, item tables and methods that a class declares or inherits."""
+    """The slots, item tables, methods and cached properties that a class declares or inherits."""
 
     kind: type
     slots: dict[str, Any]
     item_tables: dict[str, ItemTable]
     methods: dict[str, tuple[MethodSpec, Callable[..., Any]]]
+    caches: set[str]
+    has_own_getattr: bool  # It hides the one by which a working copy gets private attributes.
 
 
 def layout(kind: type) -> Layout:
@@ -132,13 +136,18 @@ def layout(kind: type) -> Layout:
 
 
 def _inspect(kind: type) -> Layout:
-    found = Layout(kind, {}, {}, {})
+    hook = getattr(kind, "__getattr__", None)
+    has_own_getattr = hook is not None and getattr(hook, "__module__", "") != "raftd.objects.object"
+    found = Layout(kind, {}, {}, {}, set(), has_own_getattr)
     for base in reversed(kind.__mro__):
         for name, value in vars(base).items():
+            found.caches.discard(name)
             if isinstance(value, MemberDescriptorType):
                 found.slots[name] = value
             elif isinstance(value, ItemTable):
                 found.item_tables[name] = value
+            elif isinstance(value, cached_property):
+                found.caches.add(name)
             # Other decorators around the method have copied this attribute.
             elif isinstance(spec := getattr(value, "_raftd_spec", None), MethodSpec):
                 found.methods[name] = spec, value

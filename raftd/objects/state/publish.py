@@ -23,6 +23,7 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
+from raftd.objects.state.caches import is_from_read
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
@@ -39,6 +40,8 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
     """
     state = transaction.state
     if not drafts and not transaction.written:
+        with state.lock:
+            _refresh(transaction)
         return
     changes = _changes(transaction, drafts) if announce else []
     written = transaction.written
@@ -57,9 +60,21 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
                     table.timers.restart(key, row)
         if written or grown:
             _update_objects(state, transaction.adopted, written, grown)
+        if transaction.stale:
+            _refresh(transaction)
         if announce:
             state.history.add(transaction.revision, changes)
     state.wake()
+
+
+def _refresh(transaction: ObjectTransaction) -> None:
+    """Undo what reads have left in the attributes that a call has reset."""
+    state = transaction.state
+    update = _Update(state)
+    for path, name in sorted(set(transaction.stale).difference(transaction.written)):
+        if path in state.objects:
+            update.reset(path, name)
+    update.run()
 
 
 def _update_objects(
@@ -193,6 +208,18 @@ class _Update:
         else:
             self._set(instance, name, decode(row))
 
+    def reset(self, path: str, name: str) -> None:
+        """Give an attribute its stored value, or empty it if it is a cache that a read filled."""
+        state = self._state
+        instance, row = state.objects[path], state.tables[path].rows.get(name)
+        if row is not None:
+            if not row.startswith((OBJECT, *VIEWS)):
+                self.attribute(path, name)
+            return
+        value = self._value(instance, name) if name in layout(type(instance)).caches else ()
+        if value and (name[0] != "_" or is_from_read(state, path, name, *value)):
+            self._set(instance, name)
+
     def bind(self, path: str, instance: Stateful) -> None:
         """Make ``instance`` the object at ``path``, with the attributes of its table."""
         state = self._state
@@ -203,6 +230,8 @@ class _Update:
         for name in attributes_of(instance):
             if name[0] != "_" and name not in rows:
                 self._set(instance, name)
+        for name in layout(type(instance)).caches - rows.keys():
+            self.reset(path, name)
         for name in rows:
             self.attribute(path, name)
         self.order(path)

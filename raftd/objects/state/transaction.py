@@ -10,7 +10,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
-from raftd.objects.state import private, shapes
+from raftd.objects.state import caches, private, shapes
 from raftd.objects.state.base import (
     BUILT_IN,
     VIEWS,
@@ -43,6 +43,9 @@ class ObjectTransaction:
         # Objects of the program that `absorb` has found at new places.
         self.adopted: dict[str, Stateful] = {}
         self.written: list[tuple[str, str]] = []  # Parent and name of the attributes that were set.
+        # The same for those that the call has reset, where no row shows it. A read may have put a
+        # value into the program's object.
+        self.stale: list[tuple[str, str]] = []
         self.copies: dict[str, Stateful] = {}  # The working copies, by path.
         self._count = 0
 
@@ -90,8 +93,11 @@ class ObjectTransaction:
         kind: Any = type(original)
         instance: Stateful = object.__new__(kind)
         self.copies[path] = instance
-        values, slots = vars(instance), layout(kind).slots
-        values["_raftd"] = Scope(self.borrow, self._unique_id, path)
+        scope, declared = Scope(self.borrow, self._unique_id, path), layout(kind)
+        if declared.caches:
+            object.__setattr__(instance, "__dict__", caches.WatchedAttributes(scope.invalidated))
+        values, slots = vars(instance), declared.slots
+        values["_raftd"] = scope
         rows, prefix = self.state.tables[path].rows, f"{path}." if path else ""
         for name, row in rows.items():
             if row in VIEWS:
@@ -111,6 +117,9 @@ class ObjectTransaction:
             if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
                 self.borrow(instance, name)
         if applying.features.tracks_private:
+            if declared.has_own_getattr:
+                for name in attributes_of(original):
+                    self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
                     self._lend(instance, name, getattr(kind, name))
@@ -120,8 +129,13 @@ class ObjectTransaction:
         """Give a working copy a private attribute of the program's object, if it has that."""
         scope = instance._raftd
         assert isinstance(scope, Scope)
-        own = attributes_of(self.state.objects[scope.path])
+        original = self.state.objects[scope.path]
+        own = attributes_of(original)
         if name[:1] != "_" or name not in own or self.row(join(scope.path, name)) is not None:
+            return
+        if name in layout(type(original)).caches and caches.is_from_read(
+            self.state, scope.path, name, own[name]
+        ):
             return
         if not applying.features.tracks_private:
             scope.borrowed[name] = own[name]

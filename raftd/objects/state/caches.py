@@ -1,0 +1,48 @@
+"""The values that reads have left in the `functools.cached_property` attributes of objects.
+
+Each member has other reads, so a replicated method never sees such a value. When the method
+invalidates the attribute of its working copy, the program's object loses its value too.
+"""
+
+from typing import Any
+
+from raftd.objects.state.base import layout
+from raftd.objects.state.private import belongs_to_process
+from raftd.objects.state.state import State
+
+
+class WatchedAttributes(dict[str, Any]):
+    """The ``__dict__`` of a working copy. It notes the names that a method tries to remove."""
+
+    __slots__ = ("_invalidated",)
+
+    def __init__(self, invalidated: set[str]) -> None:
+        self._invalidated = invalidated
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        self._invalidated.add(name)
+        return super().pop(name, *default)
+
+    def __delitem__(self, name: str) -> None:
+        self._invalidated.add(name)
+        super().__delitem__(name)
+
+    def __contains__(self, name: Any) -> bool:
+        # The method would go on to delete a value that it found, but it finds none of a read.
+        self._invalidated.add(name)
+        return super().__contains__(name)
+
+
+def note_initial_caches(state: State) -> None:
+    """Note the cached properties that have a value when a node first starts."""
+    state.initial_caches = {
+        (path, name)
+        for path, instance in state.objects.items()
+        for name in layout(type(instance)).caches & vars(instance).keys()
+    }
+
+
+def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
+    """Return whether a restart would leave empty a cached property that has no row."""
+    is_late = state.initial is not None and (path, name) not in state.initial_caches
+    return is_late and not belongs_to_process(value)
