@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Iterator, MutableSet, Set as AbstractSet
+from contextlib import suppress
 from datetime import UTC, datetime, time
 from decimal import Decimal
 from itertools import islice
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly
 from raftd.objects.format import classes
-from raftd.objects.format.codec import dump, encode, hashable, parse, without_defaults
+from raftd.objects.format.codec import Unstorable, dump, encode, hashable, parse, without_defaults
 from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, applying
 from raftd.objects.format.sets import OrderedSet
 from raftd.objects.format.tables import DICT
@@ -200,6 +201,13 @@ def _canonical(item: Any) -> Any:
     return _canonical_typed(item) if applying.features.typed_values else item
 
 
+def _field_key(value: Any) -> Any:
+    try:
+        return parse(_key(value).encode())
+    except TypeError:  # The hash of its class may leave out a field that has none.
+        return without_defaults(encode(value, "an item of a ReplicatedSet", quiet=True)).decode()
+
+
 def _canonical_typed(item: Any) -> Any:
     if type(item).__hash__ is None:
         raise TypeError(f"unhashable type: {type(item).__name__!r}")
@@ -207,6 +215,13 @@ def _canonical_typed(item: Any) -> Any:
         return str.__str__(item)
     if isinstance(item, frozenset):
         return {"frozenset": sorted(map(_key, item))}
+    if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
+        fields = {name: _field_key(value) for name, value in sorted(form.compared(item).items())}
+        for name, default in form.defaults.items():  # So that a new field does not change the key.
+            with suppress(Unstorable):
+                if name in fields and fields[name] == _field_key(default):
+                    del fields[name]
+        return {"class": form.name, "fields": fields}
     if type(item) is datetime and item.utcoffset() is not None:
         return item.astimezone(UTC)
     if type(item) is datetime or type(item) is time:

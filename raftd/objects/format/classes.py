@@ -134,6 +134,10 @@ class Record(Form):
     def needs(self, data: Any) -> Iterable[str]:
         return [name for name in data if name[:1] != "$"]
 
+    def compared(self, value: Any) -> dict[str, Any]:
+        """Return the fields that decide whether two instances are equal."""
+        return {name: item for name, item in self.write(value).items() if name != _FIELDS_SET}
+
 
 class _NamedTuple(Record):
     def __init__(self, kind: Any, name: str) -> None:
@@ -185,6 +189,12 @@ class _Dataclass(Record):
 
     def needs(self, data: Any) -> Iterable[str]:
         return [name for name in data if name in self.names or not self._has_dict]
+
+    def compared(self, value: Any) -> dict[str, Any]:
+        if not self.kind.__dataclass_params__.eq:
+            return super().compared(value)
+        fields = [field.name for field in dataclasses.fields(value) if field.compare]
+        return {name: getattr(value, name, None) for name in fields}
 
 
 class _Model(Record):

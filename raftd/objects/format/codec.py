@@ -228,6 +228,14 @@ def is_tagged(data: bytes) -> bool:
     return _TAG_BYTES in data
 
 
+def is_storable(value: Any) -> bool:
+    try:
+        encode(value, "", quiet=True)
+    except Unstorable:
+        return False
+    return True
+
+
 def is_scalar(value: object) -> bool:
     """Return whether ``value`` is JSON and cannot be changed in place."""
     return type(value) in _SCALARS
@@ -256,7 +264,16 @@ def _warn(where: str, given: str, stored: str) -> None:
 class _Encoder:
     """Converts one value to a form that the json module writes without loss."""
 
-    __slots__ = ("_depth_max", "_exact", "_parents", "_quiet", "_string_keys", "_typed", "_where")
+    __slots__ = (
+        "_conversions",
+        "_depth_max",
+        "_exact",
+        "_parents",
+        "_quiet",
+        "_string_keys",
+        "_typed",
+        "_where",
+    )
 
     def __init__(
         self, where: str, string_keys: bool, quiet: bool, exact: bool, typed: bool, depth_max: float
@@ -268,6 +285,7 @@ class _Encoder:
         self._typed = typed
         self._depth_max = depth_max
         self._parents: set[int] = set()
+        self._conversions = 0  # Values so far that come back as another type.
 
     def convert(self, value: Any) -> Any:
         kind = type(value)
@@ -321,6 +339,7 @@ class _Encoder:
         )
 
     def _report_conversion(self, value: object, stored: type) -> None:
+        self._conversions += 1
         if not self._quiet:
             _warn(self._where, f"a value of type {type(value).__name__}", stored.__name__)
 
@@ -361,13 +380,26 @@ class _Encoder:
 
     def _key(self, key: Any) -> Any:
         is_declared = self._typed and type(key) in classes.BY_TYPE
-        if not issubclass(type(key), tuple) or is_declared:
-            return self.convert(key)
-        return list(map(self._key, key))
+        if issubclass(type(key), tuple) and not is_declared:
+            return list(map(self._key, key))
+        conversions, converted = self._conversions, self.convert(key)
+        if self._conversions != conversions and self._typed and type(converted) is dict:
+            self._check_readable(key, {TAG: ["dict", [[converted, None]]]})
+        return converted
+
+    def _check_readable(self, value: Any, converted: Any) -> None:
+        """Refuse a value whose hash or ``decode`` fails on the parts that have lost their type."""
+        try:
+            decode_given(_dumps(converted).encode(), set())
+        except ValueError as error:
+            raise Unstorable(
+                f"{self._where} holds a value of type {type(value).__name__} that could not be read"
+                f" back ({error}); declare all classes in it with raftd.storable"
+            ) from None
 
     def _exactly(self, value: Any) -> dict[str, Any]:
         """Convert a set or a declared class. No earlier release has changed what is in them."""
-        outer = self._exact, self._string_keys
+        outer, conversions = (self._exact, self._string_keys), self._conversions
         self._exact, self._string_keys = True, False
         if type(value) in _SETS:
             tagged = [type(value).__name__, [self.convert(item) for item in in_order(value)]]
@@ -377,10 +409,17 @@ class _Encoder:
         else:
             tagged = ["class", self._instance(classes.BY_TYPE[type(value)], value)]
         self._exact, self._string_keys = outer
+        if self._conversions != conversions:
+            self._check_readable(value, {TAG: tagged})
         return {TAG: tagged}
 
     def _instance(self, form: classes.Form, value: Any) -> list[Any]:
         data = form.write(value)
+        if form.is_enum and not (type(data) is int or data in form.kind.__members__):
+            raise Unstorable(
+                f"{self._where} holds a value that is no member of {form.name}; to store those of"
+                " _missing_, declare the class with encode= and decode="
+            )
         if not isinstance(form, classes.Record):
             return [form.name, self.convert(data)]
         fields = {name: self.convert(data[name]) for name in sorted(data)}

@@ -8,9 +8,13 @@ import builtins
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from raftd.objects.format.codec import Unstorable, decode, encode, is_typed
+from raftd.objects.format.features import applying
+
+_FILE_NAMES: Final = ("filename", "filename2")
+"""Attributes of an OSError that are neither among its ``args`` nor in its ``__dict__``."""
 
 
 class MethodFailed(Exception):
@@ -32,7 +36,10 @@ def describe(error: BaseException) -> dict[str, Any]:
         args = encode(error.args, "args", quiet=True)
         details["typed_args" if is_typed(args) else "args"] = args.decode()
     details["attributes"] = {}
-    for name, value in vars(error).items():
+    attributes = vars(error).copy()
+    if isinstance(error, OSError) and applying.features.portable_digest:
+        attributes |= {name: found for name in _FILE_NAMES if (found := getattr(error, name))}
+    for name, value in attributes.items():
         with suppress(Unstorable, ValueError):
             data = encode(value, name, quiet=True)
             key = "typed_attributes" if is_typed(data) else "attributes"
@@ -49,10 +56,22 @@ def rebuild(name: str, text: str, details: dict[str, Any]) -> Exception:
     try:
         error = _create(kind, decode(given.encode()) if given else [text], text)
     except Exception:
-        return MethodFailed(f"{name}: {text}")
+        return _substitute(kind, f"{name}: {text}")
     for key in ("attributes", "typed_attributes"):
         for attribute, value in details.get(key, {}).items():
-            vars(error)[attribute] = decode(value.encode())
+            if isinstance(error, OSError) and attribute in _FILE_NAMES:
+                setattr(error, attribute, decode(value.encode()))
+            else:
+                vars(error)[attribute] = decode(value.encode())
+    return error
+
+
+def _substitute(kind: type[Exception], text: str) -> Exception:
+    """Return an error for a class that cannot be made, such as pydantic's ``ValidationError``."""
+    if not issubclass(kind, ValueError):
+        return MethodFailed(text)
+    error = _also_method_failed(ValueError)(text)
+    vars(error)["_raftd_text"] = text
     return error
 
 
