@@ -4,6 +4,7 @@ import re
 import runpy
 import subprocess
 import sys
+from collections import deque
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
@@ -12,6 +13,7 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.objects.format import classes
 from tests.embed.faults import lose_the_answer
 from tests.harness.processes import environment
 from tests.repo.tree import ROOT
@@ -74,7 +76,11 @@ def test_the_fragment_on_versions():
     assert run("Versions of your code")["Shop"]().price() == 12
 
 
-def test_the_fragment_on_classes():
-    names = run("Your own classes", dataclass=dataclass, Decimal=Decimal, Fraction=Fraction)
-    values = [names["Order"](Decimal(1)), Fraction(1, 3)]
+def test_the_fragment_on_classes(monkeypatch):
+    monkeypatch.setattr(classes, "BY_TYPE", {})
+    monkeypatch.setattr(classes, "BY_NAME", {})
+    names = run(
+        "Your own classes", dataclass=dataclass, Decimal=Decimal, Fraction=Fraction, deque=deque
+    )
+    values = [names["Order"](Decimal(1)), Fraction(1, 3), deque([1], maxlen=2)]
     assert raftd.ReplicatedDict().setdefault("a", values) == values
