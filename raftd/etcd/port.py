@@ -7,13 +7,14 @@ from typing import Final
 
 from raftd.etcd.call import Backend
 from raftd.etcd.gateway import Gateway, no_place
+from raftd.service.remote import STALL_SECONDS
 from raftd.service.service import Service
 from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.logger import Log
 from raftd.web.server import HTTP1, HTTP2, Connection, Http1, HttpServer, Limits
 from raftwire.limits import MIB
 
-LIMITS: Final = Limits(body_bytes=6 * MIB, idle=300.0, grace=2.0, write=30.0)
+LIMITS: Final = Limits(body_bytes=6 * MIB, idle=300.0, grace=2.0, stall=STALL_SECONDS, write=30.0)
 """A body can hold the largest proposal that can be configured, in base64. A slow reader behind a
 proxy opens its window only once in many seconds."""
 

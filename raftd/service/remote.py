@@ -18,13 +18,13 @@ from raftwire.errors import AdminError, Code, Outcome
 
 IDLE_SECONDS: Final = 300.0
 """A connection on which no request has run for so long is closed."""
+STALL_SECONDS: Final = 30.0
+"""Time for the next KiB of a request. TLS passes nothing on until a record of 16 KiB is whole."""
 BULK_BYTES: Final = 8 * limits.KIB
 """A range of keys whose answer is larger goes to the audit log."""
 
 _RECEIPT_SECONDS: Final = 0.1
 _CHECK_SECONDS: Final = 1.0
-_FRAME_BYTES_PER_SECOND: Final = 4 * limits.KIB
-"""This many bytes of an unfinished frame extend its deadline by a second."""
 
 
 class PortConnection(Protocol):
@@ -57,7 +57,8 @@ class RemoteConnection(AdminConnection):
         self._receipt_due = 0.0
         self._served = 0
         self._served_before = 0
-        self._busy_at = self._frame_began_at = self._loop.time()
+        self._busy_at = self._advanced_at = self._loop.time()
+        self._advanced_to = 0  # Bytes of the partial request at that time.
         self._queries: dict[int, Request] = {}
 
     def _identify(self, transport: asyncio.Transport) -> tuple[User, Account]:
@@ -112,13 +113,13 @@ class RemoteConnection(AdminConnection):
         self._port.busy = bool(progressed or pending or self._unanswered or self._frames)
         if self._port.busy:
             self._busy_at = now
-        if progressed or self._paused or not pending:
-            self._frame_began_at = now
-        patience = limits.FRAME_TIMEOUT_MS / 1000 + pending / _FRAME_BYTES_PER_SECOND
+        grown = pending - self._advanced_to >= limits.FRAME_PROGRESS_BYTES
+        if grown or progressed or self._paused or not pending:
+            self._advanced_at, self._advanced_to = now, pending
         error = self._service.gate.revoked(self.user)
         if error is not None:
             self._service.audit.refused(self.user, "connect")
-        elif now - self._frame_began_at > patience:
+        elif now - self._advanced_at > STALL_SECONDS:
             error = AdminError(Code.CONNECT, "the rest of a request did not arrive", hint="")
         elif now - self._busy_at > IDLE_SECONDS:
             error = AdminError(Code.CONNECT, "the connection was idle; connect again", hint="")

@@ -37,8 +37,8 @@ class Limits:
     connections: int = 64  # Of a server with a capacity of its own.
     head_bytes: int = 8 * KIB
     body_bytes: int = 0
-    request: float = 5.0  # From the first byte of a request, or the connection, to its last.
-    body_rate: int = 4 * KIB  # This many bytes of a body extend that time by a second.
+    request: float = 5.0  # From the first byte of a request, or the connection, to its body.
+    stall: float = 5.0  # For the next KiB of a body, or its end.
     idle: float = 15.0  # Between two requests.
     grace: float = 0.0  # A connection that has been idle for less counts as busy in an eviction.
     write: float = 10.0  # For the client to read more of its queued answers.
@@ -300,12 +300,6 @@ class Connection(asyncio.Protocol):
         self._deadline = self._loop.time() + seconds
         if self._deadline < self._timer_due:
             self._set_timer(self._deadline)
-
-    def extend_deadline(self, seconds: float) -> None:
-        """Give a client that makes progress more time, but no more than a request has."""
-        if self._deadline != math.inf:
-            latest = self._loop.time() + self.limits.request
-            self._deadline = max(self._deadline, min(self._deadline + seconds, latest))
 
     def _set_timer(self, when: float) -> None:
         if self._timer is not None:

@@ -17,7 +17,7 @@ import httptools
 
 from raftd.telemetry.logger import Log
 from raftd.web.connection import Connection
-from raftwire.limits import KIB
+from raftwire.limits import FRAME_PROGRESS_BYTES, KIB
 
 _FRAMING: Final = ("content-length", "transfer-encoding")
 _PIPELINED_MAX: Final = 16
@@ -119,7 +119,7 @@ class Http1(asyncio.Protocol):
         self._request: Request | None = None  # From the end of its headers on.
         self._head_bytes_left = self._chunks = 0
         self._unreported = 0  # Bytes since the parser's last call: it buffers a whole header.
-        self._credited: int | None = None  # Its body's size when its deadline was last set.
+        self._credited: int | None = None  # Its progress when its deadline was last set.
         self._upgrading: Request | None = None  # See `_ignore_upgrades`.
 
     # --- the transport ------------------------------------------------------------------------
@@ -167,13 +167,12 @@ class Http1(asyncio.Protocol):
                 rest = data[upgrade.args[0] :]
 
     def _await_rest(self) -> None:
-        """Set the deadline of an incomplete request, or extend it as its body arrives."""
-        size = 0 if self._request is None else len(self._request.body)
-        if self._credited is None:
-            self._connection.abort_after(self._limits.request)
-        else:
-            self._connection.extend_deadline((size - self._credited) / self._limits.body_rate)
-        self._credited = size
+        """Set the deadline of an incomplete request: once for its head, then as its body grows."""
+        in_head = self._request is None
+        step = -1 if self._request is None else len(self._request.body) // FRAME_PROGRESS_BYTES
+        if step != self._credited:
+            self._credited = step
+            self._connection.abort_after(self._limits.request if in_head else self._limits.stall)
 
     def eof_received(self) -> bool:
         """Keep the connection open for the answers, if they will end; TLS cannot do that."""

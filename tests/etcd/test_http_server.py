@@ -104,7 +104,8 @@ def test_a_steady_upload_may_take_longer_than_a_request_and_a_trickle_may_not():
     head = b"POST / HTTP/1.1\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
     steady = exchange(head % 300_000, *[bytes(10_000)] * 30, pause=0.1, request=2.0)
     assert steady.startswith(b"HTTP/1.1 200")
-    assert exchange(head % 30, *[b"x"] * 30, pause=0.02, request=0.2) == b""
+    assert exchange(head % 30, *[b"x"] * 30, pause=0.02, stall=0.2) == b""
+    assert exchange(*(bytes([each]) for each in head % 0), pause=0.02, request=0.2) == b""
 
 
 def test_a_client_that_closes_its_side_after_the_request_gets_its_answer():

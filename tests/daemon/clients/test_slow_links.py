@@ -3,16 +3,19 @@
 import asyncio
 import contextlib
 import os
+import select
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from raftctl.ports import free_port
 from raftd.telemetry.logger import new_log
 from raftd.web.server import Answer, HttpServer, Limits
-from raftwire import AdminError, AsyncClient, Client, Code
-from tests.harness.processes import DEADLINE
+from raftwire import AdminError, AsyncClient, Client, Code, admin
+from raftwire.frame import encode_frame
+from tests.harness.processes import DEADLINE, running_cluster
 from tests.harness.remote import TlsCluster
 from tests.torture.proxy import CLIENT, Proxies
 
@@ -116,3 +119,37 @@ def test_a_slow_reader_of_http_gets_all_of_a_large_answer():
             return await asyncio.to_thread(read)
 
     assert asyncio.run(main()) > size
+
+
+@pytest.mark.long
+def test_a_request_may_take_any_time_while_it_advances_and_is_given_up_when_it_does_not():
+    port, size = free_port(), 20_000
+    request = admin.propose_request(bytes(size), None, "log")
+    request.id, request.protocol = 1, 2  # A later protocol would get receipts first.
+    frame = encode_frame(request.SerializeToString())
+    body = b'{"key":"YQ==","value":"%b"}' % (b"A" * size)
+    head = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
+
+    def send(case):
+        start, rest, per_second = case
+        with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
+            try:
+                sock.sendall(start)
+                for at in range(0, len(rest), per_second)[:60]:
+                    sock.sendall(rest[at : at + per_second])
+                    if select.select([sock], [], [], 1.0)[0]:
+                        break
+                return sock.recv(1000)
+            except ConnectionError:
+                return b""
+
+    cases = [(*each, rate) for rate in (500, 10) for each in ((head, body), (b"", frame))]
+    with (
+        running_cluster(1, f"--client-listen=127.0.0.1:{port}", "--insecure-clients"),
+        ThreadPoolExecutor(len(cases)) as pool,
+    ):
+        http, frames, http_trickle, frames_trickle = pool.map(send, cases)
+    assert http.startswith(b"HTTP/1.1 200")
+    assert admin.parse_response(frames[4:]).HasField("propose")
+    assert http_trickle == b""
+    assert b"the rest of a request did not arrive" in frames_trickle
