@@ -10,6 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
+from weakref import WeakKeyDictionary
 
 from google.protobuf.message import Message
 
@@ -104,6 +105,7 @@ class Backend:
         """The calls that may wait indefinitely."""
         self.long_reads: defaultdict[Account, deque[EtcdCall]] = defaultdict(deque)
         """The long reads of each client; the first `LONG_READS_MAX` run, the others wait."""
+        self._watch_places: WeakKeyDictionary[Account, asyncio.Semaphore] = WeakKeyDictionary()
         self._view = self.member.consensus.cluster
         self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
         self._timer: Timer | None = None
@@ -129,6 +131,10 @@ class Backend:
         header.cluster_id, header.member_id, header.revision, header.raft_term = self.header(
             revision
         )
+
+    def watch_places(self, account: Account) -> asyncio.Semaphore:
+        """Return the places for a client's watches that hold many changes between their steps."""
+        return self._watch_places.setdefault(account, asyncio.Semaphore(LONG_READS_MAX))
 
     def supervise(self, call: "EtcdCall") -> None:
         """End a waiting call if its client is revoked, or this node is removed or has no leader."""

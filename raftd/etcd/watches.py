@@ -1,6 +1,8 @@
 """etcd's Watch service: many watches on one stream, each a task that follows the history."""
 
 import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Final
 
 from raftd.etcd import errors
@@ -58,6 +60,7 @@ class WatchStream:
         self._requests_ended = False
         # Held from reading changes until they are sent, so that one response is made at a time.
         self._sending = asyncio.Lock()
+        self._places = call.backend.watch_places(call.account)
         self._sent_up_to = 0  # The newest revision of which an event was sent.
         self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
         call.backend.supervise(call)
@@ -153,17 +156,29 @@ class WatchStream:
             self._end_if_idle()
 
     async def _send_changes(self, watch: _Watch, pacer: ProgressPacer) -> None:
-        found = watch.reader.read()
-        events = [each for each in found.events[:] if each.type not in watch.filters]
-        if events:
-            await self._send_events(watch, events, found.revision)
-        elif watch.progress and pacer.due(watch.reader.position):
-            self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
-        else:
-            return
+        with ExitStack() as place:
+            # One write wakes all its watchers, and each would make its own copies at the same time.
+            found = watch.reader.read_if_short() if self._places.locked() else None
+            if found is None:
+                await self._places.acquire()
+                place.callback(self._places.release)
+                found = watch.reader.read()
+            events = [each for each in found.events[:] if each.type not in watch.filters]
+            if events:
+                await self._send_events(watch, events, found.revision, place.close)
+            elif watch.progress and pacer.due(watch.reader.position):
+                self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
+            else:
+                return
         pacer.reported(watch.reader.position)
 
-    async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
+    async def _send_events(
+        self,
+        watch: _Watch,
+        events: list[kv.KvWatchEvent],
+        up_to: int,
+        leave_place: Callable[[], None],
+    ) -> None:
         response, size = pb.WatchResponse(watch_id=watch.id), 0
         for number, found in enumerate(events, 1):
             if watch.fragment:
@@ -171,6 +186,7 @@ class WatchStream:
                 if size > FRAGMENT_BYTES and response.events:
                     response.fragment = True
                     await self._emit(response, up_to)
+                    leave_place()  # Other watches must not wait for this one's reader.
                     await self._call.responder.drain()
                     response, size = pb.WatchResponse(watch_id=watch.id), event_bytes
             event = response.events.add()

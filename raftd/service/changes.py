@@ -184,7 +184,14 @@ class ChangeReader:
 
     def read(self) -> KvWatchEvents:
         """Return the next changes; there may be none. Raises HistoryCompacted."""
+        return self._take(self._pages.read("kv", self._request, self.position))
+
+    def read_if_short(self) -> KvWatchEvents | None:
+        """Like `read`, but leave changes unread and return None if they take much memory."""
         page = self._pages.read("kv", self._request, self.position)
+        return self._take(page) if len(page.data) <= _SHARED_PAGE_BYTES else None
+
+    def _take(self, page: ChangePage) -> KvWatchEvents:
         self.position = page.next
         return KvWatchEvents.FromString(page.data)
 

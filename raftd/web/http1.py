@@ -379,6 +379,7 @@ class Http1(asyncio.Protocol):
                 await self._write(b"%x\r\n" % len(chunk), chunk, b"\r\n")
             elif chunk:
                 await self._write(b"", chunk)
+            del chunk  # It may be large, and the next one may be hours away.
         if chunked and not self._transport.is_closing():
             self._transport.write(b"0\r\n\r\n")
 

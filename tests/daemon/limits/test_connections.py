@@ -15,7 +15,10 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.service.capacity import CONNECTION_BYTES, Capacity, OverLimit
+from raftd.telemetry.logger import new_log
 from raftwire import AdminError, Client, Code
+from tests.harness import cgroup
 from tests.harness.host import with_open_files
 from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
 from tests.harness.remote import TlsCluster
@@ -131,6 +134,59 @@ def test_idle_neighbours_on_every_port_leave_files_for_storage_peers_and_probes(
             probe.request("GET", "/livez")
             assert probe.getresponse().status == 200
         assert operator.status().counters["refused_over_open_files"] > len(refusals)
+
+
+@pytest.mark.parametrize(("places", "name", "most"), [(8, "memory", 8), (99, "max_clients", 12)])
+def test_the_lower_of_the_memory_limit_and_the_setting_holds(places, name, most):
+    capacity = Capacity("max_clients", lambda: 12, OverLimit(new_log()))
+    capacity.memory = places * CONNECTION_BYTES
+    assert [capacity.take(holder, 3) for holder in range(most)] == [None] * most
+    assert capacity.take("next", 3).details["limit"] == name
+    capacity.release(0)
+    assert capacity.take("next", 3) is None
+    assert capacity.take("operator", 3, operator=True) is None
+
+
+@contextlib.contextmanager
+def with_memory(megabytes):
+    """Yield a node with a memory limit, and a function that connects to its client port."""
+    if reason := cgroup.missing():
+        pytest.skip(reason)
+    port = free_port()
+    with (
+        contextlib.closing(cgroup.MemoryGroup(megabytes)) as group,
+        Cluster(1, f"--client-listen=127.0.0.1:{port}", "--insecure-clients") as cluster,
+    ):
+        cluster[1].prefix = group.prefix()
+        cluster.start()
+        yield cluster[1], lambda: http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
+
+
+def test_a_memory_limit_admits_fewer_clients_and_is_named():
+    with with_memory(128) as (node, connect), contextlib.ExitStack() as stack:
+        operator = stack.enter_context(node.client(DEADLINE))
+        wait_for("earlier clients to leave", lambda: operator.status().limits.connections == 1)
+        refusals = crowd(stack, connect, 513)
+        assert refusals == ["OVERLOADED: 512 clients are connected; the limit is 512 (memory)"] * 2
+        assert node.status().counters["refused_over_memory"] >= 2
+        assert '"client over a limit"' in node.log_path.read_text()
+
+
+@pytest.mark.long
+def test_a_large_value_for_many_watchers_is_not_in_memory_for_all_of_them_at_once():
+    with with_memory(256) as (node, connect), contextlib.ExitStack() as stack:
+        watches = []
+        for _ in range(300):
+            connection = stack.enter_context(contextlib.closing(connect()))
+            watches.append(stack.enter_context(post(connection, "/v3/watch", WATCH)))
+            assert b"created" in watches[-1].readline()
+        with node.client(DEADLINE) as client:
+            client.kv.put("w", bytes(1_000_000))
+        with ThreadPoolExecutor(len(watches)) as pool:
+            # The value in base64, and so nearly all of the event.
+            sizes = set(pool.map(lambda watch: len(watch.read(1_333_333)), watches))
+        assert sizes == {1_333_333}
+        assert node.status() is not None
 
 
 EMBEDDED = """
