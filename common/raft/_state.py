@@ -67,6 +67,8 @@ class LoggedChange:
     kind: ChangeKind
     ids: frozenset[int]
     """The nodes that it names."""
+    learners: frozenset[int] = frozenset()
+    """Those of them that a Begin lists as the new learners."""
 
 
 @dataclass(slots=True)

@@ -134,7 +134,8 @@ class LostEntries:
 
     def _voters(self) -> set[int]:
         """Return the nodes whose acknowledgements can have committed entries of this log."""
-        named = (change.ids for change in self._raft.membership_log)
+        # Learners may be down for good. One that votes until the change is among the other ids.
+        named = (change.ids - change.learners for change in self._raft.membership_log)
         # An entry that ends a joint change names no node, which reads as 0.
         return set(self._raft.prs.voter_ids()).union(*named) - {0}
 

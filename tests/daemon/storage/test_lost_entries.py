@@ -7,7 +7,9 @@ import os
 
 import pytest
 
-from raftd.storage.wal import wal_files
+from raft.eraftpb import ConfState
+from raftctl.ports import free_port
+from raftd.storage.wal import _read_batch, wal_files
 from tests.harness.processes import running_cluster, wait_for
 
 OPTIONS = ("--state-machine", "kv", "--election-timeout", "500ms", "--heartbeat", "50ms")
@@ -113,6 +115,31 @@ def test_torn_tails_on_all_nodes_need_no_operator():
         for node in cluster.nodes.values():
             assert "log may be incomplete" in node.log_path.read_text()
             wait_for("the log to be complete", lambda node=node: not mark_of(node).exists())
+
+
+def tear_after(node, *contents):
+    """Leave the WAL as a power cut does that follows the first batch with all these bytes."""
+    wal = wal_files(node.data_dir / "db")[-1]
+    data, start, end = wal.read_bytes(), 0, 0
+    while not all(each in data[start:end] for each in contents):
+        start, end = end, _read_batch(data, end, verify=False)[2]
+    wal.write_bytes(data[:end] + bytes(SECTOR))
+    (node.data_dir / "synced").unlink()
+
+
+def test_voters_do_not_wait_for_a_learner_that_an_unapplied_change_names():
+    with running_cluster(2, *OPTIONS) as cluster:
+        address = f"127.0.0.1:{free_port()}"
+        with cluster.client(timeout=30.0) as client:
+            client.member_add_learner(3, address)
+        cluster.catch_up()
+        for node in cluster.nodes.values():
+            node.kill()
+        members = ConfState(voters=[1, 2], learners=[3]).SerializeToString()
+        for node in cluster.nodes.values():
+            tear_after(node, address.encode(), members)
+            node.start()
+        cluster.settle()
 
 
 def test_a_member_with_other_committed_entries_than_the_leader_stops():
