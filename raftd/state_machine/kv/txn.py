@@ -404,9 +404,15 @@ class Transaction:
             yield pair
 
     def _charged(self, found: Iterator[Pair], extra_cost: int) -> Iterator[Pair]:
-        charge = self._charge_range
+        add, cost = self._meter.add, work.VISIT + extra_cost
         for pair in found:
-            charge(pair[0], pair[1], extra_cost)
+            size = len(pair[1])
+            keys, read_bytes = self._range_keys + 1, self._read_bytes + size
+            if keys > READ_KEYS_MAX or read_bytes > TXN_BYTES_MAX:
+                self._charge_range(*pair, extra_cost)
+            else:  # The same within the limits, without two calls for each pair.
+                self._range_keys, self._read_bytes = keys, read_bytes
+                add(cost + len(pair[0]) + size)
             yield pair
 
     def _charge_range(self, stored: bytes, record: bytes, extra_cost: int = 0) -> None:
