@@ -102,5 +102,5 @@ CLUSTER_ID_BYTES: Final = 16
 ADDR_BYTES_MAX: Final = 262
 #: Members of a cluster, voters and learners of both configurations together.
 MEMBERS_MAX: Final = 64
-# Kept for programs that import it: up to 0.2.0, the entries by which a new voter could lag.
+#: Entries by which a new voter may lag under a leader of 0.2.0; later leaders measure lag in time.
 CAUGHT_UP_LAG_MAX: Final = 1_000
