@@ -240,7 +240,13 @@ def _judge_hello(hello: Hello, mine: Expectations) -> tuple[Code, str] | None:
 
 
 def check_hello_reply(reply: HelloReply, mine: Expectations, to_node_id: int) -> None:
-    """Validate the reply to our hello, and its sender; raise HelloRefused if either is wrong."""
+    """Validate the reply to our hello, and its sender; raise HelloRefused if either is wrong.
+
+    Raises MessageError if it is no reply of a peer port.
+    """
+    if not reply.ok and not reply.message:
+        # The client port has the same framing, and its answer parses as a reply without a reason.
+        raise MessageError("that is not a port for peers; use the address in --listen")
     # A node of another timeline has outdated records, so its refusal must not stop this node.
     relevant = reply.ok or reply.code in (Code.DATA_LOST, Code.REMOVED_MEMBER)
     if relevant and reply.cluster_id == mine.cluster_id and _is_of_another_timeline(reply, mine):

@@ -81,13 +81,7 @@ def own_problems(facts: Facts) -> dict[int, Problem]:
         advice = f"on node {member}: {refusal.advice}"
         found[member] = Problem(f"takes no writes: {refusal.text}", advice)
     for member, why in facts.missing.items():
-        advice = facts.remedies.get(member, "")
-        if "certificate" in why:
-            advice = (
-                "check the clocks of both hosts, and the certificates with `raftctl tls show`; to "
-                f"renew one, where the CA's key is: raftctl tls issue {member} --renew"
-            )
-        found[member] = Problem(f"is not reachable: {why}", advice)
+        found[member] = Problem(f"is not reachable: {why}", facts.remedies.get(member, ""))
     return found
 
 

@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -19,7 +19,7 @@ from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
-from raftd.membership.reach import Probe, Reachability, require_majority
+from raftd.membership.reach import Probe, Reachability, Unreachable, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.rollback import win_for_rollback
 from raftd.membership.status import phase_of
@@ -192,9 +192,11 @@ class Membership:
         # What the reply promises must not rest on a member that has just frozen.
         if voters != present and not request.unsafe:
             facts = await self._roll_call(voters | present, deadline)
-            _judge(reply, request, target, replace(facts, missing={**facts.missing, **unreachable}))
-        for learner in sorted(unreachable.keys() - voters):
-            reply.warnings.append(f"node {learner} does not answer: {unreachable[learner]}")
+            missing = {**facts.missing, **unreachable.reasons}
+            _judge(reply, request, target, replace(facts, missing=missing))
+        for learner, why in unreachable.reasons.items():
+            if learner not in voters:
+                reply.warnings.append(f"node {learner} does not answer: {why}")
         return reply
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
@@ -243,14 +245,17 @@ class Membership:
         _judge(reply, request, target, facts)
         return reply
 
-    def _facts(self, probed: Collection[int], unreachable: Mapping[int, str]) -> Facts:
+    def _facts(self, probed: Collection[int], unreachable: Unreachable) -> Facts:
         """Return this node's facts, in which the nodes ``probed`` are as the probes found them."""
         facts = self._node.cluster.facts()
         missing = {k: why for k, why in facts.missing.items() if k not in probed}
         # A member that answers a probe, but not on its link, is still of no use.
         unlinked = {k: Lag(f"is not connected: {why}") for k, why in facts.missing.items()}
         return replace(
-            facts, missing={**missing, **unreachable}, lagging={**facts.lagging, **unlinked}
+            facts,
+            missing={**missing, **unreachable.reasons},
+            remedies={**facts.remedies, **unreachable.remedies},
+            lagging={**facts.lagging, **unlinked},
         )
 
     def _is_in_progress(self, request: MemberChangeRequest) -> bool:
@@ -400,7 +405,13 @@ class Membership:
     def _require_joint(self, request: MemberChangeRequest) -> ConfState:
         before = self._node.raft.prs.to_conf_state()
         if not before.voters_outgoing:
-            raise AdminError(Code.NOT_JOINT, "the cluster is not between two configurations")
+            hint = None
+            if request.kind == Kind.ABORT and before.awaiting_promotion:
+                learner = min(before.awaiting_promotion)
+                hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
+            raise AdminError(
+                Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint
+            )
         _check_expected_config(request, before)
         return before
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import math
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -27,9 +28,19 @@ from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import Dialer, OnFrame, Timeouts, dial, dial_first
+from raftd.transport.dial import (
+    DiagnosedError,
+    Dialer,
+    OnFrame,
+    Timeouts,
+    advice_for,
+    dial,
+    dial_first,
+    in_words,
+)
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
 from raftd.transport.links import Outbound
+from raftd.transport.refusals import Refused
 from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code
@@ -410,6 +421,8 @@ class Peers:
             return ""
         if link.state.advice:
             return f"for node {peer_id}: {link.state.advice}"
+        if refused := self._refused(peer_id, link.addresses):
+            return f"for node {peer_id}: {refused.advice}"
         # The others notice the end of a process as soon as this node does, give or take a check.
         since = link.state.since + _CHECK_SECONDS
         connects = peer_id in self.connections and self.heard.get(peer_id, 0.0) > since
@@ -425,7 +438,23 @@ class Peers:
         if link is None:
             return self._not_listening or "its address is not known"
         seconds = self.loop.time() - link.state.since
-        return f"{link.state.error or 'not connected'} for {seconds:.0f} s"
+        why = f"{link.state.error or 'not connected'} for {seconds:.0f} s"
+        refused = None if link.state.advice else self._refused(peer_id, link.addresses)
+        return why if refused is None else f"{why}, and {self._refusal_in_words(refused)}"
+
+    def _refused(self, peer_id: int, addresses: Sequence[str]) -> Refused | None:
+        """Return the refusal by this node that may explain why a peer does not answer."""
+        refusals = self.inbound.refusals
+        if refused := refusals.of_node(peer_id):
+            # A process that was heard since then is not the one that was refused.
+            return refused if refused.at > self.heard.get(peer_id, -math.inf) else None
+        # A failed handshake names no node, so it is attributed only to one that never connected.
+        if not addresses or peer_id in self.heard or peer_id in self._known_data.made:
+            return None
+        return refusals.of_host(addresses[0], self.loop.time())
+
+    def _refusal_in_words(self, refused: Refused) -> str:
+        return f"node {self.node.id} has refused {refused.source}: {refused.reason}"
 
     def misbehaved(self, peer_id: int) -> None:
         """Count a peer's protocol violation. After a few, it is disconnected."""
@@ -435,14 +464,20 @@ class Peers:
 
     async def probe(self, peer_id: int, address: str) -> None:
         """Test an address; OSError if nothing answers, RemoteError if another node does."""
-        dialer, _ = await dial(
-            address,
-            self.mine(),
-            Hello.PROBE,
-            peer_id,
-            security=self._security,
-            timeouts=self.outbound.timeouts,
-        )
+        try:
+            dialer, _ = await dial(
+                address,
+                self.mine(),
+                Hello.PROBE,
+                peer_id,
+                security=self._security,
+                timeouts=self.outbound.timeouts,
+            )
+        except OSError as error:
+            if advice_for(error) or not (refused := self._refused(peer_id, (address,))):
+                raise
+            why = f"{in_words(error)}, and {self._refusal_in_words(refused)}"
+            raise DiagnosedError(why, refused.advice) from None
         dialer.abort()
 
     async def dial_for_snapshot(self, peer_id: int, on_frame: OnFrame) -> Dialer:

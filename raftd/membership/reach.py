@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft import majority
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
-from raftd.transport.dial import in_words
+from raftd.transport.dial import advice_for, in_words
 from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
 
 Probe = Callable[[int, str], Awaitable[object]]
@@ -16,6 +16,13 @@ Probe = Callable[[int, str], Awaitable[object]]
 
 _OTHER_NODE: Final = (Code.WRONG_NODE, Code.SAME_ID)
 """Refusals of a probe by a node with another id."""
+
+
+class Unreachable(NamedTuple):
+    """The nodes that did not answer a probe."""
+
+    reasons: dict[int, str]
+    remedies: dict[int, str]  # For those whose failure has a known cause.
 
 
 class Reachability:
@@ -51,11 +58,10 @@ class Reachability:
         except RemoteError as error:
             raise _wrong_node(node_id, address, str(error)) from None
 
-    async def unreachable(
-        self, ids: Collection[int], addresses: Mapping[int, str]
-    ) -> dict[int, str]:
+    async def unreachable(self, ids: Collection[int], addresses: Mapping[int, str]) -> Unreachable:
         """Return the nodes among ``ids`` that do not answer, each with the reason."""
         node, now = self._node, asyncio.get_running_loop().time()
+        remedies: dict[int, str] = {}
 
         async def failure_of(node_id: int) -> str:
             address = addresses.get(node_id) or self._book.find(node_id, now)
@@ -64,14 +70,16 @@ class Reachability:
             try:
                 await self._probe(node_id, address)
             except (OSError, RemoteError) as error:
+                if advice := advice_for(error):
+                    remedies[node_id] = f"for node {node_id}: {advice}"
+                    return f"at {address}: {in_words(error)}"
                 return f"{in_words(error)} at {address}"
             return ""
 
         unconnected = [i for i in sorted(ids) if i != node.id and not node.cluster.reachable(i)]
         answers = await asyncio.gather(*(failure_of(node_id) for node_id in unconnected))
-        return {
-            node_id: reason for node_id, reason in zip(unconnected, answers, strict=True) if reason
-        }
+        reasons = {k: reason for k, reason in zip(unconnected, answers, strict=True) if reason}
+        return Unreachable(reasons, remedies)
 
 
 def require_majority(voters: Collection[int], unreachable: Mapping[int, str], hint: str) -> None:

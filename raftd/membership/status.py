@@ -1,9 +1,11 @@
 """Says how far a membership change has come, and what the operator should do next."""
 
-from raftd.consensus.facts import MemberStatus
+from collections.abc import Container
+
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import can_roll_back, judge
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.tolerance import obstacles, problems_in_words, repairs
+from raftd.consensus.tolerance import Problem, obstacles, own_problems, problems_in_words, repairs
 from raftd.membership.planned import PlannedChange
 
 
@@ -26,33 +28,53 @@ def phase_of(node: RaftLoop, planned: PlannedChange) -> str:
 
 def next_step(node: RaftLoop, planned: PlannedChange) -> tuple[str, str]:
     """Return what stands in the way, and the advice. Each is empty if there is none."""
-    facts, phase = node.cluster.facts(), phase_of(node, planned)
+    facts = node.cluster.facts()
     health = judge(facts)
     if not health.ready:
         return health.reasons[0].text, health.reasons[0].advice
+    why, advice, named = _step_of_change(facts, phase_of(node, planned), planned)
+    others = {k: problem for k, problem in _stuck(facts).items() if k not in named}
+    return (
+        "; ".join(filter(None, (why, problems_in_words(others)))),
+        "; also, ".join(filter(None, (advice, repairs(others)))),
+    )
+
+
+def _stuck(facts: Facts) -> dict[int, Problem]:
+    """Return the members that do not recover by themselves, whether or not a change needs them."""
+    lagging = {member for member, lag in facts.lagging.items() if lag.advice}
+    stuck = lagging.union(facts.missing, facts.refusals, facts.differing)
+    return {k: problem for k, problem in sorted(own_problems(facts).items()) if k in stuck}
+
+
+def _step_of_change(
+    facts: Facts, phase: str, planned: PlannedChange
+) -> tuple[str, str, Container[int]]:
+    """Return the obstacle to the current change, the advice, and the members that they name."""
     undo = "undo it with `raftctl member abort`" if can_roll_back(facts) else ""
     if phase == "joint" and not facts.config.auto_leave and planned.request is None:
         blocked = obstacles(facts, facts.voter_sets[0])
         if not blocked:
-            return "", _either("finish it with `raftctl member finalize`", undo)
+            return "", _either("finish it with `raftctl member finalize`", undo), ()
         why = f"the change cannot be finished yet: {problems_in_words(blocked)}"
-        return why, _either(repairs(blocked), undo)
+        return why, _either(repairs(blocked), undo), blocked
     waits = planned.waits_for()
     if not waits or phase in ("entering", "leaving", "aborting"):
-        return "", {
+        advice = {
             "preparing": "the change is about to begin; wait for it",
             "entering": "the change has begun; wait for it",
             "joint": "the change is being finished; wait for it",
             "leaving": "the change is being finished; wait for it",
             "aborting": "the change is being undone; wait for it",
         }.get(phase, "")
+        return "", advice, ()
     if phase == "preparing":
         undo = "give it up with `raftctl member abort`"
     elif phase == "stable":
         learners = facts.config.awaiting_promotion
         learner = min(waits.keys() & learners or learners)
         undo = f"give it up with `raftctl member remove {learner}`"
-    return f"the change waits: {problems_in_words(waits)}", _either(repairs(waits), undo)
+    return f"the change waits: {problems_in_words(waits)}", _either(repairs(waits), undo), waits
 
 
 def _either(step: str, other: str) -> str:

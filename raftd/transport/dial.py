@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from raftd.transport.flow import Flow
-from raftd.transport.tls import PLAINTEXT, Admission, Security, SecurityError, why_not
+from raftd.transport.tls import PLAINTEXT, RENEWAL, Admission, Security, SecurityError, why_not
 from raftwire.errors import Code, HelloRefused, RemoteError
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import HELLO_REPLY_BYTES_MAX, HELLO_TIMEOUT_MS, PEER_FRAME_BYTES_MAX
@@ -102,6 +102,26 @@ def _set_user_timeout(sock: socket.socket, seconds: float) -> None:
     """Limit how long data may be unacknowledged, or the peer's window closed; 0: no limit."""
     if hasattr(socket, "TCP_USER_TIMEOUT"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(seconds * 1000))
+
+
+class DiagnosedError(ConnectionRefusedError):
+    """A failure to connect whose cause is known, with the advice for it."""
+
+    def __init__(self, message: str, hint: str) -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
+def advice_for(error: BaseException) -> str:
+    """Return the advice for a connection error; empty if its node may simply be down."""
+    return error.hint if isinstance(error, (DiagnosedError, HelloRefused)) else ""
+
+
+def _certificate_advice(node_id: int) -> str:
+    return (
+        "check the clocks of both hosts, and the certificates with `raftctl tls show`; to renew "
+        f"one, where the CA's key is: {RENEWAL['certificate'].format(node=node_id or 'ID')}"
+    )
 
 
 def in_words(error: BaseException) -> str:
@@ -228,14 +248,25 @@ class Dialer(asyncio.Protocol):
         self._writable.set()
         self.flow.close()
         if not self.accepted.done():
-            reason = "closed before it answered the hello"
-            if self._security.client is None:
-                reason += ", as by a node with --tls-cert"
-            self.accepted.set_exception(ConnectionResetError(str(exc) if exc else reason))
+            self.accepted.set_exception(self._unanswered(exc))
             # Mark the exception as retrieved: the caller may have timed out.
             self.accepted.exception()
         if not self.closed.done():
             self.closed.set_result(in_words(exc) if exc else "the peer closed the connection")
+
+    def _unanswered(self, exc: Exception | None) -> OSError:
+        """Return the error for a connection that was closed before the reply to the hello."""
+        reason = "closed before it answered the hello"
+        if self._security.client is None:
+            return ConnectionResetError(
+                str(exc) if exc else f"{reason}, as by a node with --tls-cert"
+            )
+        # In TLS 1.3 the client's handshake ends before the server has checked its certificate.
+        own = self._mine.node_id
+        return DiagnosedError(
+            f"{reason}, as by a node that refuses the certificate of node {own}",
+            _certificate_advice(own),
+        )
 
     def abort(self) -> None:
         """Close at once."""
@@ -281,6 +312,8 @@ async def dial(
                 ssl=context,
                 server_hostname=name,
             )
+    except ssl.SSLCertVerificationError as error:
+        raise DiagnosedError(why_not(error), _certificate_advice(to)) from None
     except ssl.SSLError as error:
         raise ConnectionRefusedError(why_not(error)) from None
     except ConnectionResetError:

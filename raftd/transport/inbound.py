@@ -18,6 +18,7 @@ from raftd.telemetry.logger import Log
 from raftd.transport.dial import tune
 from raftd.transport.listen import listen
 from raftd.transport.local_users import refuse_other_users
+from raftd.transport.refusals import Refusals
 from raftd.transport.tls import (
     HANDSHAKE_SECONDS,
     PLAINTEXT,
@@ -45,6 +46,8 @@ _STALLED_SWEEPS: Final = round(limits.FRAME_TIMEOUT_MS / 1000 / _SWEEP_INTERVAL)
 RECEIPT_SECONDS: Final = 0.1
 """The longest interval between receipts, while a frame arrives."""
 _RECEIPTS_PROTOCOL: Final = 3
+_TLS_RECORD: Final = b"\x16\x03"
+"""The first bytes of a TLS handshake."""
 _BAN_SECONDS_MIN: Final = 0.1
 _BAN_SECONDS_MAX: Final = 60.0
 """First and longest ban, in seconds, for a node that has violated the protocol."""
@@ -107,6 +110,7 @@ class Connection(asyncio.Protocol):
         self._admission: Admission | None = None
         self.handshake: asyncio.Task[None] | None = None
         self.peer = "?"
+        self.source = ""  # The IP address of the other end, known before the TLS handshake.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check the peer's credentials, then wait for its hello."""
@@ -117,10 +121,16 @@ class Connection(asyncio.Protocol):
             self._admission = self._inbound.security.admit(transport, 0, self.abort)
         except SecurityError as error:
             self._inbound.count(error.reason, str(error), self.peer)
+            if self._inbound.security.server is not None:
+                self.tls_failed(str(error))
             transport.abort()
             return
         self._transport = transport
         tune(transport)
+
+    def tls_failed(self, reason: str) -> None:
+        """Record that the other end does not use TLS as this node does."""
+        self._inbound.refusals.tls_failed(self.source, reason, asyncio.get_running_loop().time())
 
     @property
     def host(self) -> str:
@@ -155,6 +165,8 @@ class Connection(asyncio.Protocol):
         if self._transport is None:
             return False  # The connection was refused.
         if not self._decoder.pending_bytes and (other := _other_protocol(data)):
+            if data.startswith(_TLS_RECORD):
+                self.tls_failed(other)
             self.close("other_protocol", other)
             return False
         return True
@@ -220,6 +232,7 @@ class Connection(asyncio.Protocol):
             )
         if reply.ok and (words := inbound.full(hello.node_id)):
             reply = HelloReply(code=Code.OVERLOADED.value, message=words)
+        inbound.refusals.hello_answered(hello.node_id, reply, asyncio.get_running_loop().time())
         self.send(reply)
         if not reply.ok:
             self.close(reply.code.lower(), reply.message)
@@ -289,7 +302,7 @@ class Connection(asyncio.Protocol):
 
 def _other_protocol(data: bytes) -> str:
     """Recognize TLS or HTTP in a connection's first bytes; return advice, or an empty string."""
-    if data[:2] == b"\x16\x03":
+    if data.startswith(_TLS_RECORD):
         return "it speaks TLS, this node does not: give it --tls-cert, --tls-key and --tls-ca too"
     if data.split(b" ", 1)[0] in (b"GET", b"HEAD", b"POST", b"PUT", b"OPTIONS", b"CONNECT", b"PRI"):
         return "it speaks HTTP, to a port for peers: the live page is at --metrics-listen"
@@ -329,6 +342,7 @@ class Inbound:
         self._blocked: frozenset[int] = frozenset()
         self._sweeper: asyncio.TimerHandle | None = None
         self.refused: Counter[str] = Counter()
+        self.refusals = Refusals()
 
     @property
     def accepted(self) -> int:
@@ -352,6 +366,7 @@ class Inbound:
         connection = Connection(self)
         if isinstance(peer, tuple):
             host, port = peer[:2]
+            connection.source = host.removeprefix("::ffff:")
             connection.peer = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.admit(connection)
         task = asyncio.create_task(self._handshake(sock, connection), name="handshake")
@@ -369,6 +384,8 @@ class Inbound:
             )
         except Exception as error:
             self.count("tls", why_not(error), connection.peer)
+            if self.security.server is not None:
+                connection.tls_failed(why_not(error))
             self.forget(connection)
             sock.close()
         except asyncio.CancelledError:

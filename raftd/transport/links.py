@@ -18,12 +18,11 @@ from typing import Final, NamedTuple, Protocol
 
 from raft.eraftpb import ConfState, Message, MsgAppend, MsgHeartbeat, MsgSnapshot
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import ONCE, Dialer, Timeouts, dial, dial_first, in_words
+from raftd.transport.dial import ONCE, Dialer, Timeouts, advice_for, dial, dial_first, in_words
 from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, Security
 from raftwire import limits
 from raftwire.encoding import varint
-from raftwire.errors import HelloRefused
 from raftwire.frame import HEADER_BYTES, encode_frame
 from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 
@@ -307,8 +306,7 @@ class Link:
                 pauses = outbound.timeouts.pauses(outbound.random)
             except Exception as error:
                 # Retry after any error.
-                hint = error.hint if isinstance(error, HelloRefused) else ""
-                self._not_connected(in_words(error), hint)
+                self._not_connected(in_words(error), advice_for(error))
                 if isinstance(error, RefusedByPeer):
                     outbound.owner.refused(error)
                 await self._sleep(next(pauses))
