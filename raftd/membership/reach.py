@@ -50,7 +50,7 @@ class Reachability:
                 raise AdminError(
                     Code.WRONG_NODE,
                     f"{text}: {error.message}; nothing was changed",
-                    hint=error.hint or None,
+                    hint=advice_for(error) or None,
                 ) from None
             # A node refuses a handshake from itself, which confirms its own address.
             if node_id != self._node.id or error.code != Code.SAME_ID:

@@ -32,6 +32,8 @@ _BACKOFF_FIRST: Final = 0.05
 _HEAD_START: Final = 0.1
 """Delay before a node's next address is tried in parallel."""
 
+UPGRADE_ADVICE: Final = "upgrade the node with the older release, and restart it"
+
 _MEMBER_REFUSALS: Final = (Code.REMOVED_MEMBER, Code.DATA_LOST)
 """Refusals that only a member of this cluster sends, so they cannot be due to a wrong address."""
 
@@ -114,6 +116,8 @@ class DiagnosedError(ConnectionRefusedError):
 
 def advice_for(error: BaseException) -> str:
     """Return the advice for a connection error; empty if its node may simply be down."""
+    if isinstance(error, HelloRefused) and error.code == Code.UNSUPPORTED_VERSION:
+        return UPGRADE_ADVICE  # The hint of that code is written for clients.
     return error.hint if isinstance(error, (DiagnosedError, HelloRefused)) else ""
 
 

@@ -7,12 +7,13 @@ it is refused. Dialing either finds a closed port, so only the refusing member k
 from typing import Final, NamedTuple
 
 from raftd.config.values import is_ip_address
+from raftd.transport.dial import UPGRADE_ADVICE
 from raftwire.errors import Code
 from raftwire.limits import MEMBERS_MAX
 from raftwire.peer import HelloReply
 
 _ADVICE: Final = {
-    Code.UNSUPPORTED_VERSION: "upgrade the node with the older release, and restart it",
+    Code.UNSUPPORTED_VERSION: UPGRADE_ADVICE,
     Code.DATA_LOST: Code.DATA_LOST.facts.hint,
     Code.STATE_MACHINE_MISMATCH: Code.STATE_MACHINE_MISMATCH.facts.hint,
     Code.CERTIFICATE_MISMATCH: Code.CERTIFICATE_MISMATCH.facts.hint,

@@ -6,6 +6,7 @@ import pytest
 
 from raftwire import AdminError, Code
 from tests.daemon.membership.reshaping import join, lead, same_configuration
+from tests.harness.processes import wait_for
 from tests.releases.upgrade.mixed import TODAY, Mixed
 
 OLD = "1d5127a"
@@ -36,3 +37,20 @@ def test_leaders_of_both_releases_carry_out_the_same_changes():
             # And the other way round.
             client.member_change([1, 3, 5], [2, 4], successor=1)
         same_configuration(cluster, (1, 2, 3, 4, 5), voters=[1, 3, 5])
+
+
+@pytest.mark.long
+def test_a_new_node_of_the_old_release_is_told_to_upgrade():
+    with Mixed([TODAY]) as cluster:
+        cluster.start()
+        with cluster[1].client(60.0) as client:
+            leader_log = cluster[1].log_path
+            wait_for("the cluster version", lambda: "version raised" in leader_log.read_text())
+            node = cluster._new(2)
+            node.arguments = ["--peers", f"1={cluster[1].address},2={node.address}"]
+            node.restart_as(OLD)
+            wait_for("its port", lambda: node.status() is not None)
+            with pytest.raises(AdminError) as refused:
+                client.member_add(2, node.address)
+        assert "the release of node 2 is too old" in refused.value.message
+        assert refused.value.hint.startswith("upgrade the node")
