@@ -162,7 +162,10 @@ class Round:
     def _torture(self, scene: Scene, workload: Workload) -> None:
         def progress(count: int) -> None:
             goal = workload.written + count
-            wait_for(f"{count} acknowledgements", lambda: workload.written >= goal)
+            # The deadline is for each step, since a busy machine may take long for hundreds.
+            while (written := workload.written) < goal:
+                step = min(goal, written + PROGRESS)
+                wait_for(f"{count} acknowledgements", lambda step=step: workload.written >= step)
 
         progress(PROGRESS)
         end = time.monotonic() + self.seconds

@@ -39,6 +39,13 @@ def run(single, tmp_path):
 
     def run(command, prepare=lambda: None, **variables):
         env = {name: value for name, value in environment().items() if name.startswith("PYTHON")}
+
+        def begin():
+            # `&` and nohup ignore these in the test run. timeout then differs from flock.
+            for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+                signal.signal(number, signal.SIG_DFL)
+            prepare()
+
         results = []
         for wrapper in wrappers:
             with subprocess.Popen(
@@ -48,7 +55,7 @@ def run(single, tmp_path):
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                preexec_fn=prepare,  # noqa: PLW1509
+                preexec_fn=begin,  # noqa: PLW1509
                 close_fds=False,
                 start_new_session=True,
             ) as process:
