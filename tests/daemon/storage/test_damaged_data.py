@@ -243,6 +243,6 @@ def test_a_directory_of_another_user_or_read_only(node: Node) -> None:
         subprocess.run(["mount", "-o", "remount,bind,ro", node.data_dir], check=True)
         node.log_path.unlink()
         node.start()
-        refused(node, IDENTITY, "read-only")
+        refused(node, HOST_STATUS["EROFS"], "read-only")
     finally:
         subprocess.run(["umount", "-l", node.data_dir], check=True)
