@@ -35,7 +35,10 @@ async def leader_and_follower(folder):
             leader, follower = (server.service for _, server in bench.members[:2])
             leader.member.peers.requests[2] = MemberRequests(leader, 2)
             grant = KvCommand(lease_grant={"id": LEASE, "ttl": TTL}).SerializeToString()
-            leader.serve(caller := caller_of(leader), Request(id=1, propose={"data": grant}))
+            leader.serve(
+                caller := caller_of(leader),
+                Request(id=1, state_machine="kv", propose={"data": grant}),
+            )
             await caller.answer()
             yield leader, follower
     finally:

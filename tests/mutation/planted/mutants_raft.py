@@ -103,8 +103,8 @@ plant(
     ),
     (
         "raftd.consensus.ready:Driver.carry_out",
-        "if ready.must_sync or ready.c",
-        "if True or ready.c",
+        "if ready.must_sync or committed",
+        "if True or committed",
     ),
     number=20,
 )
