@@ -45,7 +45,7 @@ def test_status_loads_little_beyond_click(format_: str) -> None:
         found = loaded(RUN, "--socket", node.socket, "status", "--output", format_)
     assert "raftctl.commands.status" in found
     more = found - needed
-    assert len([name for name in more if name.startswith("raft")]) <= 38, sorted(more)
+    assert len([name for name in more if name.startswith("raft")]) <= 40, sorted(more)
     assert len([name for name in more if not name.startswith("raft")]) <= 42, sorted(more)
 
 

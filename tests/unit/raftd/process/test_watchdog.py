@@ -151,6 +151,7 @@ def leader_of_three() -> tuple[MagicMock, Conditions]:
     node.raft.prs.to_conf_state.return_value = SimpleNamespace(voters=[1, 2, 3], voters_outgoing=[])
     node.raft.prs.ids.return_value = (1, 2, 3)
     node.cluster.best_successor.side_effect = lambda able: min(able, default=0)
+    node.cluster.sync.snapshot_failure.return_value = None
     node.call.side_effect = lambda action: action()
     quota = MagicMock(error=None)
     return node, Conditions(cast(RaftLoop, node), quota, cast(Applier, applier), lambda: 5000)
