@@ -195,6 +195,7 @@ def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
     assert re.search(r"config stable@\d+ · voters 1,2,4\n", seen)
 
 
+@pytest.mark.long
 def test_a_rolling_restart_waits_for_a_slow_member(machines: Machines) -> None:
     """While node 1 is down the log moves on, so it needs a snapshot, which takes seconds."""
     machines.variables = {

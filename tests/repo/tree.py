@@ -86,8 +86,13 @@ def modules() -> tuple[Module, ...]:
     return tuple(found)
 
 
-def imports(module: Module) -> Iterator[Import]:
-    """Yield all imports of a module, including those in functions and for types only."""
+@cache
+def imports(module: Module) -> tuple[Import, ...]:
+    """Return all imports of a module, including those in functions and for types only."""
+    return tuple(_imports(module))
+
+
+def _imports(module: Module) -> Iterator[Import]:
     package = module.name if module.path.name == "__init__.py" else module.name.rpartition(".")[0]
     stack: list[tuple[ast.AST, bool]] = [(module.tree, True)]
     while stack:

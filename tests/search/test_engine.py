@@ -48,6 +48,7 @@ def walk(group: Group, rng: random.Random, length: int) -> list[tuple[int, State
     return way
 
 
+@pytest.mark.long
 def test_a_search_path_replays_on_plain_nodes(settings: Settings, rng: random.Random) -> None:
     """Nodes that are never copied nor looked up come to the same states by the same events."""
     for _ in range(10):
@@ -82,6 +83,7 @@ class Doubting(Model):
         return number
 
 
+@pytest.mark.long
 def test_fields_ignored_by_state_comparison_have_no_effect(settings: Settings) -> None:
     """Two nodes that count as the same do the same, whatever happens to them."""
     model = Doubting(settings)
@@ -115,6 +117,7 @@ def assert_same(model: Model, twin: Server, state: int, sent: tuple[int, ...]) -
     assert state_of(twin) == state_of(model.servers[state])
 
 
+@pytest.mark.long
 def test_dead_messages_do_nothing(settings: Settings, rng: random.Random) -> None:
     """A message that the search drops would neither change its receiver nor be answered."""
     group = Group(settings)

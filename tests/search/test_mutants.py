@@ -13,12 +13,14 @@ QUICK = [one for one in HUNTS if one.quick]
 LETTERS = {"a", "b", "c", "d", "e", "f", "g", "h1", "h2", "i", "i1", "j", "k"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("one", QUICK, ids=lambda one: one.name)
 def test_a_planted_bug_is_found(one: Hunt) -> None:
     report = one.run()
     assert not one.judge(report), str(report.found)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("one", QUICK, ids=lambda one: one.name)
 def test_without_the_bug_nothing_is_found_there(one: Hunt) -> None:
     """So it is the bug that is found, and the code is whole again afterwards."""

@@ -37,6 +37,7 @@ OLD_PAIR = Settings(voters=(1, 2), learners=(3, 4), targets=(((2, 3, 4), ()),), 
 TRIO = Settings(voters=(1, 2, 3), learners=(4, 5), targets=(((3, 4, 5), ()),), max_log=5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "start", "sees", "never"),
     [

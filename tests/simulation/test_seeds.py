@@ -60,6 +60,7 @@ def test_new_seeds_violate_nothing(campaign: Total, tmp_path: Path) -> None:
     assert campaign.answered > 10 * campaign.seeds
 
 
+@pytest.mark.long
 def test_new_seeds_cover_everything(campaign: Total) -> None:
     # For missing events it runs seeds that make them more frequent. These do not depend on the
     # date, or the test would fail on some days.

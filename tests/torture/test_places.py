@@ -30,9 +30,9 @@ LONG = pytest.mark.long
             pytest.param(Crash, place, marks=() if place == "written" else LONG)
             for place in Crash.PLACES
         ),
-        (CrashMaking, "compact.written"),
+        pytest.param(CrashMaking, "compact.written", marks=LONG),
         pytest.param(CrashInstalling, "snapshot.staged", marks=LONG),
-        (CrashInstallingMembers, "snapshot.installed"),
+        pytest.param(CrashInstallingMembers, "snapshot.installed", marks=LONG),
         pytest.param(CrashChanging, "begin.applied", marks=LONG),
         (CrashChanging, "rollback.durable"),
     ],
