@@ -124,7 +124,11 @@ class SnapshotMaker:
             return file if file.header.index >= wanted else await asyncio.shield(self.make())
         except OSError as error:
             raise AdminError(
-                Code.QUOTA, f"the snapshot could not be written: {error.strerror or error}"
+                Code.QUOTA,
+                f"the snapshot could not be written: {error.strerror or error}",
+                hint=f"free space in the data directory of node {self._node.id}, or ask another",
+                # A client would otherwise repeat it in silence, and fill the disk each time.
+                retryable=False,
             ) from None
 
     async def _make(self) -> SnapshotFile:

@@ -196,9 +196,9 @@ def test_without_space_for_a_snapshot_the_node_still_serves(
             for number in range(puts):
                 client.kv.put(f"big-{number}", os.urandom(900_000))
             with kept_full(cluster[1], leave):
-                client.retries = False
                 with pytest.raises(AdminError) as caught:
                     client.snapshot_create()
+                assert not caught.value.retryable
                 assert caught.value.code == "QUOTA"
                 assert list(folder.iterdir()) == []
                 assert client.kv.get("big-1") is not None
