@@ -2,7 +2,8 @@
 
 ``change_done``
     After a change that is reported done, a write succeeds within two election timeouts, and as many
-    voters may stop as the reply has promised.
+    voters may stop as the reply has promised. A cluster that did not serve before ``begin`` need
+    not serve until ``finalize``.
 ``change_serves``
     A cluster that served before a command serves after it, whether the change is done or not.
 ``change_advice``
@@ -21,6 +22,7 @@ import random
 from itertools import permutations
 
 from raft import majority
+from raftd.consensus.facts import MemberStatus
 from raftd.storage.entry_text import change_in_words
 from raftwire.errors import Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
@@ -107,7 +109,9 @@ class OperatorRun(HandicappedRun):
         self._tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
         if not (disturbed or unreported or self._forced):
-            if done and command.kind != Change.ABORT and self._conf.quorums() != before.quorums():
+            changed = command.kind != Change.ABORT and self._conf.quorums() != before.quorums()
+            # `begin` keeps the old voters, so it cannot give back a service that they had lost.
+            if done and changed and (served or not self._conf.joint):
                 self._check_done(answer.response.member_change)
             elif served:
                 self.require_service("change_serves", 2, "after the command, but one did before")
@@ -244,14 +248,22 @@ class OperatorRun(HandicappedRun):
     def advice(self):
         """Return some member that runs, and the advice of its ``member status``."""
         members = sorted(self._conf.members())
-        if not self.responsive(members):
+        if not self._informed(members):
+            # A newcomer that has heard of no leader can only say to ask a member.
+            for node_id in sorted(self._conf.quorums()[-1]) if self.responsive(members) else ():
+                self.revive(node_id)
             self.revive(self.rng.choice(members))
             self.wait(_NOTICE_MS)
-        node_id = self.rng.choice(self.responsive(members))
+        node_id = self.rng.choice(self._informed(members) or self.responsive(members))
         answer = self.request(node_id, 2.0, member_status=MemberStatusRequest())
         if answer.response is None:
             raise self._violation("change_advice", f"member status fails: {answer.error}")
         return node_id, answer.response.member_status.advice
+
+    def _informed(self, members):
+        """Return the members that run, and know that they were added."""
+        views = {i: self.world.nodes[i].engine.cluster for i in self.responsive(members)}
+        return [i for i, view in views.items() if view.status is not MemberStatus.WAITING]
 
     def request(self, node_id, seconds, **body):
         """Send a request to a node, and wait for its answer."""
