@@ -314,6 +314,7 @@ class ClusterView:
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},
             ending=not pending.isdisjoint({"FINALIZE", "ROLLBACK"}),
+            rolling_back="ROLLBACK" in pending,
             future_voters=self.future_voters,
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             unmet=tuple(sorted(self.unmet)),

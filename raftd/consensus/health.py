@@ -369,4 +369,8 @@ def _election_advice(facts: Facts) -> str:
     # The others may have applied a later configuration, which needs other members.
     repair = repairs({k: v for k, v in own_problems(facts).items() if k in facts.missing})
     check = "check that every member can connect to every other: raftctl status on each"
+    if can_roll_back(replace(facts, ending=facts.ending and not facts.rolling_back)):
+        # New voters that alone have a Rollback may not campaign, and refuse the shorter logs of the
+        # old voters. Only a campaign by the old majority ends that.
+        check = f"undo the change with `raftctl member abort`, or {check}"
     return f"an election takes a few seconds; if it does not end, {repair or check}"
