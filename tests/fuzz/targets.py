@@ -171,7 +171,7 @@ class Hellos(Target):
                 raise Finding("refused without a reason")
         answer = self.tried(lambda: parse_hello_reply(data), MessageError)
         if answer is not None:
-            self.tried(lambda: check_hello_reply(answer, mine, 2), HelloRefused)
+            self.tried(lambda: check_hello_reply(answer, mine, 2), HelloRefused, MessageError)
 
 
 class Frame(Target):
