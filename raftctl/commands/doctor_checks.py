@@ -144,7 +144,7 @@ def _versions(facts: RunningNode) -> Iterator[Finding]:
             "versions",
             WARN,
             f"members run different versions: {words}",
-            "finish the upgrade one member at a time; going back is possible at cluster version 1",
+            "finish the upgrade one member at a time; you can go back until the version is raised",
         )
     elif versions:
         yield Finding("versions", OK, f"all members that answer run {next(iter(versions))}")
