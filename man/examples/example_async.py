@@ -26,7 +26,7 @@ async def follow(client: AsyncClient, wanted: set[bytes]) -> int:
 async def propose(client: AsyncClient, data: bytes) -> bool:
     """Propose with an idempotency key; return whether it was applied."""
     try:
-        await client.propose(data, key=new_key())
+        await client.propose(data, idempotency_key=new_key())
     except AdminError as error:
         print(f"{data!r}: {error} ({error.outcome})", file=sys.stderr)
         return False

@@ -32,7 +32,7 @@ class BlockingNode(ClientMethods):
     ::
 
         counter = raftd.ReplicatedCounter()
-        with raftd.BlockingNode(1, peers, data_dir="data", state_machine=counter) as node:
+        with raftd.BlockingNode(1, peers, data_dir="data", objects={"counter": counter}) as node:
             total = counter.add(5)
 
     The arguments are those of `Node`. Its methods, and those of its objects, can be called from any

@@ -94,7 +94,7 @@ class MemberHandle:
             work.close()
             raise RuntimeError(
                 "this would block the event loop of the node that it waits for; await the call"
-                " instead, as in `await d.set(key, value)`"
+                " instead, as in `await d.set.aio(key, value)`"
             )
         future = self.submit(work)
         try:

@@ -54,8 +54,8 @@ class Node:
 
         counter = raftd.ReplicatedCounter()
         async with raftd.Node(1, {1: "10.0.0.1:7001", 2: "10.0.0.2:7001", 3: "10.0.0.3:7001"},
-                              data_dir="data", state_machine=counter, **tls) as node:
-            total = await counter.add(5)
+                              data_dir="data", objects={"counter": counter}, **tls) as node:
+            total = await counter.add.aio(5)
 
     Every member runs the same program with its own ``id`` and ``data_dir``. A majority of the
     members must run; each has the whole state. The node uses no signals or environment variables,
@@ -67,10 +67,10 @@ class Node:
         peers: The first members with their addresses, the same on all of them.
         join: Instead of ``peers``: addresses of members, for a node that is added later.
         data_dir: Where the node keeps its data. It belongs to this node only.
-        state_machine: A `Replicated` object, a `StateMachine`, or the name of an installed one. It
-            receives the commands without a name. Data of another state machine is refused.
-        objects: More replicated objects or state machines, by name. They can be added in a later
-            version of the program. ``log`` and ``kv`` are always there.
+        objects: The replicated objects or state machines, by name. A later version of the program
+            can add more. ``log`` and ``kv`` are always there.
+        state_machine: Receives the commands without a name: a `StateMachine`, the name of an
+            installed one, or a `Replicated` object. Data of another state machine is refused.
         admin_socket: Path of a Unix socket for ``raftctl -s PATH`` and `ObjectClient`.
         call_timeout: Seconds for which a call of a replicated method is retried.
         directory_timeout: Seconds that `start` waits while another process has ``data_dir``, as

@@ -37,7 +37,7 @@ class SharedNode(ClientMethods):
     ::
 
         settings = raftd.ReplicatedDict()
-        node = raftd.SharedNode(1, peers, data_dir="data", state_machine=settings)
+        node = raftd.SharedNode(1, peers, data_dir="data", objects={"settings": settings})
         node.start()  # in every worker
 
     The process that gets the data directory is the host: it runs the node in a thread. When it ends

@@ -36,8 +36,7 @@ class ObjectClient:
     ::
 
         client = raftd.ObjectClient("node.sock")
-        shop = client.connect(Shop())
-        shop.order("tea")
+        shop = client.connect(Shop(), "shop")
         await shop.order.aio("tea")
 
     The object has the same methods and types as in the node's process. Reads of its attributes and

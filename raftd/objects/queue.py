@@ -59,9 +59,9 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
 
     ::
 
-        delivery = jobs.take()
+        delivery = await jobs.take.aio()
         work(delivery.item)
-        jobs.ack(delivery.receipt)
+        await jobs.ack.aio(delivery.receipt)
 
     An item from `take` is delivered again unless it is acknowledged in time, so it is processed at
     least once. An item from `get` is gone at once. The queue is a ``Sequence`` of the items that

@@ -30,19 +30,19 @@ class Cluster(Generic[M]):
 
     ::
 
-        with raftd.testing.Cluster(Account) as cluster:
-            cluster[1].deposit(10)
+        with raftd.testing.Cluster(objects={"account": Account}) as cluster:
+            cluster.object(1, "account").deposit(10)
             cluster.kill(1)
-            assert cluster[2].withdraw(3) == 7
+            assert cluster.object(2, "account").withdraw(3) == 7
 
-    ``cluster[id]`` is the object of a member; each start of the member makes a new one. The
-    members have the ids 1 to ``size``, and elect quickly unless the options say otherwise.
+    Each start of a member makes its objects anew. The members have the ids 1 to ``size``, and
+    elect quickly unless the options say otherwise.
 
     Args:
-        state_machine: Makes a member's replicated object or state machine: usually its class. Or
-            the name of an installed one.
+        objects: A factory for each of the node's ``objects``: usually its class.
+        state_machine: A factory for the node's ``state_machine``, or the name of an installed one.
+            ``cluster[id]`` is the one that it has made for a member.
         size: The number of members.
-        objects: A factory for each of the node's ``objects``.
         call_timeout, options: As `raftd.Node`, for every member.
 
     Attributes:

@@ -63,7 +63,7 @@ _HELP: Final = {
     "raftd_fsync_duration_seconds": "Time to make a write durable.",
     "raftd_apply_duration_seconds": "Time to write and apply a batch, without fsync.",
     "raftd_propose_duration_seconds": "Time from a proposal of this node's clients to its answer.",
-    "raftd_clients": "Admin protocol connections, on the admin socket and the client port.",
+    "raftd_clients": "Connections to the admin socket and the client port, in all protocols.",
     "raftd_clients_max": "The limit --max-clients.",
     "raftd_peer_reachable{peer}": "Whether the link to a member is up.",
     "raftd_peer_round_trip_seconds{peer}": "Round trip to a member.",

@@ -1,5 +1,7 @@
 """The tutorial's program prints what it shows, and the fragments of raftd-embed(7) work."""
 
+import ast
+import asyncio
 import re
 import runpy
 import subprocess
@@ -41,7 +43,9 @@ def fragment(heading):
 
 def run(heading, **names):
     names |= {"raftd": raftd, "__name__": __name__}
-    exec(fragment(heading), names)
+    code = compile(fragment(heading), heading, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    if (coroutine := eval(code, names)) is not None:
+        asyncio.run(coroutine)
     return names
 
 

@@ -63,9 +63,9 @@ class BoundMethod(Generic[P, R]):
 
     ::
 
-        account.withdraw(30)
         await account.withdraw.aio(30)
-        account.withdraw.options(idempotency_key="order-17", timeout=5)(30)
+        await account.withdraw.options(idempotency_key="order-17", timeout=5).aio(30)
+        account.withdraw(30)  # in a program with threads
 
     A plain call of a replicated method blocks, unless the object belongs to a `raftd.Node`: then it
     must be awaited. Type checkers accept both, so only with `aio` do they find a missing ``await``.
@@ -272,7 +272,7 @@ class Method(Generic[P, R]):
 
 
 class ReadOnlyMethod(Method[P, R]):
-    """A method that only reads."""
+    """A method that runs on one member, between two calls, and is not written to the log."""
 
     def __init__(self, function: Callable[..., Any], spec: MethodSpec) -> None:
         super().__init__(function, spec)
