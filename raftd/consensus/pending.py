@@ -51,6 +51,14 @@ def no_such_machine(name: str) -> AdminError:
     )
 
 
+@dataclass(slots=True)
+class Query:
+    """A query that waits until the state can be read."""
+
+    machine: str  # The state machine that is to answer; "": the default one.
+    data: bytes
+
+
 class Client(Protocol):
     """Receives the result of a proposal or a read."""
 
@@ -60,8 +68,8 @@ class Client(Protocol):
     def request_failed(self, request_id: int, error: AdminError) -> None:
         """The request has failed; ``error`` tells its outcome."""
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
-        """The state can be read now; ``data`` is the query, or None."""
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
+        """The state can be read now; without a ``query`` the client wants only the index."""
 
 
 class CallbackClient(Client):
@@ -78,7 +86,7 @@ class CallbackClient(Client):
         """Pass on the error."""
         self._done(error)
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Pass on the index."""
         self._done(index)
 
@@ -128,7 +136,7 @@ class Read:
 
     client: Client
     request_id: int
-    data: bytes | None
+    query: Query | None
     started: float
     deadline: float
 

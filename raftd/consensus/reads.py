@@ -18,7 +18,7 @@ from raft import Error, ReadState
 from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
-from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client, Read
+from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client, Query, Read
 from raftwire.errors import AdminError, Code
 
 _CONTEXT: Final = Struct(">QQQ")
@@ -50,13 +50,13 @@ class Reads(AdmittedRequests):
         self.refreshing = False  # Whether a newer `age` was asked for.
 
     def read(
-        self, client: Client, request_id: int, data: bytes | None, seconds: float
+        self, client: Client, request_id: int, query: Query | None, seconds: float
     ) -> AdminError | None:
         """Take a read, and tell ``client`` when the state can be read; or return the refusal."""
         if (full := self._full(self._asked_for + len(self._new))) is not None:
             return full
         now = self._loop.time()
-        self._new.append(Read(client, request_id, data, now, now + seconds))
+        self._new.append(Read(client, request_id, query, now, now + seconds))
         self.active = True
         self._context.schedule()
         return None
@@ -146,7 +146,7 @@ class Reads(AdmittedRequests):
             self._counters.reads += len(read_round.reads)
             self._admission.took(self._loop.time() - read_round.sent)
             for read in read_round.reads:
-                read.client.read_ready(read.request_id, applied, read.data)
+                read.client.read_ready(read.request_id, applied, read.query)
             answered = True
         return answered
 

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 from google.protobuf.message import Message
 
 from raftd.consensus.context import Timer
+from raftd.consensus.pending import Query
 from raftd.etcd import errors
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
@@ -310,7 +311,7 @@ class EtcdCall(Caller):
             return
         self._continue(_parse_result(applied.result or b""))
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         self._continue()
 
     def send(self, response: Response) -> None:

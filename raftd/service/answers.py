@@ -4,6 +4,7 @@ from time import time_ns
 from typing import Final
 
 from raft import InvariantViolation
+from raftd.consensus.pending import Query
 from raftd.member import Member
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.hosted import read_refusal
@@ -19,18 +20,6 @@ _APPLIED_NUMBER: Final = Outcome.APPLIED.number
 
 _SHORT_TEXT: Final = 4096
 """Characters that remain of each text in an error that is too large to be sent."""
-
-
-class NamedQuery(bytes):
-    """A query for another state machine than the default one, while it waits for its turn."""
-
-    machine: str
-
-    @classmethod
-    def of(cls, machine: str, data: bytes) -> "NamedQuery":
-        query = cls(data)
-        query.machine = machine
-        return query
 
 
 class Answers:
@@ -107,18 +96,17 @@ class Answers:
             reply.deduplicated = True
         return response.SerializeToString() + self._header()
 
-    def read(self, request_id: int, data: bytes | None, stale_ms: int = 0) -> bytes:
-        """Return the answer to a query from the present state; without ``data`` its index."""
+    def read(self, request_id: int, query: Query | None, stale_ms: int = 0) -> bytes:
+        """Return the answer to a query from the present state; without ``query`` its index."""
         index = self._view.applied
         response = Response()
         response.id = request_id
-        if data is None:
+        if query is None:
             response.read_index.index = index
             return response.SerializeToString() + self._header()
         reply = response.query
-        machine = data.machine if isinstance(data, NamedQuery) else ""
         try:
-            reply.result = self._applier.named(machine).query(data)
+            reply.result = self._applier.named(query.machine).query(query.data)
         except CommandRefused as error:
             return self.error(request_id, refused_query(error))
         except (StoreError, InvariantViolation):

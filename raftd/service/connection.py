@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, cast
 
 from raftd.config.daemon_config import DaemonConfig
-from raftd.consensus.pending import over_limit
+from raftd.consensus.pending import Query, over_limit
 from raftd.service.access import Role, User, is_owner, role_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
@@ -45,7 +45,7 @@ class AdminConnection(Caller, PacedProtocol):
         self._transport: asyncio.Transport | None = None
         self._frames: deque[bytes] = deque()
         """Requests that have arrived and are not served yet; while there are any, none are read."""
-        self._ready: deque[tuple[int, int, bytes | None]] = deque()
+        self._ready: deque[tuple[int, int, Query | None]] = deque()
         """Confirmed reads that are not answered yet: id, index and query."""
         self._out = bytearray()
         self._blocked: asyncio.Future[None] | None = None  # While the transport's buffer is full.
@@ -156,14 +156,14 @@ class AdminConnection(Caller, PacedProtocol):
         if self._frames and not self.gone:
             self._schedule()
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Answer a read now, or later if a buffer is full or this round is over."""
         full = self._blocked or len(self._out) > _BUFFER_BYTES_MAX
         if full or self.account.limited or self._ready or self._rounds.over():
-            self._ready.append((request_id, index, data))
+            self._ready.append((request_id, index, query))
             self._schedule()
         else:
-            self.send_encoded(request_id, self.answers.read(request_id, data))
+            self.send_encoded(request_id, self.answers.read(request_id, query))
 
     # --- answers --------------------------------------------------------------------------------
 

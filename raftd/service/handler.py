@@ -8,6 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftd.consensus.pending import Query
 from raftd.service.access import User
 from raftd.service.answers import Answers
 from raftd.service.budget import Account
@@ -60,9 +61,9 @@ class Caller(ABC):
     def request_failed(self, request_id: int, error: AdminError) -> None:
         self.send_encoded(request_id, self.answers.error(request_id, error))
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Answer a read from the state as it is now."""
-        self.send_encoded(request_id, self.answers.read(request_id, data))
+        self.send_encoded(request_id, self.answers.read(request_id, query))
 
 
 Handler = Callable[[Caller, Request], Coroutine[Any, Any, Message] | AsyncIterator[Message]]

@@ -5,6 +5,7 @@ from abc import ABC, abstractmethod
 
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
+    Query,
 )
 from raftd.member import Member
 from raftd.service.access import Right, User, relay_of, rule_of
@@ -93,7 +94,7 @@ class InProcessCaller(Caller):
         """Keep an answer until it is awaited."""
         self._answers.put_nowait(encoded)
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Let the request read the state itself, in its turn."""
         self._answers.put_nowait(b"")
 

@@ -18,13 +18,14 @@ from raftd.consensus.pending import (
     CallbackClient,
     Client,
     FutureClient,
+    Query,
     no_such_machine,
     over_limit,
 )
 from raftd.member import Member
 from raftd.membership.change import error_of
 from raftd.service.access import rule_of
-from raftd.service.answers import Answers, NamedQuery
+from raftd.service.answers import Answers
 from raftd.service.audit import FOLLOWED, AuditLog
 from raftd.service.budget import Rounds
 from raftd.service.capacity import Capacity, OverLimit
@@ -282,14 +283,14 @@ class Service(Relaying):
         )
 
     def _query(self, caller: Caller, request: Request) -> AdminError | None:
-        query, node, name = request.query, self._node, request.state_machine
-        data = query.data if name in self._machines else NamedQuery.of(name, query.data)
+        query, node = request.query, self._node
+        wanted = Query(request.state_machine, query.data)
         if query.consistency == _STALE:
             stale_ms = min(
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
             )
             if not query.max_stale_ms or stale_ms <= query.max_stale_ms:
-                answer = self.answers.read(request.id, data, stale_ms)
+                answer = self.answers.read(request.id, wanted, stale_ms)
                 caller.send_encoded(request.id, answer)
                 node.reads.refresh()
                 return None
@@ -298,7 +299,7 @@ class Service(Relaying):
             # Too stale: fall back to a linearizable read.
         # Whether the leader asks a quorum or has a lease is a setting of the cluster. A client that
         # asks for a lease read gets a linearizable one.
-        return node.read(caller, request.id, data, seconds_within(request.deadline_ms))
+        return node.read(caller, request.id, wanted, seconds_within(request.deadline_ms))
 
     def _too_stale(self, stale_ms: int, limit_ms: int) -> AdminError:
         known = stale_ms < limits.NUMBER_MAX

@@ -20,6 +20,7 @@ from raft import Error
 from raft.eraftpb import Entry, Message, MsgSnapshot
 from raftd.consensus.flush import Flusher
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import Query
 from raftd.duties.leader import LeaderDuties
 from raftd.etcd.call import Backend
 from raftd.member import Member
@@ -192,7 +193,7 @@ class _Waiter:
             node.world.checker.denied(node.id, node.incarnation, sequence)
         node.world.refused.append(op)
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         op, _ = self.asked.pop(request_id)
         node = self._node
         found = kv.read_query(node.applier.query(kv.get(op.key)))
@@ -482,7 +483,7 @@ class EngineNode(DaemonNode, Wiring):
     def read(self, op: Op) -> bool:
         """Start a read of a client."""
         return self._ask(
-            op, lambda request: self.engine.read(self.waiter, request, b"", self._patience())
+            op, lambda request: self.engine.read(self.waiter, request, None, self._patience())
         )
 
     def _patience(self) -> float:

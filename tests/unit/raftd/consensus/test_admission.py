@@ -12,6 +12,7 @@ from raft import ReadState
 from raftd.consensus.admission import Admission
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import Counters, NodeContext
+from raftd.consensus.pending import Query
 from raftd.consensus.proposals import Proposals
 from raftd.consensus.reads import Reads
 from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
@@ -79,7 +80,7 @@ class SimulatedCluster:
         """Record the error."""
         self.failed.append(error)
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Do nothing: there are no reads."""
 
     def propose(self, data: bytes = b"x") -> AdminError | None:
@@ -252,7 +253,7 @@ class Readers:
         view = SimpleNamespace(outside=False, quorum_linked=True)
         self.reads = Reads(cast("NodeContext", engine), cast("ClusterView", view))
 
-    def read_ready(self, request_id: int, index: int, data: bytes | None) -> None:
+    def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Record the latency."""
         self.took.append(self.now - self._began.pop(request_id))
 
@@ -265,7 +266,7 @@ class Readers:
             for _ in range(int(due)):
                 number = len(self.took) + len(self.refusals) + len(self._began)
                 self._began[number] = self.now
-                refused = self.reads.read(cast("Any", self), number, b"", 10.0)
+                refused = self.reads.read(cast("Any", self), number, None, 10.0)
                 if refused is not None:
                     del self._began[number]
                     self.refusals.append(refused)
