@@ -200,6 +200,7 @@ class _Stream(_Exchange):
         line = bytearray(b'{"result":')
         yield from codec.encode_in_steps(message, line)
         line += b"}\n"
+        self.hold(len(line))  # Short lines are not counted: `drain` keeps them few.
         self._queue(line)
 
     def _queue(self, line: bytes | bytearray) -> None:
@@ -234,6 +235,8 @@ class _Stream(_Exchange):
                 if not self._lines:
                     await self._has_lines.wait()
                 size = len(self._lines[0])
+                if isinstance(self._lines[0], bytearray):
+                    self.hold(-size)  # The server counts the chunk that it writes.
                 yield bytes(self._lines.popleft())
                 self._queued -= size
                 self._drained.set()

@@ -1,7 +1,6 @@
 """etcd's Watch service: many watches on one stream, each a task that follows the history."""
 
 import asyncio
-from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
@@ -165,31 +164,23 @@ class WatchStream:
                 found = watch.reader.read()
             events = [each for each in found.events[:] if each.type not in watch.filters]
             if events:
-                await self._send_events(watch, events, found.revision, place.close)
+                await self._send_events(watch, events, found.revision)
             elif watch.progress and pacer.due(watch.reader.position):
                 self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
             else:
                 return
         pacer.reported(watch.reader.position)
 
-    async def _send_events(
-        self,
-        watch: _Watch,
-        events: list[kv.KvWatchEvent],
-        up_to: int,
-        leave_place: Callable[[], None],
-    ) -> None:
-        response, size = pb.WatchResponse(watch_id=watch.id), 0
+    async def _send_events(self, watch: _Watch, events: list[kv.KvWatchEvent], up_to: int) -> None:
+        responses, size = [pb.WatchResponse(watch_id=watch.id)], 0
         for number, found in enumerate(events, 1):
             if watch.fragment:
                 size += (event_bytes := found.ByteSize())
-                if size > FRAGMENT_BYTES and response.events:
-                    response.fragment = True
-                    await self._emit(response, up_to)
-                    leave_place()  # Other watches must not wait for this one's reader.
-                    await self._call.responder.drain()
-                    response, size = pb.WatchResponse(watch_id=watch.id), event_bytes
-            event = response.events.add()
+                if size > FRAGMENT_BYTES and responses[-1].events:
+                    responses[-1].fragment = True
+                    responses.append(pb.WatchResponse(watch_id=watch.id))
+                    size = event_bytes
+            event = responses[-1].events.add()
             if found.type == DELETE:
                 event.type = pb.Event.DELETE
             copy_pair(found.kv, event.kv)
@@ -197,12 +188,12 @@ class WatchStream:
                 copy_pair(found.prev, event.prev_kv)
             if number % _STEP_EVENTS == 0:
                 await asyncio.sleep(0)
-        await self._emit(response, up_to)
+        # Do not wait for the reader in between: the port's budget sees only what is queued, and
+        # etcd's client drops the fragments that it has when another watch is created or cancelled.
+        for response in responses:
+            self._backend.stamp(response.header, up_to)
+            await self._call.emit(response)
         self._sent_up_to = max(self._sent_up_to, events[-1].kv.mod_revision)
-
-    async def _emit(self, response: pb.WatchResponse, revision: int) -> None:
-        self._backend.stamp(response.header, revision)
-        await self._call.emit(response)
 
     async def _report_progress(self) -> None:
         """Report a revision up to which every watch has been sent all its events, and none beyond.

@@ -74,6 +74,9 @@ class Pending:
     reply: Callable[[Answer], None]
     """Set by the server, before the event loop runs anything else."""
 
+    hold: Callable[[int], None] = staticmethod(lambda size: None)
+    """Counts the bytes of chunks that wait to be sent; see `Connection.hold`. Set with `reply`."""
+
     waits = False
     """It may wait indefinitely, so a client that closes its side of the connection has left."""
 
@@ -301,7 +304,7 @@ class Http1(asyncio.Protocol):
             answer = self._failed(request, error)
         if isinstance(answer, Pending):
             self._answering = self._pending = answer
-            answer.reply = self._send
+            answer.reply, answer.hold = self._send, self._connection.hold
         elif isinstance(answer, Answer):
             self._send(answer)
         else:
