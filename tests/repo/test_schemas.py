@@ -10,7 +10,7 @@ import jsonschema
 import pytest
 
 from man.tools import schemas as schemas
-from raftctl.commands.about import of_command, whole
+from raftctl.commands.about import of_command, references, whole
 from raftctl.errors import CtlError
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberAnswer, StatusReply
@@ -37,10 +37,16 @@ def test_every_command_has_a_schema() -> None:
 def test_the_schema_of_a_command_is_valid_by_itself(name: str, form: str) -> None:
     schema = of_command(whole(), name, form)
     validator: Any = jsonschema.validators.validator_for(schema)
-    validator.check_schema(schema)
+    # The definitions are shared, and checked once below.
+    validator.check_schema(schema | {"$defs": {}})
+    assert set(references(schema)) == set(schema["$defs"])
     envelope = {"schema": "raftctl/v1", "ok": False, "error": {}}
     # A missing definition would raise an error here.
     assert not validator(schema).is_valid(envelope)
+
+
+def test_the_definitions_are_valid() -> None:
+    jsonschema.validators.validator_for(whole()).check_schema({"$defs": whole()["$defs"]})
 
 
 def objects(schema: object, path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:

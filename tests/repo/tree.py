@@ -107,10 +107,11 @@ def _imports(module: Module) -> Iterator[Import]:
                 base = ".".join([*above, base] if base else above)
             for alias in node.names:
                 yield Import(f"{base}.{alias.name}", node.lineno, at_import)
-        inside = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
+        inside = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         types_only = isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
         for child in ast.iter_child_nodes(node):
-            stack.append((child, at_import and not inside and not types_only))
+            if not isinstance(child, ast.expr):  # Most of a tree, and never an import.
+                stack.append((child, at_import and not inside and not types_only))
 
 
 def within(name: str, *packages: str) -> bool:

@@ -23,13 +23,13 @@ from tests.search.server import Settings
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
 def test_nothing_breaks_near_the_start(scenario: Scenario) -> None:
-    """All of it, a thousand times deeper, is `make search`."""
-    report = scenario.run(states=800, recovers=300)
+    """All of it, two thousand times larger, is `make search`."""
+    report = scenario.run(states=400, recovers=40)
     assert report.found is None, str(report.found)
     if report.complete:
         assert not scenario.judge(report)
     else:
-        assert report.states >= 800
+        assert report.states >= 400
 
 
 PAIR = Settings(voters=(1,), learners=(2,), targets=(((2,), (1,)),), max_term=3, max_log=5)

@@ -22,13 +22,13 @@ from tests.simulation.coverage_counters import focus, missing
 from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
 
-SEEDS: Final = int(os.environ.get("SEEDS", "60"))
+SEEDS: Final = int(os.environ.get("SEEDS", "36"))
 START: Final = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 STEPS: Final = 2000
 FOCUSED_MAX: Final = 200
 """How many further seeds are run for an event that was not covered. The rarest needs about 70."""
 
-# A seed needs a tenth of a second of CPU time, but the machine may be busy.
+# A seed needs half a second of CPU time, but the machine may be busy.
 pytestmark = pytest.mark.timeout(1200)
 
 

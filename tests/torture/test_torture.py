@@ -12,7 +12,7 @@ from tests.torture.round import Round
 ROUNDS = [
     pytest.param(1, 15.0, {"kill", "crash"}, id="kills", marks=pytest.mark.long),
     pytest.param(2, 15.0, {"net", "transfer"}, id="links", marks=pytest.mark.long),
-    pytest.param(3, 15.0, {"member", "transfer"}, id="membership"),
+    pytest.param(3, 15.0, {"member", "transfer"}, id="membership", marks=pytest.mark.long),
     pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses", marks=pytest.mark.long),
     pytest.param(5, 40.0, {kind.kind for kind in KINDS}, id="everything"),
 ]
