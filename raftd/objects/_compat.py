@@ -1,6 +1,6 @@
 """Names and methods that programs of earlier releases rely on.
 
-A `Replicated` of release 0.1b was its own state machine. Three exceptions name old modules.
+A `Replicated` of release 0.1b was its own state machine. Some classes name old modules.
 """
 
 import inspect
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from raftd.objects.apply.machine import machine_of
-from raftd.objects.calling import watch
+from raftd.objects.calling import delivery, watch
 from raftd.objects.calling.local import LocalLink, place_of
 from raftd.objects.format import codec, failures
 from raftd.objects.format.calls import ObjectCall, outcome
@@ -22,6 +22,10 @@ from raftd.state_machine.interface import ApplyContext, Reader, StateMachine
 sys.modules[codec.Unstorable.__module__] = codec
 sys.modules[failures.MethodFailed.__module__] = failures
 sys.modules[watch.ChangesLost.__module__] = watch
+# Programs hand these values to other processes, which may run another release.
+watch.Change.__module__ = watch.ChangesLost.__module__
+delivery.Delivery.__module__ = "raftd.objects.delivery"
+sys.modules[delivery.Delivery.__module__] = delivery
 
 Propose = Callable[[bytes], bytes | Awaitable[bytes]]
 

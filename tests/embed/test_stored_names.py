@@ -26,3 +26,14 @@ def test_an_exception_is_recorded_and_found_under_its_released_name(kind, module
 @pytest.mark.parametrize("kind", [kind for kind, _ in NAMES])
 def test_an_exception_class_can_be_sent_to_another_process(kind):
     assert pickle.loads(pickle.dumps(kind)) is kind
+
+
+@pytest.mark.parametrize(
+    ("kind", "module"),
+    [(raftd.Delivery, "raftd.objects.delivery"), (raftd.Change, "raftd.objects.watch")],
+)
+def test_a_value_is_pickled_under_its_released_name(kind, module):
+    value = kind(*range(len(kind._fields)))
+    pickled = pickle.dumps(value, protocol=2)
+    assert f"c{module}\n{kind.__name__}\n".encode() in pickled
+    assert pickle.loads(pickled) == value
