@@ -19,7 +19,11 @@ EXIT_USAGE = 2
 
 
 def _click_option(option: Option) -> click.Option:
-    text = f"{option.help}  [{option.env_name}; {option.key}]"
+    text = option.help
+    if option.default not in (None, "", (), {}) and "Default" not in text:
+        shown = option.shown(option.default)
+        text += f"  [default: {str(shown).lower() if option.switch else shown}]"
+    text += f"  [{option.env_name}; {option.key}]"
     flag = f"--{option.flag_name}"
     if option.switch:
         return click.Option(

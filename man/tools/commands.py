@@ -76,8 +76,8 @@ def _option_names(option: click.Option, context: click.Context) -> str:
 
 
 def _option_text(option: click.Option, context: click.Context) -> str:
-    # raftd's help ends with the option's variable and its key in the settings file.
-    text, *names = re.split(r"\s*\[(RAFTD_[^]]+)\]$", option.help or "")
+    # raftd's help ends with the option's default, its variable and its key in the settings file.
+    text, *names = re.split(r"\s*(?:\[default: [^]]+\]\s*)?\[(RAFTD_[^]]+)\]$", option.help or "")
     parts = [prose(re.sub(r"\[default: ([^]]+)\]", r"Default: \1.", text))]
     if option.required:
         parts.append("Required.")

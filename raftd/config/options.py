@@ -517,7 +517,8 @@ class DaemonConfig:
         "log.level",
         _one_of("LEVEL", "debug", "info", "warning", "error", warn="warning"),
         "info",
-        "Minimum severity of logged messages.",
+        "Minimum severity of logged messages: debug, info, warning or error. The records of "
+        "who changed something need info.",
         reload=True,
     )
     log_format: str = _option(
@@ -551,7 +552,7 @@ class DaemonConfig:
         "runtime.loop",
         _one_of("LOOP", "auto", "asyncio", "uvloop"),
         "auto",
-        "Event loop. auto: uvloop if it is installed.",
+        "Event loop: asyncio or uvloop. auto: uvloop if it is installed.",
     )
 
     warnings: tuple[str, ...] = ()
