@@ -35,7 +35,7 @@ ANSWER_BYTES_MAX: Final = 16 * MIB
 """Keys and values in one answer."""
 
 BULK_PAIRS: Final = 1000
-"""A read of this many pairs is logged, as writes are."""
+"""A read of this many pairs, in one range or in several, is logged, as writes are."""
 
 _PAIR_COST: Final = 1 * KIB
 _OPERATION_COST: Final = 8 * KIB
@@ -207,7 +207,7 @@ class _Reader(_StepCounter):
         super().__init__()
         self._call, self._backend = call, call.backend
         self.revision = revision or call.backend.machine.revision
-        self._bytes = 0
+        self._bytes = self._pairs = 0
         self._operations = 0
 
     def _select(self, wanted: kv.KvRange, *, may_cut: bool = False) -> Steps[Selection]:
@@ -237,7 +237,9 @@ class _Reader(_StepCounter):
         self._backend.stamp(response.header, self.revision)
         response.count, response.more = selection.count, selection.more
         pairs, keys_only = selection.pairs, wanted.keys_only
-        if len(pairs) >= BULK_PAIRS:
+        self._pairs += len(pairs)
+        if self._pairs >= BULK_PAIRS:
+            self._pairs = 0
             self._call.audit_range(wanted, self.revision)
         pairs.reverse()
         while pairs:  # Freeing many pairs takes long, too: each goes in its step.

@@ -4,26 +4,41 @@
 write. A front end reports only a bulk read, because only it sees how large an answer has become.
 """
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from raftd.consensus.context import EventLoop, Timer
 from raftd.service.access import USERS_MAX, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
-from raftwire.errors import AdminError, Code
-from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.proto.kv_pb2 import (
+    KvCommand,
+    KvDeny,
+    KvLeaseGrant,
+    KvLeaseRevoke,
+    KvQuery,
+    KvResult,
+    KvTxn,
+)
 
 M = TypeVar("M", bound=Message)
 
 _REFUSALS_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 10
 """Writes of a remote client that are logged individually; further ones are only counted."""
+_CHECK_SECONDS: Final = 1.0
+_TEXT_MAX: Final = 200
+"""Characters of a key or a name that are logged."""
+_NAMES_MAX: Final = 10
 
 FOLLOWED: Final = frozenset({"propose", "log_read"})
 """The kinds of request that are logged with their result if a remote client makes them."""
@@ -31,73 +46,123 @@ FOLLOWED: Final = frozenset({"propose", "log_read"})
 
 @dataclass(slots=True)
 class _Period:
-    """When a user's current period ends, and the number of its events so far."""
+    """The events of one kind and one user, until the time ``ends``."""
 
+    user: User
+    kind: str
     ends: float
     events: int = 1
 
 
 class _Sampler:
-    """Lets ``most`` events of each user into the log in a period, and counts the others."""
+    """Lets ``most`` events of each user and kind into the log in a period; counts the others."""
 
     def __init__(self, most: int, seconds: float) -> None:
         self._most, self._seconds = most, seconds
-        self._periods: dict[tuple[int, str], _Period] = {}  # By user; the oldest is the first.
+        self._periods: dict[tuple[int, str, str], _Period] = {}  # The oldest is the first.
 
-    def left_out(self, user: User, now: float) -> int | None:
+    def left_out(self, user: User, kind: str, now: float) -> int | None:
         """Count an event; return how many before it were not logged, or None to skip this one."""
-        key = user.uid, user.name
+        key = user.uid, user.name, kind
         period = self._periods.get(key)
         if period is not None and now < period.ends:
             period.events += 1
             return None if period.events > self._most else 0
         self._periods.pop(key, None)
-        self._periods[key] = _Period(now + self._seconds)
+        self._periods[key] = _Period(user, kind, now + self._seconds)
         if len(self._periods) > USERS_MAX:
             del self._periods[next(iter(self._periods))]
         return 0 if period is None else max(0, period.events - self._most)
+
+    def take_ended(self, now: float) -> Iterator[tuple[User, str, int]]:
+        """Forget the periods that have ended; yield the number of events that each has left out."""
+        for key in list(takewhile(lambda key: self._periods[key].ends <= now, self._periods)):
+            period = self._periods.pop(key)
+            if period.events > self._most:
+                yield period.user, period.kind, period.events - self._most
+
+    def __bool__(self) -> bool:
+        return bool(self._periods)
 
 
 class AuditLog:
     """Writes the audit log of one node.
 
-    Refusals of one user are logged once a minute, with their number, so that a user without rights
-    cannot fill the log.
+    Refusals of one user and verb are logged once a minute, with their number, so that a user
+    without rights cannot fill the log. The number of events that were left out is logged with the
+    next one, or by itself if none follows.
 
     Args:
         default_machine: The state machine of requests that name none.
     """
 
-    def __init__(self, log: Log, now: Callable[[], float], default_machine: str) -> None:
+    def __init__(self, log: Log, loop: EventLoop, default_machine: str) -> None:
         self._log = log
-        self._now = now
+        self._loop = loop
         self._default_machine = default_machine
         self._refused = _Sampler(1, _REFUSALS_SECONDS)
         self._written = _Sampler(_WRITES_PER_SECOND, 1.0)
+        self._timer: Timer | None = None
         self.refusals = 0
 
+    def close(self) -> None:
+        """Log the numbers of all events that were left out."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._log_counts(math.inf)
+
+    def _left_out(self, sampler: _Sampler, user: User, kind: str) -> int | None:
+        left_out = sampler.left_out(user, kind, self._loop.time())
+        if left_out is None and self._timer is None:
+            self._check_later()
+        return left_out
+
+    def _check_later(self) -> None:
+        self._timer = self._loop.call_at(self._loop.time() + _CHECK_SECONDS, self._check)
+
+    def _check(self) -> None:
+        self._timer = None
+        self._log_counts(self._loop.time())
+        if self._refused or self._written:
+            self._check_later()
+
+    def _log_counts(self, now: float) -> None:
+        for user, verb, count in self._refused.take_ended(now):
+            self._write_refusal(user, verb, count)
+        for user, recorded, count in self._written.take_ended(now):
+            facts = _identity_of(user, 0) | _recorded_as(recorded)
+            self._log.info("client requests left out", left_out=count, **facts)
+
     def done(self, user: User, verb: str, result: str, via: int = 0) -> None:
-        """Log an administrative request that was carried out, or failed with this code."""
+        """Log an administrative request that was carried out, or ended with this code."""
         self._log.info("admin request", verb=verb, result=result, **_identity_of(user, via))
 
     def refused(self, user: User, verb: str, via: int = 0) -> None:
         """Log that a user lacks the right for a request."""
         self.refusals += 1
-        left_out = self._refused.left_out(user, self._now())
-        if left_out is not None:
-            identity = _identity_of(user, via)
-            self._log.warning("admin client refused", verb=verb, times=left_out + 1, **identity)
+        if (left_out := self._left_out(self._refused, user, verb)) is not None:
+            self._write_refusal(user, verb, left_out + 1, via)
 
-    def follow(self, caller: Caller, request: Request) -> Caller:
-        """Return the caller through which to answer a request, so that its result is logged."""
-        left_out = self._written.left_out(caller.user, self._now())
+    def _write_refusal(self, user: User, verb: str, times: int, via: int = 0) -> None:
+        self._log.warning("admin client refused", verb=verb, times=times, **_identity_of(user, via))
+
+    def follow(self, caller: Caller, request: Request, recorded: str) -> Caller:
+        """Return the caller through which to answer a request, so that its result is logged.
+
+        Args:
+            recorded: The name from `StateMachine.recorded`. Each name has its own share of the
+                log, so that a burst of puts does not hide a range delete.
+        """
+        left_out = self._left_out(self._written, caller.user, recorded)
         if left_out is None:
             return caller
-        return _FollowedCaller(caller, partial(self._answered, caller.user, left_out, request))
+        report = partial(self._answered, caller.user, left_out, request, recorded)
+        return _FollowedCaller(caller, report)
 
     def bulk_range(self, user: User, wanted: Message, **facts: object) -> None:
         """Log a read of many keys."""
-        self._bulk_read(user, verb="range", **facts, **_logged_keys(wanted))
+        self._bulk_read(user, verb="range", **facts, **_subject_of(wanted))
 
     def bulk_query(self, user: User, request: Request) -> None:
         """Log a query with a large answer, unless it has asked ``kv`` for one key."""
@@ -108,11 +173,18 @@ class AuditLog:
             self.bulk_range(user, query.range)
 
     def _bulk_read(self, user: User, **facts: object) -> None:
-        if (left_out := self._written.left_out(user, self._now())) is not None:
+        if (left_out := self._left_out(self._written, user, "")) is not None:
             self._write(user, left_out, {"result": "ok", **facts})
 
     def _answered(
-        self, user: User, left_out: int, request: Request, code: str, index: int, result: bytes
+        self,
+        user: User,
+        left_out: int,
+        request: Request,
+        recorded: str,
+        code: str,
+        index: int,
+        result: bytes,
     ) -> None:
         facts: dict[str, object] = {"verb": request.WhichOneof("body")}
         machine = request.state_machine or self._default_machine
@@ -120,10 +192,10 @@ class AuditLog:
             command = _parsed(KvCommand(), request.propose.data)
             if kind := command.WhichOneof("command"):
                 revision = _parsed(KvResult(), result).revision
-                facts = {"verb": kind, "revision": revision, **_logged_keys(getattr(command, kind))}
+                facts = {"verb": kind, "revision": revision, **_subject_of(getattr(command, kind))}
         elif request.HasField("propose"):
             facts |= {"state_machine": machine, "entry": index}
-        self._write(user, left_out, {"result": code or "ok", **facts})
+        self._write(user, left_out, {"result": code or "ok", **facts, **_recorded_as(recorded)})
 
     def _write(self, user: User, left_out: int, facts: dict[str, object]) -> None:
         more = {"left_out": left_out} if left_out else {}
@@ -151,7 +223,9 @@ class _FollowedCaller(Caller):
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         if self._report is not None:
             response = Response.FromString(encoded)
-            self._answered(response.error.code, response.propose.index, response.propose.result)
+            reply = response.propose
+            code = "proposed" if reply.outcome == Outcome.SUBMITTED.number else response.error.code
+            self._answered(code, reply.index, reply.result)
         self._caller.send_encoded(request_id, encoded, more=more)
 
     def proposal_applied(self, request_id: int, applied: Applied) -> None:
@@ -173,12 +247,25 @@ class _FollowedCaller(Caller):
         await self._caller.drain()
 
 
-def _logged_keys(operation: Message) -> dict[str, object]:
-    """Return the keys of an operation of ``kv`` as the log shows them."""
-    if compare := getattr(operation, "compare", ()):
-        operation = compare[0]  # A lock or a compare-and-swap is about this key.
+def _recorded_as(name: str) -> dict[str, object]:
+    return {"recorded": name} if name else {}
+
+
+def _subject_of(operation: Message) -> dict[str, object]:
+    """Return the keys, the lease or the clients that an operation of ``kv`` is about."""
+    if isinstance(operation, KvLeaseGrant | KvLeaseRevoke):
+        return {"lease": operation.id}
+    if isinstance(operation, KvDeny):
+        names = [name[:_TEXT_MAX] for name in operation.names[:_NAMES_MAX]]
+        return {"names": names, "allow": operation.allow}
+    if isinstance(operation, KvTxn):
+        if operation.compare:  # A lock or a compare-and-swap is about this key.
+            return _subject_of(operation.compare[0])
+        steps = operation.success or operation.failure
+        kind = steps[0].WhichOneof("command") if steps else None
+        return _subject_of(getattr(steps[0], kind)) if kind else {}
     found: dict[str, object] = {
-        name: key[:800].decode("utf-8", "backslashreplace")[:200]
+        name: key[: 4 * _TEXT_MAX].decode("utf-8", "backslashreplace")[:_TEXT_MAX]
         for name in ("key", "range_end")
         if (key := getattr(operation, name, b""))
     }

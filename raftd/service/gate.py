@@ -80,15 +80,19 @@ class Gate:
     def admit(self, user: User) -> None:
         """Raise AdminError if a client is no longer accepted."""
         if (refused := self.revoked(user)) is not None:
-            self._audit.refused(user, "connect")
             raise refused
+
+    def revoked(self, user: User) -> AdminError | None:
+        """Return why a client is no longer accepted, and log that; None: it is."""
+        if (refused := self._revocation(user)) is not None:
+            self._audit.refused(user, "connect")
+        return refused
 
     def account(self, user: User) -> Account:
         """Return the budget of a client, which all its connections and protocols share."""
         return self._accounts(user.name, user.role)
 
-    def revoked(self, user: User) -> AdminError | None:
-        """Return why a client is no longer accepted; None: it is."""
+    def _revocation(self, user: User) -> AdminError | None:
         if user.not_after_ms and user.not_after_ms <= now_ms():
             return _unauthenticated("the certificate has expired")
         if user.serial and self._is_denied(user.name, user.serial):
@@ -113,7 +117,7 @@ class Gate:
         always = body in ALLOWED.get((user.role, relayed), ())
         if not user.name:
             return None if always else refusal(request, user.role, relayed=relayed)
-        if (refused := self.revoked(user)) is not None:
+        if (refused := self._revocation(user)) is not None:
             return refused
         machine = request.state_machine or self._member.identity.state_machine
         if user.role not in _ADMINISTRATORS:

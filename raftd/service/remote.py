@@ -117,11 +117,9 @@ class RemoteConnection(AdminConnection):
         if grown or progressed or self._paused or not pending:
             self._advanced_at, self._advanced_to = now, pending
         error = self._service.gate.revoked(self.user)
-        if error is not None:
-            self._service.audit.refused(self.user, "connect")
-        elif now - self._advanced_at > STALL_SECONDS:
+        if error is None and now - self._advanced_at > STALL_SECONDS:
             error = AdminError(Code.CONNECT, "the rest of a request did not arrive", hint="")
-        elif now - self._busy_at > IDLE_SECONDS:
+        elif error is None and now - self._busy_at > IDLE_SECONDS:
             error = AdminError(Code.CONNECT, "the connection was idle; connect again", hint="")
         if error is None:
             self._timer = self._loop.call_later(_CHECK_SECONDS, self._check)

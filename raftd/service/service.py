@@ -60,7 +60,7 @@ class Service(Relaying):
 
     def __init__(self, member: Member, log: Log) -> None:
         super().__init__(member, Answers(member, log))
-        self.audit = AuditLog(log, member.loop.time, member.identity.state_machine)
+        self.audit = AuditLog(log, member.loop, member.identity.state_machine)
         self.gate = Gate(member, self.audit)
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
@@ -78,6 +78,7 @@ class Service(Relaying):
         """Cancel all requests that can be cancelled."""
         for task in list(self._tasks):
             task.cancel()
+        self.audit.close()
 
     # --- taking requests ----------------------------------------------------------------------
 
@@ -86,9 +87,17 @@ class Service(Relaying):
         if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
             caller.request_failed(request.id, refused)
         elif caller.user.name and not caller.via and request.WhichOneof("body") in FOLLOWED:
-            self._take(self.audit.follow(caller, request), request)
+            self._take(self.audit.follow(caller, request, self._recorded(request)), request)
         else:
             self._take(caller, request)
+
+    def _recorded(self, request: Request) -> str:
+        """Return the name under which a state machine wants a proposal logged; empty: none."""
+        propose = request.propose
+        hosted = self.member.applier.hosted.get(request.state_machine or self._machines[1])
+        if hosted is None or propose.noop or not request.HasField("propose"):
+            return ""
+        return hosted.machine.recorded(propose.data)
 
     def _take(self, caller: Caller, request: Request) -> None:
         body = request.WhichOneof("body")
@@ -169,9 +178,10 @@ class Service(Relaying):
     async def _run(self, caller: Caller, request: Request) -> None:
         """Answer a request, whatever happens; a failure affects no other request."""
         body = request.WhichOneof("body") or ""
-        code = "ok"
+        # A change goes on if its client leaves, and an export may have sent nearly everything.
+        code = str(Code.CONNECTION_LOST_UNKNOWN)
         try:
-            await self.rounds.run(self._answer(caller, request, body), caller.account)
+            code = await self.rounds.run(self._answer(caller, request, body), caller.account)
         except ConnectionError:
             return
         except (AdminError, Error) as error:
@@ -181,9 +191,10 @@ class Service(Relaying):
         except Exception as error:
             code = str(Code.INTERNAL)
             caller.request_failed(request.id, self.internal_error(error))
-        rule = rule_of(request)
-        if rule is not None and rule.recorded:
-            self.audit.done(caller.user, body, code, caller.via)
+        finally:
+            rule = rule_of(request)
+            if rule is not None and rule.recorded:
+                self.audit.done(caller.user, body, code, caller.via)
 
     def internal_error(self, error: Exception) -> AdminError:
         """`contain` an unexpected error, and return the error for the client."""
@@ -201,16 +212,20 @@ class Service(Relaying):
         if is_fatal(error):
             self.member.consensus.fail(error)
 
-    async def _answer(self, caller: Caller, request: Request, body: str) -> None:
+    async def _answer(self, caller: Caller, request: Request, body: str) -> str:
+        """Send the answers; return "ok", or the code of an error that another member has sent."""
         if body not in self.handlers:
             raise AdminError(Code.UNSUPPORTED, f"this raftd does not offer {body}")
         served = self.handlers[body](caller, request)
         if isinstance(served, Coroutine):
-            caller.send(_answer_with(request.id, body, await served))
-        elif body == "watch" or request.log_read.follow or request.events.follow:
+            response = _answer_with(request.id, body, await served)
+            caller.send(response)
+            return response.error.code or "ok"
+        if body == "watch" or request.log_read.follow or request.events.follow:
             await _send_endlessly(caller, request.id, body, served)
         else:
             await _send_all(caller, request.id, body, served)
+        return "ok"
 
     # --- proposals and reads ------------------------------------------------------------------
 
@@ -236,10 +251,8 @@ class Service(Relaying):
             name, seconds = request.state_machine, seconds_within(request.deadline_ms)
             refused = self._node.propose(client, request.id, data, key, seconds, name, expect_index)
             # The writes of a remote client are logged with their result; see `serve`.
-            if not (refused or caller.user.name):
-                machine = self.member.applier.named(name).machine
-                if verb := machine.recorded(data):
-                    self.audit.done(caller.user, verb, "proposed", caller.via)
+            if not (refused or caller.user.name) and (verb := self._recorded(request)):
+                self.audit.done(caller.user, verb, "proposed", caller.via)
         if refused is not None:
             self._node.counters.proposals_refused += 1
         elif client is not caller:

@@ -101,7 +101,8 @@ _BY_KIND: Final = {
         "admin client refused": "A client is denied or lacks a right; logged once a minute.",
     },
     "client": {
-        "client request": "A client on another host wrote, or read much; see raftd-clients(7)."
+        "client request": "A client on another host wrote, or read much; see raftd-clients(7).",
+        "client requests left out": "The number of a client's requests that were not logged.",
     },
     "storage": {
         "migrating data": "The data directory has an earlier format, and is being converted.",

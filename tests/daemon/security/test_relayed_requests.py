@@ -94,10 +94,18 @@ def test_refused_requests_do_not_fill_the_events(nodes: Cluster) -> None:
         for _ in range(600):
             answered(peer, "member_change", "ro")
         with peer.target.client() as client:
-            names = [event.message for event in client.events()]
-            assert names.count("admin client refused") <= 2
-            assert "admin request" in names
+            logged = [(event.message, event.fields.get("verb")) for event in client.events()]
+            assert 1 <= logged.count(("admin client refused", "member_change")) <= 2
+            assert ("admin request", "loglevel") in logged
             wait_for("the count", lambda: client.status().counters["refused_clients"] >= 600)
+
+
+def test_a_request_that_the_leader_refuses_is_not_logged_as_done(nodes: Cluster) -> None:
+    with nodes[3 - nodes.settle([1, 2])].client() as client:
+        with pytest.raises(AdminError, match="not a member"):
+            client.transfer_leader(9)
+        *_, last = (event.fields for event in client.events() if event.message == "admin request")
+    assert (last["verb"], last["result"]) == ("transfer_leader", "UNKNOWN_MEMBER")
 
 
 def test_an_answer_to_a_former_process_is_not_taken_for_another_request() -> None:

@@ -112,7 +112,7 @@ def test_a_new_event_wakes_followers() -> None:
 
 def test_requests_are_logged_at_a_limited_rate_for_each_user() -> None:
     output, now = MagicMock(), [0.0]
-    record = AuditLog(output, lambda: now[0], "kv")
+    record = AuditLog(output, MagicMock(time=lambda: now[0]), "kv")
 
     def logged(name: str, times: int = 1) -> list[int]:
         output.reset_mock()
@@ -131,6 +131,29 @@ def test_requests_are_logged_at_a_limited_rate_for_each_user() -> None:
     for number in range(USERS_MAX):
         logged(f"job-{number}")
     assert logged("a") == [0, 1]
+
+
+def test_refusals_are_counted_in_the_log_also_if_no_other_follows() -> None:
+    output, now = MagicMock(), [0.0]
+    loop = MagicMock(time=lambda: now[0])
+    record = AuditLog(output, loop, "kv")
+
+    def refuse(times: int) -> None:
+        for _ in range(times):
+            record.refused(User(0, 0, "ro", "a"), "compact")
+
+    def logged() -> list[int]:
+        return [call.kwargs["times"] for call in output.warning.call_args_list]
+
+    refuse(5)
+    while loop.call_at.called:
+        now[0], check = loop.call_at.call_args.args
+        loop.call_at.reset_mock()
+        check()
+    assert (logged(), now[0]) == ([1, 4], 60.0)
+    refuse(3)
+    record.close()
+    assert logged() == [1, 4, 1, 2]
 
 
 @pytest.mark.parametrize("name", sorted(NAMES))

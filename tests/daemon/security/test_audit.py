@@ -1,0 +1,115 @@
+"""The audit log has a record of every kind of request, however the request ends."""
+
+import base64
+import contextlib
+import http.client
+import json
+
+import pytest
+
+from raftctl.ports import free_port
+from raftwire import kv
+from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
+from raftwire.proto.kv_pb2 import KvCompare
+from tests.harness.processes import wait_for
+from tests.harness.secured import Secured
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Secured(1) as made:
+        made.start()
+        yield made
+
+
+def records(cluster, client, **fields):
+    lines = cluster[1].log_path.read_text().split("\n")[:-1]
+    wanted = {"client": client, **fields}.items()
+    return [line for line in map(json.loads, lines) if wanted <= line.items()]
+
+
+def propose(data, **options):
+    return Request(propose={"data": data, **options}, state_machine="kv")
+
+
+@contextlib.contextmanager
+def posted(cluster, client, path, body):
+    context = cluster.context(client)
+    connection = http.client.HTTPSConnection("127.0.0.1", cluster.ports[1], context=context)
+    with contextlib.closing(connection):
+        connection.request("POST", f"/v3/{path}", json.dumps(body))
+        response = connection.getresponse()
+        assert response.status == 200
+        yield response
+
+
+def b64(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+def test_a_change_is_logged_although_its_client_has_left(cluster):
+    with cluster.frames("admin") as frames:
+        # The change is recorded, and waits for a node that does not exist.
+        address = f"127.0.0.1:{free_port()}"
+        change = {"kind": MemberChangeRequest.ADD, "id": 9, "addr": address, "wait": True}
+        frames.send(Request(member_change=change))
+        with cluster[1].client() as client:
+            wait_for("the learner", lambda: 9 in client.status().config.learners)
+    wait_for("the record", lambda: records(cluster, "admin", verb="member_change"))
+    (line,) = records(cluster, "admin", verb="member_change")
+    assert (line["event"], line["result"]) == ("admin request", "CONNECTION_LOST_UNKNOWN")
+
+
+def test_a_burst_of_writes_is_counted_and_hides_no_range_delete(cluster):
+    cluster.issue("burst", "--read-write")
+    with cluster.frames("burst") as frames:
+        for number in range(50):
+            frames.send(propose(kv.put(f"burst/{number}", "")))
+        harmless = KvCompare(key=b"other", version=0)
+        frames.ask(propose(kv.txn([harmless], [kv.delete("burst/", prefix=True)])))
+    assert records(cluster, "burst", verb="txn", recorded="kv_delete_range")
+
+    def accounted_for():
+        return sum(("verb" in line) + line.get("left_out", 0) for line in records(cluster, "burst"))
+
+    wait_for("the number of the others", lambda: accounted_for() == 51)
+
+
+def test_a_record_names_its_subject(cluster):
+    with cluster.frames("admin") as frames:
+        frames.ask(propose(kv.txn([], [kv.txn([], [], [kv.put("nested", "")])])))
+        frames.ask(propose(kv.lease_revoke(77)))
+        frames.ask(propose(kv.deny(["thief"], allow=True)))
+        frames.ask(propose(kv.put("unawaited", ""), wait="WAIT_NONE"))
+    assert records(cluster, "admin", verb="txn", key="nested")
+    assert records(cluster, "admin", verb="lease_revoke", lease=77)
+    assert records(cluster, "admin", verb="deny", names=["thief"], allow=True)
+    assert records(cluster, "admin", key="unawaited", result="proposed")
+
+
+def test_one_refusal_hides_no_refusal_of_another_kind(cluster):
+    cluster.issue("curious")
+    with cluster.frames("curious") as frames:
+        frames.ask(Request(events={}))
+        frames.ask(Request(snapshot_save={}))
+    assert [line["verb"] for line in records(cluster, "curious")] == ["events", "snapshot_save"]
+
+
+def test_the_end_of_a_denied_clients_watch_is_logged(cluster):
+    cluster.issue("watcher")
+    with posted(cluster, "watcher", "watch", {"create_request": {"key": b64("x")}}) as stream:
+        stream.readline()
+        with cluster.frames("admin") as frames:
+            frames.ask(propose(kv.deny(["watcher"])))
+        stream.read()
+    assert records(cluster, "watcher", event="admin client refused")
+
+
+def test_the_ranges_of_a_transaction_count_as_one_read(cluster):
+    cluster.issue("exporter")
+    with cluster.frames("admin") as frames:
+        frames.ask(propose(kv.txn([], [kv.put(f"many/{number}", "") for number in range(400)])))
+    step = {"request_range": {"key": b64("many/"), "range_end": b64("many0")}}
+    with posted(cluster, "exporter", "kv/txn", {"success": [step] * 4}) as response:
+        response.read()
+    assert len(records(cluster, "exporter", verb="range", key="many/")) == 1
