@@ -71,6 +71,11 @@ def split_named(context: bytes) -> tuple[bytes, bytes]:
     return context[ORIGIN_BYTES + 1 : end], context[end:]
 
 
+def machine_name(context: bytes) -> str:
+    """Return the state machine that the valid context of an entry names; empty: the default one."""
+    return split_named(context)[0].decode() if context[0] == NAMED else ""
+
+
 def one_key(key: str | None, idempotency_key: str | None) -> str:
     """Return the idempotency key of ``propose``, which takes it under two names; "": none."""
     if key and idempotency_key:

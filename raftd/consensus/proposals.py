@@ -30,7 +30,7 @@ from raftd.consensus.pending import (
 from raftd.consensus.validate import Reason, valid_forward
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
-from raftwire.envelope import CONTROL, NAMED, PROPOSAL, pack_named, pack_origin, split_named
+from raftwire.envelope import CONTROL, NAMED, PROPOSAL, machine_name, pack_named, pack_origin
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
@@ -402,7 +402,7 @@ class Proposals(AdmittedRequests):
         """As leader, refuse a command for a named machine unless all members can apply it."""
         if term != self._raft.term or not self._raft.is_leader():
             return True  # It is refused for that, and sent to the next leader.
-        refusal = self._vet(_machine_of(context), data)
+        refusal = self._vet(machine_name(context), data)
         if refusal is not None:
             # This leader may not have applied the entry that raised the version yet.
             code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]
@@ -416,7 +416,7 @@ class Proposals(AdmittedRequests):
         refused = {
             context
             for context, data in items
-            if context[0] != CONTROL and not self._frees_space(data, _machine_of(context))
+            if context[0] != CONTROL and not self._frees_space(data, machine_name(context))
         }
         if refused:
             words, code = f"on leader {self._id}: {refusal.message}", Code[refusal.code]
@@ -538,8 +538,3 @@ class Proposals(AdmittedRequests):
             self._counters.proposals_refused += len(proposals)
         for proposal in proposals:
             proposal.client.request_failed(proposal.request_id, error)
-
-
-def _machine_of(context: bytes) -> str:
-    """Return the state machine that a valid context names; empty: the default one."""
-    return split_named(context)[0].decode() if context[0] == NAMED else ""

@@ -12,7 +12,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
-from raftwire.envelope import NAMED, PROPOSAL, split_named
+from raftwire.envelope import NAMED, PROPOSAL, machine_name
 from raftwire.limits import MIB
 
 _PAGE_BYTES: Final = 1 * MIB
@@ -23,7 +23,7 @@ def unapplied_revocations(node: RaftLoop, applier: Applier) -> set[int]:
     current = applier.settings.cluster_version >= 2
     leases: set[int] = set()
     for entry in _unapplied_entries(node, applier):
-        if _machine_of(entry, applier.default.name) != "kv":
+        if not _is_for_kv(entry, applier.default.name):
             continue
         try:
             command, _, kind = translate(entry.data) if current else parse_version_1(entry.data)
@@ -43,11 +43,8 @@ def _unapplied_entries(node: RaftLoop, applier: Applier) -> Iterator[Entry]:
         yield from page
 
 
-def _machine_of(entry: Entry, default: str) -> str:
-    """Return the state machine that applies an entry; empty: none."""
+def _is_for_kv(entry: Entry, default_machine: str) -> bool:
     context = entry.context
-    if entry.entry_type or not context:
-        return ""
-    if context[0] == NAMED:
-        return split_named(context)[0].decode()
-    return default if context[0] == PROPOSAL else ""
+    if entry.entry_type or not context or context[0] not in (PROPOSAL, NAMED):
+        return False
+    return (machine_name(context) or default_machine) == "kv"

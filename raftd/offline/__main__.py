@@ -5,16 +5,15 @@ and ``recover`` it runs ``python -m raftd.offline VERB``; see `raftd.offline.pro
 status depends on the error.
 """
 
-import contextlib
 import json
 import os
-import resource
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
 from raft.errors import InvariantViolation
+from raftd import open_files
 from raftd.offline import backup, check, recover_steps, restore, salvage, show
 from raftd.offline.opening import WrongNode
 from raftd.offline.protocol import Arguments, Result, emit
@@ -68,7 +67,7 @@ _ERRORS: Final[tuple[tuple[tuple[type[Exception], ...], str, int], ...]] = (
 def main(argv: list[str]) -> int:
     """Run one command and return the exit status."""
     os.umask(0o077)
-    _allow_more_files()
+    open_files.raise_limit()  # Beside a running node, all its tables are kept open.
     try:
         arguments = json.load(sys.stdin)
         if "file" in arguments:
@@ -95,13 +94,6 @@ def _report(error: Exception) -> tuple[str, str, int]:
     if isinstance(error, OSError | MemoryError):
         message = f"{fault.text} ({message}); {fault.advice}"
     return fault.name, message, fault.status
-
-
-def _allow_more_files() -> None:
-    """Raise the soft limit of open files: beside a running node, all its tables are kept open."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _become_owner(data_dir: str | None) -> None:

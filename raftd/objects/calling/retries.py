@@ -94,9 +94,8 @@ class Retries:
         self.deadline = time.monotonic() + (call.timeout or default_timeout)
         self._backoff = _BACKOFF_FIRST_SECONDS
         self._unknown_since: float | None = None
-        self._forms: list[
-            bytes
-        ] = []  # The commands for this version; the first is the one to send.
+        # The commands for this version; the first is the one to send.
+        self._forms: list[bytes] = []
         self._first_refusal: AdminError | None = None  # That of an earlier form.
 
     # --- after a batch ------------------------------------------------------------------------

@@ -38,7 +38,7 @@ def tool(verb, data, **more):
     arguments = {"data_dir": str(data), "to": str(data.with_name("salvaged")), **more}
     with (
         patch("sys.stdin", io.StringIO(json.dumps(arguments))),
-        patch.object(offline, "_allow_more_files", lambda: None),
+        patch.object(offline.open_files, "raise_limit", lambda: None),
         contextlib.redirect_stdout(io.StringIO()) as out,
     ):
         return offline.main([verb]), out.getvalue().splitlines()[-1]
