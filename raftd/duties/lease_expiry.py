@@ -17,6 +17,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import CallbackClient
 from raftd.duties.lease_revocations import unapplied_revocations
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
+from raftd.storage.cluster_settings import LEASE_DEADLINES_VERSION
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 
@@ -243,7 +244,8 @@ class LeaseKeeper:
             return
         now = self._loop.time()
         self._end_due(now)
-        if self._applier.settings.cluster_version >= 2 and not self._record_in_flight:
+        records_deadlines = self._applier.settings.cluster_version >= LEASE_DEADLINES_VERSION
+        if records_deadlines and not self._record_in_flight:
             self._record_due(now)
 
     def _work_soon(self) -> None:

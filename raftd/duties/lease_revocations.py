@@ -12,6 +12,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftwire.envelope import NAMED, PROPOSAL, machine_name
 from raftwire.limits import MIB
 
@@ -20,7 +21,7 @@ _PAGE_BYTES: Final = 1 * MIB
 
 def unapplied_revocations(node: RaftLoop, applier: Applier) -> set[int]:
     """Return the leases that an entry after the applied index may revoke."""
-    current = applier.settings.cluster_version >= 2
+    current = applier.settings.cluster_version >= KV_COMMANDS_VERSION
     leases: set[int] = set()
     for entry in _unapplied_entries(node, applier):
         if not _is_for_kv(entry, applier.default.name):

@@ -14,7 +14,7 @@ from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
 from raftd.state_machine.registry import BUILT_IN
-from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
 from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
@@ -168,8 +168,8 @@ class Versions:
     def check(self, name: str, command: bytes) -> AdminError | None:
         """Return an error if some member could not apply a command; otherwise None."""
         hosted = self._applier.named(name)
-        if name and (refused := self.refusal(2, f"the state machine {name!r}")) is not None:
-            return refused
+        if name and self.current < NAMED_MACHINES_VERSION:
+            return self.refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         try:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
             lacking = {} if hosted.name in BUILT_IN else self._lacking(hosted, command)

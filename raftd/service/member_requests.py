@@ -10,6 +10,7 @@ from raftd.service.access import User, user_of
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.service import Service
+from raftd.storage.cluster_settings import RELAYED_PARTS_VERSION
 from raftwire import limits, parts
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
@@ -38,7 +39,7 @@ class RelayedCaller(Caller):
     def _frames_of(self, encoded: bytes) -> Iterable[bytes]:
         if len(encoded) <= _FRAME_BYTES_MAX:
             return (encoded,)
-        members_join_parts = self._member.versions.current >= 3
+        members_join_parts = self._member.versions.current >= RELAYED_PARTS_VERSION
         most = _PARTS_BYTES_MAX if members_join_parts else _FRAME_BYTES_MAX
         if len(encoded) <= most:
             return parts.split(encoded)

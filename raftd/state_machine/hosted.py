@@ -16,6 +16,7 @@ from raftd.state_machine.interface import (
 )
 from raftd.state_machine.stack import run_deep
 from raftd.state_machine.write_buffer import WriteBuffer
+from raftd.storage.cluster_settings import REASON_CODES_VERSION
 from raftd.storage.kvstore import StoreError
 
 _MARK: Final = b"\xff"
@@ -156,7 +157,7 @@ class HostedMachine:
     def _encode(self, refusal: CommandRefused) -> bytes:
         text = str(refusal).encode(errors="backslashreplace")
         # Results are part of the digest, and version 1 has no reason codes.
-        if refusal.reason and self.context.settings.cluster_version >= 2:
+        if refusal.reason and self.context.settings.cluster_version >= REASON_CODES_VERSION:
             return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
         return text
 

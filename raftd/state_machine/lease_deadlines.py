@@ -11,6 +11,7 @@ from typing import Final
 from raftd.state_machine.interface import LeaseHolder
 from raftd.state_machine.write_buffer import Records
 from raftd.storage import keys
+from raftd.storage.cluster_settings import LEASE_DEADLINES_VERSION
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftwire.proto.peer_pb2 import LeaseDeadlines as Command
 
@@ -40,7 +41,7 @@ class LeaseDeadlines(Records):
         """Record the leases that the entry at ``index`` has granted or ended."""
         changed = self._holder.changed_leases
         self.changed |= changed
-        for lease in changed if cluster_version >= 2 else ():
+        for lease in changed if cluster_version >= LEASE_DEADLINES_VERSION else ():
             self._remove(lease)
             granted = _U64.pack(index) if lease in self._holder.leases else None
             self.unsaved[keys.LEASE_GRANTED + _U64.pack(lease)] = granted

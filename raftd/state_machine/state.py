@@ -28,7 +28,7 @@ from raftd.state_machine.sessions import (
 )
 from raftd.state_machine.write_buffer import Records, TrustedWriteBuffer, WriteBuffer
 from raftd.storage import keys
-from raftd.storage.cluster_settings import ClusterSettings
+from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION, ClusterSettings
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftd.storage.records import AppliedState
@@ -168,7 +168,7 @@ class ReplicatedState:
         position = self.position
         names = {self.default.name}
         names.update(name for name, has_hooks in self.catalog.machines.items() if has_hooks)
-        if position.settings.cluster_version >= 2:
+        if position.settings.cluster_version >= NAMED_MACHINES_VERSION:
             names |= BUILT_IN
         for name in sorted(names):
             hosted = self.enter(name)

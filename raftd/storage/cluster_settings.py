@@ -14,6 +14,17 @@ from raftwire.limits import MIB
 CLUSTER_VERSION_MAX: Final = 3
 """The highest cluster version that this code can apply; raftd/DESIGN.md says what each brings."""
 
+# The cluster version that brings each feature; for objects, see `objects/format/features.py`.
+NAMED_MACHINES_VERSION: Final = 2
+REASON_CODES_VERSION: Final = 2
+LEASE_DEADLINES_VERSION: Final = 2
+KV_COMMANDS_VERSION: Final = 2
+"""Commands of ``kv`` in their present form, with scopes, bounds and ranges at a revision."""
+WORK_LIMIT_VERSION: Final = 3
+"""The limit on the cost of a command of ``kv``, and deletes in steps that keep within it."""
+STORED_REVOCATIONS_VERSION: Final = 3
+RELAYED_PARTS_VERSION: Final = 3
+
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:

@@ -10,6 +10,7 @@ from google.protobuf.message import DecodeError
 
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
 from raftwire.proto import kv_pb2 as pb
 
 Parsed = tuple[pb.KvCommand, str | None, str]
@@ -156,12 +157,12 @@ def version_needed(data: bytes) -> int:
     except CommandRefused:
         return 1
     if (commands := commands_in(command)) is None:
-        return 2
+        return KV_COMMANDS_VERSION
     if any(each.delete_range.in_steps or each.delete_range.max_mod_revision for each in commands):
-        return 3
+        return WORK_LIMIT_VERSION
     ranges = (each.range for each in commands if each.HasField("range"))
     if form or command.scope or any(each.revision or is_bounded(each) for each in ranges):
-        return 2
+        return KV_COMMANDS_VERSION
     return 1
 
 

@@ -60,6 +60,7 @@ from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import Pair, scan
 from raftd.state_machine.kv.txn import Transaction
 from raftd.state_machine.kv.version1 import Version1Transaction
+from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, STORED_REVOCATIONS_VERSION
 from raftd.storage.kvstore import CorruptionError
 from raftwire.limits import KIB
 from raftwire.proto import kv_pb2 as pb
@@ -129,7 +130,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Carry out a ``KvCommand``; return a ``KvResult``."""
-        current = context.settings.cluster_version > 1
+        current = context.settings.cluster_version >= KV_COMMANDS_VERSION
         parsed, form, kind = translate(command) if current else parse_version_1(command)
         if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
             in_steps = kind == "lease_revoke" or (
@@ -477,7 +478,7 @@ def _in_steps(command: pb.KvCommand, context: ApplyContext) -> bool:
 
 
 def _stores_revocations(context: ApplyContext) -> bool:
-    return context.settings.cluster_version >= 3
+    return context.settings.cluster_version >= STORED_REVOCATIONS_VERSION
 
 
 def _no_lease(lease: int) -> CommandRefused:

@@ -12,6 +12,7 @@ from typing import Final
 
 from raftd.state_machine.interface import ApplyContext
 from raftd.state_machine.kv.refusals import Reason, refused
+from raftd.storage.cluster_settings import WORK_LIMIT_VERSION
 
 COST_MAX: Final = 250_000_000
 """The cost of one command."""
@@ -44,7 +45,7 @@ _REPORT_COST: Final = 20_000_000
 
 def limits_work(context: ApplyContext) -> bool:
     """Return whether `COST_MAX` is in force; members of earlier releases do not know it."""
-    return context.settings.cluster_version >= 3
+    return context.settings.cluster_version >= WORK_LIMIT_VERSION
 
 
 class Meter:
