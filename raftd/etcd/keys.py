@@ -26,6 +26,7 @@ from raftd.state_machine.kv.txn import (
     satisfies,
     too_many_operations,
 )
+from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
 from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as kv
 
@@ -124,18 +125,19 @@ def delete_range(call: EtcdCall, request: pb.DeleteRangeRequest) -> None:
 
 
 def _deletes_in_steps(call: EtcdCall) -> bool:
-    return call.backend.member.versions.current >= 3
+    return call.backend.member.versions.current >= WORK_LIMIT_VERSION
 
 
 def txn(call: EtcdCall, request: pb.TxnRequest) -> None:
     command = kv.KvCommand()
     commands.txn(request, command.txn)
-    if all(each.HasField("range") for each in commands_in(command) or ()):
+    inside = commands_in(command)
+    if inside is not None and all(each.HasField("range") for each in inside):
         steps_given = (*request.success, *request.failure)
         stale = bool(steps_given) and all(each.request_range.serializable for each in steps_given)
         _read_only_txn(call, command.txn, stale=stale)
         return
-    truncates = call.backend.member.versions.current < 2
+    truncates = call.backend.member.versions.current < KV_COMMANDS_VERSION
 
     def steps(result: kv.KvResult) -> Steps[Message]:
         response = pb.TxnResponse()

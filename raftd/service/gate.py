@@ -25,6 +25,7 @@ from raftd.service.audit import AuditLog
 from raftd.service.budget import Account
 from raftd.service.prefix import WITHOUT_DATA, confine
 from raftd.state_machine.kv.machine import KvMachine
+from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
@@ -139,7 +140,9 @@ class Gate:
                 return error
             if body not in WITHOUT_DATA:
                 # Members of release 0.1b would apply a command without its scope.
-                return self._member.versions.refusal(2, "a certificate with a prefix")
+                return self._member.versions.refusal(
+                    KV_COMMANDS_VERSION, "a certificate with a prefix"
+                )
         return None
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
@@ -172,7 +175,7 @@ def _denies_clients(data: bytes, cluster_version: int) -> bool:
 
     Version 1 skips the kinds of command that it does not know, and so can find another one.
     """
-    for decode in _DECODERS_VERSION_1 if cluster_version < 2 else _DECODERS:
+    for decode in _DECODERS_VERSION_1 if cluster_version < KV_COMMANDS_VERSION else _DECODERS:
         try:
             if decode(data).HasField("deny"):
                 return True

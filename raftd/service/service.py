@@ -36,6 +36,7 @@ from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
+from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
@@ -119,7 +120,8 @@ class Service(Relaying):
 
     def _hosts(self, name: str) -> bool:
         """Return whether a named state machine can be used now."""
-        return name in self.member.applier.hosted and self.member.versions.current >= 2
+        member = self.member
+        return name in member.applier.hosted and member.versions.current >= NAMED_MACHINES_VERSION
 
     def _serve_at_version_2(self, caller: Caller, request: Request, name: str) -> AdminError | None:
         """Serve a request for a named state machine as soon as the cluster version is raised."""
@@ -128,7 +130,9 @@ class Service(Relaying):
 
         async def serve_later(caller: Caller, request: Request) -> None:
             try:
-                await self.member.versions.require(2, f"the state machine {name!r}")
+                await self.member.versions.require(
+                    NAMED_MACHINES_VERSION, f"the state machine {name!r}"
+                )
             except AdminError as error:
                 caller.request_failed(request.id, error)
                 return
