@@ -164,6 +164,8 @@ def _lag_reasons(facts: Facts) -> Iterator[Reason]:
     for member, lag in facts.lagging.items():
         own = member == facts.node_id
         refusal = facts.refusals.get(member)
+        if refusal is not None and not own:
+            continue  # `_refusal_reasons` names the cause of its lag.
         yield Reason(
             "catching_up" if own else "member_lagging",
             State.UNHEALTHY if own else State.DEGRADED,

@@ -9,6 +9,7 @@ import pytest
 from raft.eraftpb import ConfState
 from raftd.consensus.facts import Facts, MemberStatus, Refusal
 from raftd.consensus.health import judge
+from raftd.consensus.sync import Lag
 
 THREE = ConfState(voters=[1, 2, 3], config_index=5)
 JOINT = ConfState(voters=[1, 4, 5], voters_outgoing=[1, 2, 3], begin_index=9)
@@ -103,6 +104,18 @@ def test_a_healthy_cluster_and_its_tolerance() -> None:
 def test_the_worst_reason_comes_first() -> None:
     found = judge(facts(missing=missing(3), refusals={1: FULL}))
     assert [reason.cause for reason in found.reasons] == ["writes_refused", "member_unreachable"]
+
+
+def test_a_refused_snapshot_is_listed_once_and_alike_on_every_node() -> None:
+    refusal = Refusal("its snapshot was not installed: no space", "free space")
+    stuck = Lag(f"cannot catch up: {refusal.text}", advice=refusal.advice)
+    on_leader = judge(facts(lagging={3: stuck}, refusals={3: refusal}))
+    on_follower = judge(facts(node_id=2, lagging={3: Lag("is behind")}, refusals={3: refusal}))
+    assert [one.text for one in on_leader.reasons] == [f"node 3 takes no writes: {refusal.text}"]
+    assert on_follower.reasons == on_leader.reasons
+    # A node of an earlier release does not report it, so only the leader knows.
+    (reason,) = judge(facts(lagging={3: stuck})).reasons
+    assert refusal.text in reason.text
 
 
 def test_a_follower_believes_a_leader_that_reports_no_majority() -> None:
