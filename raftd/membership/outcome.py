@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from raft.eraftpb import ConfState, member_ids
-from raftd.consensus.facts import MemberStatus
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
@@ -25,6 +25,25 @@ _NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
 """After this time, every member has noticed the absences that the leader's roll call found."""
 
 
+class _LastView:
+    """The facts at the last step of a change that a node saw as a member.
+
+    A node that the change removes is disconnected at its end, and can then judge nobody.
+    """
+
+    def __init__(self, node: RaftLoop) -> None:
+        self._node = node
+        self._step = (0, 0)
+        self.facts: Facts | None = None
+
+    def update(self) -> None:
+        """Take the facts if Begin was applied, or Finalize has arrived, since the last call."""
+        node, raft = self._node, self._node.raft
+        step = (raft.prs.config_index, len(raft.membership_log))
+        if step != self._step and raft.prs.is_in_membership_change() and not node.cluster.outside:
+            self._step, self.facts = step, node.cluster.facts()
+
+
 class Outcomes:
     """Completes the replies to membership requests."""
 
@@ -37,21 +56,21 @@ class Outcomes:
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
     ) -> None:
         """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
-        recorded_at = self._node.loop.time()
+        recorded_at, view = self._node.loop.time(), _LastView(self._node)
         if request.kind == Kind.FINALIZE:
-            await self.until_ended(reply, deadline)
+            await self.until_ended(reply, deadline, view)
         elif request.kind == Kind.SET_ADDR:
             await self._until(lambda: self._has_applied(reply.index), deadline)
             self.with_current_state(reply)
         elif request.kind != Kind.ABORT:
-            await self._until(lambda: self._is_complete(request, reply), deadline)
+            await self._until(lambda: self._is_complete(request, reply), deadline, view)
             now = self._node.cluster.configuration()
             if not reached(request, now):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         # Otherwise the reply is about voters that nobody has waited for.
         if not request.unsafe and (request.wait or request.kind != Kind.ADD):
-            self._judge_again(reply, recorded_at)
+            self._judge_again(reply, recorded_at, view)
 
     async def ended(
         self, request: MemberChangeRequest, before: ConfState, deadline: float
@@ -75,7 +94,9 @@ class Outcomes:
             return False
         return not now.voters_outgoing or reached(request, now)
 
-    async def until_ended(self, reply: MemberChangeReply, deadline: float) -> None:
+    async def until_ended(
+        self, reply: MemberChangeReply, deadline: float, view: _LastView | None = None
+    ) -> None:
         """Wait until this node sees the joint configuration end.
 
         A removed node may never learn that the last entry is committed. Being refused by its peers
@@ -92,6 +113,7 @@ class Outcomes:
                 )
             ),
             deadline,
+            view,
         )
         now = node.cluster.configuration()
         expected = {*reply.after.voters}, {*reply.after.learners}
@@ -118,8 +140,15 @@ class Outcomes:
                 retryable=False,
             )
 
-    async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
-        if not await self._node.until(holds, deadline):
+    async def _until(
+        self, holds: Callable[[], bool], deadline: float, view: _LastView | None = None
+    ) -> None:
+        def check() -> bool:
+            if view is not None:
+                view.update()
+            return holds()
+
+        if not await self._node.until(check, deadline):
             state, advice = next_step(self._node, self._planned)
             raise AdminError(
                 Code.TIMEOUT_UNKNOWN,
@@ -161,13 +190,13 @@ class Outcomes:
         judge_outcome(reply, node.cluster.facts(), {*after.voters})
         return reply
 
-    def _judge_again(self, reply: MemberChangeReply, recorded_at: float) -> None:
+    def _judge_again(self, reply: MemberChangeReply, recorded_at: float, view: _LastView) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
         node, before, voters = self._node, reply.before, {*reply.after.voters}
         same_voters = voters == {*(before.voters_outgoing or before.voters)}
-        if same_voters or node.cluster.outside or not reply.HasField("quorum_after"):
+        facts = view.facts if node.cluster.outside else node.cluster.facts()
+        if same_voters or facts is None or not reply.HasField("quorum_after"):
             return
-        facts = node.cluster.facts()
         # The leader has just seen the new voters answer. Their reports may not be here yet.
         new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
         unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
