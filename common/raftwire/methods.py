@@ -312,9 +312,11 @@ def _replace(
     )
 
 
-def _set_addr(member: int, addr: str, *, timeout: float | None = None) -> Call[MemberChangeReply]:
-    """Change the replicated address of a member."""
-    return admin.member_change("set_addr", member=member, addr=addr, timeout=timeout)
+def _set_addr(
+    member: int, addr: str, *, force: bool = False, timeout: float | None = None
+) -> Call[MemberChangeReply]:
+    """Change the replicated address of a member. It must answer there, unless ``force`` is set."""
+    return admin.member_change("set_addr", member=member, addr=addr, force=force, timeout=timeout)
 
 
 class AdminMethods:
