@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 
@@ -18,6 +19,14 @@ def copy_example(terminal, name):
     (terminal.folder / name).write_text(terminal.here(program))
 
 
+def cluster_warnings(terminal, node_id):
+    """Return the warnings of `doctor`, except those about the speed and limits of this host."""
+    _, printed = terminal.run(f"RAFTCTL_ID={node_id} raftctl doctor --json")
+    of_host = ("disk speed", "disk room", "files", "stalls", "timeouts", "clocks")
+    findings = json.loads(printed)["data"]["findings"]
+    return [one["text"] for one in findings if one["state"] != "ok" and one["check"] not in of_host]
+
+
 def test_the_cluster_and_its_clients(short_dir):
     text = README
     if shutil.which("etcdctl") is None:
@@ -27,6 +36,10 @@ def test_the_cluster_and_its_clients(short_dir):
     unrolled = "".join(f"$ {loop[2].replace('$n', n)}\n" for n in loop[1].split())
     with shell(short_dir) as terminal:
         terminal.follow(text.replace(loop[0], unrolled))
+        for node_id in (1, 3, 4):
+            assert cluster_warnings(terminal, node_id) == [
+                "2 voters tolerate no more failures than 1"
+            ]
         copy_example(terminal, "readme_client.py")
         for count in (1, 2):
             status, printed = terminal.run("python readme_client.py")
