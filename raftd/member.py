@@ -109,7 +109,9 @@ class Member(Wiring):
             log=log,
             environment=Environment(loop, store.sync),
         )
-        self.membership = Membership(self.consensus, self.planned, self.book, self.peers.probe)
+        self.membership = Membership(
+            self.consensus, self.planned, self.book, self.peers.probe, self.peers.explain
+        )
         self._first_start = FirstStart(self.consensus, self._writer, self.peers)
 
     def _wire_storage(self) -> tuple[Compaction, tuple[Callable[[], None], ...]]:

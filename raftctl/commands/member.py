@@ -175,9 +175,9 @@ def add(
     """Add a node to the cluster.
 
     It joins as a learner, and is promoted to a voter when it has caught up. HOST:PORT is not needed
-    for a node that runs with --join and has announced itself. Prints the command that starts the
-    new node; in a cluster with TLS, add the node's certificate to it. To correct a wrong address,
-    repeat the command with the right one.
+    for a node that runs with --join and has announced itself. For any other node it prints the
+    command that starts it; in a cluster with TLS, add the node's certificate to that. To correct a
+    wrong address, repeat the command with the right one.
     """
     id_ = fields["member"]
     if voter:
@@ -347,7 +347,7 @@ def _run_change(
         members = ",".join(addrs[i] for i in sorted(addrs) if i != new and addrs[i])
         listen = addrs.get(new) or "HOST:PORT"
         extra["start"] = f"raftd --id {new} --listen {listen} --join {members}"
-        if not preview.unchanged:
+        if not (preview.unchanged or preview.started):
             session.out.note(f"if it does not run yet, start it with: {extra['start']}")
     if dry_run:
         _show(session, preview, extra=extra | _outcome_fields(kind, preview))

@@ -13,7 +13,7 @@ applied state, and which members it reaches. These reports are used in four ways
   link in both directions, whereas silence reveals a broken one only after seconds.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
 from raft import majority
@@ -24,7 +24,8 @@ from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.quota import Quota
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
-from raftwire.proto.peer_pb2 import Condition, RollCall
+from raftwire.limits import MEMBERS_MAX, NUMBER_MAX
+from raftwire.proto.peer_pb2 import Condition, RollCall, Sighting
 
 _SMOOTHING: Final = 0.25
 """Weight of the newest sample in the moving average of the round-trip time."""
@@ -182,6 +183,21 @@ class Conditions:
     def _fresh_reports(self) -> dict[int, _Report]:
         since = self._loop.time() - REPORT_SECONDS
         return {peer_id: report for peer_id, report in self._reports.items() if report.at > since}
+
+    def sightings(self) -> Iterator[tuple[int, Sighting]]:
+        """Yield each other member with each sighting that it reports, aged to the present."""
+        now = self._loop.time()
+        for peer_id, report in self._fresh_reports().items():
+            for one in report.condition.sightings[:MEMBERS_MAX]:
+                aged = Sighting(
+                    node_id=one.node_id,
+                    host=one.host[:_TEXT_MAX],
+                    refusal=one.refusal[:_TEXT_MAX],
+                    advice=one.advice[:_TEXT_MAX],
+                    announced=one.announced[:_TEXT_MAX],
+                    age_ms=min(one.age_ms, NUMBER_MAX) + int(1000 * (now - report.at)),
+                )
+                yield peer_id, aged
 
     def heard_of(self, member: int, since: float) -> bool:
         """Return whether another member has reported after ``since`` that it reaches ``member``."""

@@ -60,6 +60,10 @@ class AddressBook:
             if now - seen < _ANNOUNCED_SECONDS
         }
 
+    def announced_since(self, node_id: int, since: float) -> bool:
+        """Return whether a node has announced itself after ``since``, to any member."""
+        return node_id in self._announced and self._announced[node_id][1] > since
+
     def waiting(self, now: float) -> dict[int, str]:
         """Return the nodes that have announced themselves recently and are not members."""
         return {

@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -19,14 +19,15 @@ from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
-from raftd.membership.reach import Probe, Reachability, Unreachable, require_majority
+from raftd.membership.reach import Explanation, Probe, Reachability, Unreachable, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.rollback import win_for_rollback
+from raftd.membership.sightings import RECENT_MS
 from raftd.membership.status import phase_of
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import change_in_words, ids_in_words
-from raftd.transport.dial import in_words
+from raftd.transport.dial import advice_for, in_words
 from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
@@ -64,11 +65,17 @@ class Membership:
     """Serves requests to change the membership or a member's address."""
 
     def __init__(
-        self, node: RaftLoop, planned: PlannedChange, book: AddressBook, probe: Probe
+        self,
+        node: RaftLoop,
+        planned: PlannedChange,
+        book: AddressBook,
+        probe: Probe,
+        explain: Callable[[int], Explanation | None] = lambda _: None,
     ) -> None:
         self._node = node
         self.planned = planned
         self._book = book
+        self._explain = explain
         self._reach = Reachability(node, book, probe)
         self._checking = asyncio.Lock()
         self.outcomes = Outcomes(node, planned, book)
@@ -115,7 +122,14 @@ class Membership:
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {problems_in_words(waits)}")
         reply.dry_run = True
+        if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
+            reply.started = self._is_started(request.id)
         return reply
+
+    def _is_started(self, node_id: int) -> bool:
+        node, found = self._node, self._explain(node_id)
+        announced = self._book.announced_since(node_id, node.loop.time() - RECENT_MS / 1000)
+        return announced or node.cluster.reachable(node_id) or (found is not None and found.started)
 
     # --- accepting a request, on the leader -----------------------------------------------------
 
@@ -304,6 +318,14 @@ class Membership:
         given = addresses_in(request)
         found = {one: given.get(one) or self._book.find(one, now) for one in sorted(new)}
         missing = [node_id for node_id, address in found.items() if not address]
+        for node_id in missing:
+            if seen := self._explain(node_id):
+                raise AdminError(
+                    Code.UNKNOWN_MEMBER,
+                    f"the address of node {node_id} is not known, and {seen.text}",
+                    hint=f"for node {node_id}: {seen.advice}; then repeat the command, with the "
+                    "node's address if it has no --join",
+                )
         if missing:
             raise AdminError(
                 Code.UNKNOWN_MEMBER,
@@ -460,7 +482,8 @@ def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
         Code.MEMBER_UNREACHABLE,
         f"node {node_id} does not answer at {address} ({in_words(error)}); "
         "its address was not changed",
-        hint="start it there first, or use `raftctl member set-addr --force`",
+        hint=advice_for(error)
+        or "check the address; if the node moves there later: `raftctl member set-addr --force`",
         retryable=False,
     )
 

@@ -16,11 +16,13 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import link_advice
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import Versions
+from raftd.membership import sightings
 from raftd.membership.addresses import AddressBook
 from raftd.membership.client_urls import ClientUrls, shares_client_urls
 from raftd.membership.join import announce
 from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ
 from raftd.membership.peer_requests import Relays
+from raftd.membership.reach import Explanation
 from raftd.membership.sessions import JoinSession, PeerSession, Protocol1Session, RelayedRequests
 from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
@@ -31,6 +33,7 @@ from raftd.telemetry.logger import Log
 from raftd.transport.dial import (
     DiagnosedError,
     Dialer,
+    HandshakeClosedError,
     OnFrame,
     Timeouts,
     advice_for,
@@ -39,8 +42,7 @@ from raftd.transport.dial import (
     in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
-from raftd.transport.links import Outbound
-from raftd.transport.refusals import Refused
+from raftd.transport.links import Link, Outbound
 from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code
@@ -67,6 +69,11 @@ _REPLACED_SECONDS: Final = 5.0
 
 _REMOVED_GRACE_SECONDS: Final = 0.5
 """How long removed members stay connected, to receive the entry that removes them."""
+
+_TLS_DIFFERS: Final = (
+    "it runs, but only one side uses TLS; give --tls-cert, --tls-key and --tls-ca to all members "
+    "or to none, and restart those that differ"
+)
 
 
 class Snapshots(Protocol):
@@ -124,6 +131,7 @@ class Peers:
         self.inbound = Inbound(
             self, log, security, receipt_seconds=min(config.heartbeat, RECEIPT_SECONDS)
         )
+        self._sightings = sightings.Sightings(self.inbound.refusals)
         # Bound directly, because every message passes through them.
         self.send = self.outbound.send
         self.send_frame = self.outbound.send_frame
@@ -360,8 +368,12 @@ class Peers:
             log_report=self.node.lost_entries.report(),
             lease_promise=self.node.read_lease.own(),
         )
+        seen = []
+        if self._applier.settings.cluster_version >= sightings.SHARED_FROM_VERSION:
+            seen = self._sightings.shared(self.node.raft.prs.ids(), self.loop.time())
         for link in self.outbound.links():
             frame.condition.CopyFrom(self.conditions.own(link.peer_id))
+            frame.condition.sightings.extend(seen)
             self.send_frame(link.peer_id, frame)
 
     def peer_reads(self, peer_id: int) -> None:
@@ -421,8 +433,8 @@ class Peers:
             return ""
         if link.state.advice:
             return f"for node {peer_id}: {link.state.advice}"
-        if refused := self._refused(peer_id, link.addresses):
-            return f"for node {peer_id}: {refused.advice}"
+        if found := self._explain_link(link):
+            return f"for node {peer_id}: {found.advice}"
         # The others notice the end of a process as soon as this node does, give or take a check.
         since = link.state.since + _CHECK_SECONDS
         connects = peer_id in self.connections and self.heard.get(peer_id, 0.0) > since
@@ -439,22 +451,38 @@ class Peers:
             return self._not_listening or "its address is not known"
         seconds = self.loop.time() - link.state.since
         why = f"{link.state.error or 'not connected'} for {seconds:.0f} s"
-        refused = None if link.state.advice else self._refused(peer_id, link.addresses)
-        return why if refused is None else f"{why}, and {self._refusal_in_words(refused)}"
+        found = None if link.state.advice else self._explain_link(link)
+        return why if found is None else f"{why}, and {found.text}"
 
-    def _refused(self, peer_id: int, addresses: Sequence[str]) -> Refused | None:
-        """Return the refusal by this node that may explain why a peer does not answer."""
-        refusals = self.inbound.refusals
-        if refused := refusals.of_node(peer_id):
-            # A process that was heard since then is not the one that was refused.
-            return refused if refused.at > self.heard.get(peer_id, -math.inf) else None
-        # A failed handshake names no node, so it is attributed only to one that never connected.
-        if not addresses or peer_id in self.heard or peer_id in self._known_data.made:
+    def _explain_link(self, link: Link) -> Explanation | None:
+        address = link.addresses[0] if link.addresses else ""
+        return self.explain(link.peer_id, address, handshake_closed=link.state.handshake_closed)
+
+    def explain(
+        self, peer_id: int, address: str = "", *, handshake_closed: bool = False
+    ) -> Explanation | None:
+        """Return what any member has seen of a node that does not answer at ``address``."""
+        now = self.loop.time()
+        known = [(self.node.id, one) for one in self._sightings.own(now)]
+        known += self.conditions.sightings()
+        # A process that was heard since a refusal is not the one that was refused.
+        accepted = self.inbound.refusals.accepted_at(peer_id)
+        accepted = max(accepted, self.heard.get(peer_id, -math.inf))
+        # A failed handshake names no node, so it is attributed only to one that fails in the same
+        # way when it is dialed, or that has never connected.
+        if handshake_closed and (found := sightings.of_host(known, address)):
+            return Explanation(sightings.sighting_in_words(*found), _TLS_DIFFERS, started=True)
+        found = sightings.of_node(known, peer_id, now - accepted)
+        if found is None and peer_id not in self.heard and peer_id not in self._known_data.made:
+            found = sightings.of_host(known, address)
+        if found is None:
             return None
-        return refusals.of_host(addresses[0], self.loop.time())
-
-    def _refusal_in_words(self, refused: Refused) -> str:
-        return f"node {self.node.id} has refused {refused.source}: {refused.reason}"
+        _, seen = found
+        advice = seen.advice or sightings.announcement_advice(
+            seen, address, is_member=peer_id in self.node.raft.prs.ids()
+        )
+        started = not seen.host and seen.age_ms <= sightings.RECENT_MS
+        return Explanation(sightings.sighting_in_words(*found), advice, started)
 
     def misbehaved(self, peer_id: int) -> None:
         """Count a peer's protocol violation. After a few, it is disconnected."""
@@ -474,10 +502,11 @@ class Peers:
                 timeouts=self.outbound.timeouts,
             )
         except OSError as error:
-            if advice_for(error) or not (refused := self._refused(peer_id, (address,))):
+            closed = isinstance(error, HandshakeClosedError)
+            found = self.explain(peer_id, address, handshake_closed=closed)
+            if advice_for(error) or found is None:
                 raise
-            why = f"{in_words(error)}, and {self._refusal_in_words(refused)}"
-            raise DiagnosedError(why, refused.advice) from None
+            raise DiagnosedError(f"{in_words(error)}, and {found.text}", found.advice) from None
         dialer.abort()
 
     async def dial_for_snapshot(self, peer_id: int, on_frame: OnFrame) -> Dialer:
@@ -633,9 +662,15 @@ class Peers:
             return False
         if self.book.announced(announce, self.loop.time()):
             self._log.info("a node waits to be added", peer=announce.id, addr=announce.addr)
+        if direct:
+            self._sightings.announced(announce.id, announce.addr, self.loop.time())
         leader_id = self.node.raft.leader_id
         if direct and leader_id and leader_id != self.node.id:
             frame = PeerFrame()
             frame.announce.CopyFrom(announce)
             self.send_frame(leader_id, frame)
         return True
+
+    def announcements_ended(self, peer_id: int) -> None:
+        """Note that a joining node has closed the connection on which it announced itself."""
+        self._sightings.hung_up(peer_id)

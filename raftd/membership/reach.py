@@ -18,6 +18,14 @@ _OTHER_NODE: Final = (Code.WRONG_NODE, Code.SAME_ID)
 """Refusals of a probe by a node with another id."""
 
 
+class Explanation(NamedTuple):
+    """What the members have seen of a node that does not answer; see `sightings`."""
+
+    text: str
+    advice: str
+    started: bool  # Whether it is known to have run in the last few seconds.
+
+
 class Unreachable(NamedTuple):
     """The nodes that did not answer a probe."""
 
@@ -102,5 +110,6 @@ def _wrong_node(node_id: int, address: str, failure_of: str) -> AdminError:
     return AdminError(
         Code.WRONG_NODE,
         f"{address} is not where node {node_id} listens: {failure_of}; nothing was changed",
-        hint=f"start node {node_id} there, or repeat the command with its address",
+        hint=f"repeat the command with the address of node {node_id}, as in its --listen or "
+        "--advertise",
     )

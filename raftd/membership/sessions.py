@@ -45,6 +45,9 @@ class FrameReceiver(Protocol):
     def announced(self, announce: Announce, direct: bool) -> bool:
         """Record a joining node's announcement; return False if it is malformed."""
 
+    def announcements_ended(self, peer_id: int) -> None:
+        """Note that a joining node has closed the connection on which it announced itself."""
+
     def lost(self, peer_id: int, connection: Connection) -> None:
         """Forget a closed connection."""
 
@@ -144,6 +147,7 @@ class JoinSession(Session):
 
     def __init__(self, peers: FrameReceiver, peer_id: int) -> None:
         self._peers = peers
+        self._node_id = peer_id
         self._announce = Announce(id=peer_id)
 
     def frame(self, frame: PeerFrame) -> bool:
@@ -152,3 +156,7 @@ class JoinSession(Session):
         if former.id != frame.announce.id or former.addr not in ("", frame.announce.addr):
             return False
         return self._peers.announced(frame.announce, direct=True)
+
+    def lost(self) -> None:
+        """Handle the end of the connection."""
+        self._peers.announcements_ended(self._node_id)

@@ -114,6 +114,13 @@ class DiagnosedError(ConnectionRefusedError):
         self.hint = hint
 
 
+class HandshakeClosedError(ConnectionResetError):
+    """The port is open, but the handshake ended as it does if only one side uses TLS.
+
+    A proxy before a stopped node does the same, so this alone does not show that the node runs.
+    """
+
+
 def advice_for(error: BaseException) -> str:
     """Return the advice for a connection error; empty if its node may simply be down."""
     if isinstance(error, HelloRefused) and error.code == Code.UNSUPPORTED_VERSION:
@@ -262,7 +269,7 @@ class Dialer(asyncio.Protocol):
         """Return the error for a connection that was closed before the reply to the hello."""
         reason = "closed before it answered the hello"
         if self._security.client is None:
-            return ConnectionResetError(
+            return HandshakeClosedError(
                 str(exc) if exc else f"{reason}, as by a node with --tls-cert"
             )
         # In TLS 1.3 the client's handshake ends before the server has checked its certificate.
@@ -319,9 +326,9 @@ async def dial(
     except ssl.SSLCertVerificationError as error:
         raise DiagnosedError(why_not(error), _certificate_advice(to)) from None
     except ssl.SSLError as error:
-        raise ConnectionRefusedError(why_not(error)) from None
+        raise HandshakeClosedError(why_not(error)) from None
     except ConnectionResetError:
-        raise ConnectionResetError(
+        raise HandshakeClosedError(
             "closed during the TLS handshake, as by a node without --tls-cert"
         ) from None
     except TimeoutError:

@@ -166,7 +166,7 @@ class Connection(asyncio.Protocol):
             return False  # The connection was refused.
         if not self._decoder.pending_bytes and (other := _other_protocol(data)):
             if data.startswith(_TLS_RECORD):
-                self.tls_failed(other)
+                self.tls_failed("it uses TLS, and that member does not")
             self.close("other_protocol", other)
             return False
         return True

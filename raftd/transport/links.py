@@ -18,7 +18,16 @@ from typing import Final, NamedTuple, Protocol
 
 from raft.eraftpb import ConfState, Message, MsgAppend, MsgHeartbeat, MsgSnapshot
 from raftd.telemetry.logger import Log
-from raftd.transport.dial import ONCE, Dialer, Timeouts, advice_for, dial, dial_first, in_words
+from raftd.transport.dial import (
+    ONCE,
+    Dialer,
+    HandshakeClosedError,
+    Timeouts,
+    advice_for,
+    dial,
+    dial_first,
+    in_words,
+)
 from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, Security
 from raftwire import limits
@@ -142,6 +151,7 @@ class LinkState:
     since: float = 0.0  # Loop time of the last change.
     error: str = "not connected yet"
     advice: str = ""  # Advice for the operator; empty if there is none.
+    handshake_closed: bool = False  # The last attempt ended with `HandshakeClosedError`.
     version: str = ""
     client_url: str = ""
     client_urls: Mapping[int, str] | None = None  # Those that it knows of the other members.
@@ -306,6 +316,7 @@ class Link:
                 pauses = outbound.timeouts.pauses(outbound.random)
             except Exception as error:
                 # Retry after any error.
+                self.state.handshake_closed = isinstance(error, HandshakeClosedError)
                 self._not_connected(in_words(error), advice_for(error))
                 if isinstance(error, RefusedByPeer):
                     outbound.owner.refused(error)
@@ -357,7 +368,7 @@ class Link:
     def _reached(self) -> None:
         state = self.state
         state.reachable, state.error, state.advice = True, "", ""
-        state.since = self._loop.time()
+        state.since, state.handshake_closed = self._loop.time(), False
         self._logged_reason, self._silent_checks, self.held = "", 0, False
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)

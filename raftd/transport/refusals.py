@@ -2,15 +2,19 @@
 
 A new node listens only after a member has accepted it, and a node that has lost its data stops when
 it is refused. Dialing either finds a closed port, so only the refusing member knows the cause.
+`raftd.membership.sightings` passes it on.
 """
 
-from typing import Final, NamedTuple
+import math
+from typing import Final, NamedTuple, TypeVar
 
-from raftd.config.values import is_ip_address
 from raftd.transport.dial import UPGRADE_ADVICE
 from raftwire.errors import Code
 from raftwire.limits import MEMBERS_MAX
 from raftwire.peer import HelloReply
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 _ADVICE: Final = {
     Code.UNSUPPORTED_VERSION: UPGRADE_ADVICE,
@@ -24,15 +28,12 @@ _TLS_ADVICE: Final = (
     "if it runs, see its log: either no member uses TLS, or each has the same --tls-ca and a valid "
     "certificate of its own (`raftctl tls issue ID`); otherwise start it"
 )
-_TLS_SECONDS: Final = 5.0
-"""How long a failed handshake explains an absence. A new node tries twice a second."""
 
 
 class Refused(NamedTuple):
     """One refused connection."""
 
     at: float  # In loop time.
-    source: str  # Phrased to follow "refused".
     reason: str
     advice: str
 
@@ -41,33 +42,31 @@ class Refusals:
     """The latest refusal of each node, and of each host where TLS failed before a hello."""
 
     def __init__(self) -> None:
-        self._nodes: dict[int, Refused] = {}
-        self._hosts: dict[str, Refused] = {}
+        self.nodes: dict[int, Refused] = {}
+        self.hosts: dict[str, Refused] = {}
+        self._accepted: dict[int, float] = {}
 
     def hello_answered(self, node_id: int, reply: HelloReply, now: float) -> None:
         """Record the answer to a node's hello."""
         advice = next((text for code, text in _ADVICE.items() if code == reply.code), "")
-        if reply.ok or advice:
-            self._nodes.pop(node_id, None)
-        if advice:
-            self._nodes[node_id] = Refused(now, "it", reply.message, advice)
-        if len(self._nodes) > MEMBERS_MAX:
-            del self._nodes[next(iter(self._nodes))]
+        if reply.ok:
+            self.nodes.pop(node_id, None)
+            _remember(self._accepted, node_id, now)
+        elif advice:
+            _remember(self.nodes, node_id, Refused(now, reply.message, advice))
 
     def tls_failed(self, host: str, reason: str, now: float) -> None:
         """Record that a connection from ``host`` failed because of TLS, or the lack of it."""
-        self._hosts.pop(host, None)
-        self._hosts[host] = Refused(now, f"a connection from {host}", reason, _TLS_ADVICE)
-        if len(self._hosts) > MEMBERS_MAX:
-            del self._hosts[next(iter(self._hosts))]
+        _remember(self.hosts, host, Refused(now, reason, _TLS_ADVICE))
 
-    def of_node(self, node_id: int) -> Refused | None:
-        """Return why a node was refused, unless it has been accepted since."""
-        return self._nodes.get(node_id)
+    def accepted_at(self, node_id: int) -> float:
+        """Return when a hello of this node was last accepted; -inf if never."""
+        return self._accepted.get(node_id, -math.inf)
 
-    def of_host(self, address: str, now: float) -> Refused | None:
-        """Return a recent failure of TLS from the host of ``address``; for a name, from any."""
-        host = address.rpartition(":")[0].strip("[]")  # Health must not fail on a bad address.
-        latest = next(reversed(self._hosts.values()), None)
-        found = self._hosts.get(host) if is_ip_address(host) else latest
-        return found if found is not None and now - found.at <= _TLS_SECONDS else None
+
+def _remember(table: dict[K, V], key: K, value: V) -> None:
+    """Store a value; drop the oldest one of a full table."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > MEMBERS_MAX:
+        del table[next(iter(table))]

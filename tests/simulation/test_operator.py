@@ -9,6 +9,7 @@ from itertools import permutations, product
 import pytest
 
 from raftwire.errors import Code
+from raftwire.peer import HelloReply
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
 from tests.simulation.campaign import run_some
 from tests.simulation.engine.swarm import draw
@@ -165,6 +166,19 @@ def test_new_voters_that_do_not_reach_each_other_are_waited_for(cluster, holds_v
     assert run.wait(5000.0, lambda: run.world.checker.conf.members() == {*NEW})
 
 
+@pytest.mark.parametrize("holds_version", [0, 1], ids=["shared", "older_members"])
+def test_refusals_are_passed_on_from_cluster_version_3_until_they_end(cluster, holds_version):
+    run = cluster(holds_version=holds_version)
+    one, two = (run.world.nodes[node_id].peers for node_id in (1, 2))
+    refusal = HelloReply(code=Code.STATE_MACHINE_MISMATCH.value, message="it runs kv")
+    two.inbound.refusals.hello_answered(9, refusal, two.loop.time())
+    run.wait(2500.0)
+    assert two.explain(9).text == "node 2 has refused it: it runs kv"
+    assert one.explain(9) == (None if holds_version else two.explain(9))
+    one.inbound.refusals.hello_answered(9, HelloReply(ok=True), one.loop.time())
+    assert one.explain(9) is None
+
+
 def test_force_overrides_the_wait_up_to_the_end(cluster):
     run = cluster()
     HANDICAPS["new_apart"](run)
@@ -190,6 +204,22 @@ def test_the_reply_does_not_count_a_voter_that_has_just_frozen(cluster):
     reply = done(run, kind=Change.REMOVE, id=3)
     assert (reply.quorum_after.in_sync, reply.quorum_after.tolerance) == (3, 0)
     assert any("node 5 has not acknowledged" in warning for warning in reply.warnings)
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+@pytest.mark.parametrize("dies", [True, False])
+def test_a_node_that_leaves_does_not_count_a_voter_that_died_during_the_wait(cluster, asked, dies):
+    run = cluster()
+    run.fill(4)
+    request = Change(kind=Change.REPLACE, id=asked, new_id=4, addr="host4")
+    answer = ask(run.world, asked, 30.0, member_change=request)
+    run.wait(2000.0)
+    if dies:
+        run.kill(3)
+    run.wait(4000.0)
+    run.free_space(4)
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.response.member_change.quorum_after.tolerance == (0 if dies else 1)
 
 
 def test_a_cluster_with_full_disks_can_move_to_other_hosts(cluster):

@@ -223,7 +223,7 @@ class Announce(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present")
+    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
@@ -235,6 +235,7 @@ class Condition(_message.Message):
     STALLED_INDEX_FIELD_NUMBER: _ClassVar[int]
     ROLL_CALL_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
+    SIGHTINGS_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     advice: str
     now_ms: int
@@ -246,7 +247,24 @@ class Condition(_message.Message):
     stalled_index: int
     roll_call: RollCall
     present: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ...) -> None: ...
+    sightings: _containers.RepeatedCompositeFieldContainer[Sighting]
+    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ...) -> None: ...
+
+class Sighting(_message.Message):
+    __slots__ = ("node_id", "host", "refusal", "advice", "announced", "age_ms")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    ADVICE_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCED_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    node_id: int
+    host: str
+    refusal: str
+    advice: str
+    announced: str
+    age_ms: int
+    def __init__(self, node_id: _Optional[int] = ..., host: _Optional[str] = ..., refusal: _Optional[str] = ..., advice: _Optional[str] = ..., announced: _Optional[str] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class RollCall(_message.Message):
     __slots__ = ("term", "number")

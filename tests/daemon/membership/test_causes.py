@@ -22,10 +22,14 @@ def told(cluster, node_id):
         return " ".join(f"{one.text} {one.advice}" for one in client.health().health.reasons)
 
 
-def check_all_tell(cluster, absent, *words):
-    wait_for("the cause", lambda: all(one in told(cluster, 1) for one in words))
+def wait_until_told(cluster, node_id, *words):
+    wait_for("the cause", lambda: all(one in told(cluster, node_id) for one in words))
+
+
+def check_all_tell(cluster, absent, *words, asked=1):
+    wait_until_told(cluster, asked, *words)
     for command in (["health"], ["status"], ["member", "status"], ["doctor"]):
-        out = ctl(cluster, 1, *command).out
+        out = ctl(cluster, asked, *command).out
         assert [one for one in words if one not in out] == [], out
         assert f"start node {absent}" not in out
 
@@ -85,6 +89,71 @@ def test_a_new_node_of_an_old_release_is_not_said_to_be_down():
         wait_for("the advice", lambda: "start node 2" in member_status(cluster, 1).advice)
         wait_for("the refusal", lambda: old_hello(cluster[1].address, 2) == "UNSUPPORTED_VERSION")
         check_all_tell(cluster, 2, "the release of node 2 is too old", "upgrade the node")
+
+
+def test_a_refusal_by_a_follower_reaches_the_leader_and_the_other_members():
+    with Cluster(3) as cluster:
+        cluster.start()
+        lead(cluster, 1)
+        wait_for("the refusal", lambda: old_hello(cluster[2].address, 4) == "UNSUPPORTED_VERSION")
+        words = ("node 2 has refused it: node 4 speaks protocol", "upgrade the node")
+
+        def refusal():
+            with cluster[3].client() as client, pytest.raises(AdminError) as refused:
+                client.member_add(4, "")
+            return f"{refused.value.message} {refused.value.hint}"
+
+        wait_for("the leader to know", lambda: all(one in refusal() for one in words))
+        with cluster[3].client() as client:
+            client.member_add_learner(4, f"127.0.0.1:{free_port()}")
+        for node_id in (1, 2):
+            wait_until_told(cluster, node_id, *words)
+        check_all_tell(cluster, 4, *words, asked=3)
+
+
+@pytest.mark.long
+def test_a_new_node_that_announces_a_wrong_address_is_not_said_to_be_down():
+    with Cluster(2) as cluster:
+        cluster.start()
+        lead(cluster, 1)
+        nowhere, node = f"127.0.0.1:{free_port()}", cluster._new(3)
+        node.arguments = ["--join", cluster[2].address, "--listen", node.address]
+        node.start("--advertise", nowhere)
+        wait_for("its announcement", lambda: 3 in member_status(cluster, 1).addrs)
+        added = ctl(cluster, 1, "member", "add", "3", "--no-wait")
+        assert (added.code, "start it" in added.err) == (0, False)
+        words = (f"announces itself to node 2 with the address {nowhere}", "its --advertise")
+        wait_until_told(cluster, 2, *words)
+        check_all_tell(cluster, 3, *words)
+        node.kill()
+        wait_until_told(cluster, 1, "start node 3")
+        node.start()
+        with cluster[1].client() as client:
+            client.wait("member", member=3, role="voter", timeout=60)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("others_use_tls", [False, True])
+def test_a_member_that_is_restarted_with_or_without_tls_is_named(others_use_tls):
+    with Cluster(3) as cluster:
+        folder = cluster.folder / "tls"
+        make_certificates(folder, 1, 2, 3)
+        plain = {node.id: list(node.arguments) for node in cluster.nodes.values()}
+        secure = {node_id: [*plain[node_id], *arguments(folder, node_id)] for node_id in plain}
+        usual, other = (secure, plain) if others_use_tls else (plain, secure)
+        for node in cluster.nodes.values():
+            node.arguments = usual[node.id]
+        cluster.start()
+        lead(cluster, 1)
+        cluster[3].kill()
+        cluster[3].arguments = other[3]
+        cluster[3].start()
+        words = ("only one side uses TLS", "to all members or to none")
+        check_all_tell(cluster, 3, "node 1 has refused a connection", *words, asked=2)
+        wait_until_told(cluster, 3, *words)
+        assert "start node" not in told(cluster, 3)
+        cluster[3].kill()
+        wait_until_told(cluster, 1, "start node 3")
 
 
 def old_hello(address, node_id):
