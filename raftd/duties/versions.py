@@ -228,7 +228,7 @@ class Versions:
             command.set_version.version = version
             command.set_version.members.extend(members)
             command.set_version.unix_ms = self._wall_ms()
-        elif self.current >= 2:
+        elif self.current >= NAMED_MACHINES_VERSION:
             recorded = self._applier.catalog.features
             for node_id, member in members.items():
                 features = member.features

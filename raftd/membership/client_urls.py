@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from raftd.storage import keys
+from raftd.storage.cluster_settings import CLIENT_URLS_VERSION
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore
 from raftd.storage.records import decode_addresses, encode_addresses
 from raftwire.limits import ADDR_BYTES_MAX, MEMBERS_MAX
@@ -20,7 +21,7 @@ _KNOWN_MAX: Final = 2 * MEMBERS_MAX
 
 def shares_client_urls(cluster_version: int) -> bool:
     """Return whether members store the URLs and pass them on."""
-    return cluster_version >= 3
+    return cluster_version >= CLIENT_URLS_VERSION
 
 
 class ClientUrls:

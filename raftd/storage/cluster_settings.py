@@ -24,6 +24,7 @@ WORK_LIMIT_VERSION: Final = 3
 """The limit on the cost of a command of ``kv``, and deletes in steps that keep within it."""
 STORED_REVOCATIONS_VERSION: Final = 3
 RELAYED_PARTS_VERSION: Final = 3
+CLIENT_URLS_VERSION: Final = 3
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,8 @@ _REMOVED_GRACE_SECONDS: Final = 3.0
 
 _SILENT_CHECKS: Final = 3
 """A peer counts as unreachable after this many once-a-second checks without a frame."""
+_VETTED_PROTOCOL: Final = 2
+"""From this peer protocol on, the number proves compatibility: 0.1a and 0.1b both speak 1."""
 _UNVETTED: Final = "connected, but its release is not known yet"
 _FIRST_RELEASE: Final = "it seems to run release 0.1a, whose protocol is incompatible"
 _FIRST_RELEASE_ADVICE: Final = (
@@ -357,7 +359,9 @@ class Link:
         dialer.closed.add_done_callback(lambda _: self._lost(dialer))
         if reply.HasField("config"):
             self._outbound.owner.left_out(reply.config)
-        if reply.protocol >= 2 or outbound.owner.is_vetted(self.peer_id, reply.incarnation):
+        if reply.protocol >= _VETTED_PROTOCOL or outbound.owner.is_vetted(
+            self.peer_id, reply.incarnation
+        ):
             self._reached()
             return
         self.held, self._silent_checks = True, 0

@@ -157,7 +157,7 @@ plant(
     "port-progress-ahead",
     "a watcher is told the revision of the store, whose changes it has not been sent",
     "I13",
-    ("raftd.etcd.watches:WatchStream._emit", "header, revision", "header, revision + 1"),
+    ("raftd.etcd.watches:WatchStream._send_events", "header, up_to", "header, up_to + 1"),
     needs=_PORT,
 )
 plant(
