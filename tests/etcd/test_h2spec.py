@@ -29,6 +29,11 @@ DEVIATIONS = {
     ),
 }
 
+# If the answer is faster than h2spec's next frame, the stream is closed and not half closed.
+RACES = {
+    ("http2/5.1", f"half closed (remote): Sends a {frame} frame") for frame in ("DATA", "HEADERS")
+}
+
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("h2spec") is None, reason="h2spec is not installed")
@@ -40,6 +45,5 @@ def test_h2spec_finds_only_the_known_deviations(tmp_path):
         subprocess.run(command, capture_output=True, check=False)
     cases = list(ElementTree.parse(report).iter("testcase"))
     assert len(cases) > 140
-    assert {(case.get("package"), case.get("classname")) for case in cases if len(case)} == (
-        DEVIATIONS
-    )
+    failed = {(case.get("package"), case.get("classname")) for case in cases if len(case)}
+    assert failed - RACES == DEVIATIONS
