@@ -256,6 +256,7 @@ def core_config(config: DaemonConfig, store: LogStore) -> Config:
         read_only_option=ReadOnlyOption.LeaseBased if lease else ReadOnlyOption.Safe,
         pre_vote=config.pre_vote,
         batch_append=True,
+        async_log_fetch=True,  # See `raftd.consensus.catch_up`.
         automatic_changes=False,  # See `raftd.membership.planned`.
         disable_proposal_forwarding=True,
     )

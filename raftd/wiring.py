@@ -77,6 +77,7 @@ class Wiring(ABC):
             clock=environment.clock,
             flusher=environment.flusher,
         )
+        store.may_fetch = node.catch_up.may_fetch
         node.lost_entries.load(store.kv)
         node.read_lease.load(store.kv)
         self.planned = environment.planned(node, applier, store.identity.cluster_id)

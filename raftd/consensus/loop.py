@@ -27,6 +27,7 @@ from raft import (
 )
 from raft.eraftpb import ConfState, Entry, Message, MsgPropose
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
+from raftd.consensus.catch_up import CatchUp
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
 from raftd.consensus.flush import INLINE_SECONDS_MAX, Flusher, FlushTimes
@@ -72,6 +73,7 @@ class RaftLoop(NodeContext):
         self.cluster = ClusterView(self)
         self.proposals = Proposals(self, self.cluster)
         self.reads = Reads(self, self.cluster)
+        self.catch_up = CatchUp(self)
         self.read_lease = ReadLease(self)
         self.lost_entries = LostEntries(self, self.cluster)
         # Bound here, as nearly every request is one of these.
@@ -398,6 +400,8 @@ class RaftLoop(NodeContext):
                 if self.raft.term != self._led_term:
                     self._note_election()
                 proposals.turn()
+            if self.catch_up.waiting:
+                self.catch_up.turn()
             if self.reads.active:
                 self._turn_with_reads()
             elif self.raw.has_ready():

@@ -16,11 +16,12 @@ from raft.eraftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from raft.errors import (
     Compacted,
     InvariantViolation,
+    LogTemporarilyUnavailable,
     SnapshotOutOfDate,
     SnapshotTemporarilyUnavailable,
     Unavailable,
 )
-from raft.storage import RaftState
+from raft.storage import GetEntriesContext, RaftState
 from raftd.storage import keys
 from raftd.storage.bounds import Bounds, load_bounds, save_bounds
 from raftd.storage.cluster_settings import ClusterSettings
@@ -116,6 +117,8 @@ class LogStore:
         # Returns a snapshot for a peer: (request_index, to) -> Snapshot. If there is none yet, it
         # starts creating one and raises SnapshotTemporarilyUnavailable.
         self.snapshot_provider: Callable[[int, int], Snapshot] | None = None
+        self.may_fetch: Callable[[GetEntriesContext], bool] = lambda context: True
+        """Return whether a follower's entries may be read from disk now."""
 
     # -- making and opening ----------------------------------------------------------------------
 
@@ -334,7 +337,13 @@ class LogStore:
             raise Unavailable
         return self._runs.find(index)
 
-    def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
+    def entries(
+        self,
+        low: int,
+        high: int,
+        max_size: int | None = None,
+        context: GetEntriesContext | None = None,
+    ) -> list[Entry]:
         """Return the entries in ``[low, high)``, from the cache where possible."""
         if self._tail.first <= low <= high <= self._last_index + 1:
             return self._tail.read(low, high, max_size)
@@ -345,6 +354,8 @@ class LogStore:
                 "entries were asked for beyond the end of the log",
                 {"low": low, "high": high, "last_index": self._last_index},
             )
+        if context is not None and context.can_async and not self.may_fetch(context):
+            raise LogTemporarilyUnavailable
         tail = self._tail
         found: list[Entry] = []
         left = max_size

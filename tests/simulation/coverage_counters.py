@@ -28,6 +28,7 @@ EXPECTED: Final = frozenset(
         "leader_elected",
         "elected_joint",
         "split_vote",
+        "catch_up_from_disk",
         "rejected_MsgRequestPreVoteResponse",
         "rejected_MsgRequestVoteResponse",
         "rejected_MsgAppendResponse",

@@ -417,6 +417,14 @@ class EngineNode(DaemonNode, Wiring):
         )
         self.engine.proposals.submit(self.planned.command(request), self._patience())
 
+    def entries_applied(self) -> None:
+        """Let every other node cache no applied entry: logs here are shorter than the cache."""
+        super().entries_applied()
+        if self.id % 2:
+            self.store._tail.drop(self.applier.index + 1)
+        if self.consensus.catch_up.waiting:
+            self.world.checker.count("catch_up_from_disk")
+
     def answered(self) -> None:
         """Do nothing: clients have their answers already."""
 

@@ -118,6 +118,7 @@ class Settings:
             ),
             skip_bcast_commit=self.skip_bcast_commit,
             batch_append=self.batch_append,
+            async_log_fetch=self.mode == "engine",
             priority=self.priorities.get(node_id, 0),
             max_uncommitted_size=self.max_uncommitted_size,
             max_committed_size_per_ready=self.max_committed_size_per_ready,
