@@ -28,6 +28,7 @@ CONTROL: Final = 0x02
 NAMED: Final = 0x03
 
 ORIGIN_BYTES: Final = 25
+_NAME_START: Final = ORIGIN_BYTES + 1
 
 _ORIGIN: Final = Struct(">BQQQ")
 _pack = _ORIGIN.pack
@@ -65,10 +66,10 @@ def pack_named(node: int, incarnation: int, sequence: int, key: str, machine: st
 
 def split_named(context: bytes) -> tuple[bytes, bytes]:
     """Return the state machine's name and the key in the context of a NAMED entry."""
-    end = ORIGIN_BYTES + 1 + int.from_bytes(context[ORIGIN_BYTES : ORIGIN_BYTES + 1])
-    if not ORIGIN_BYTES + 1 < end <= len(context):
-        raise MessageError("the name of the state machine is cut short")
-    return context[ORIGIN_BYTES + 1 : end], context[end:]
+    size = len(context)
+    if size > _NAME_START and _NAME_START < (end := _NAME_START + context[ORIGIN_BYTES]) <= size:
+        return context[_NAME_START:end], context[end:]
+    raise MessageError("the name of the state machine is cut short")
 
 
 def machine_name(context: bytes) -> str:
