@@ -62,6 +62,9 @@ class _Tracer:
 
 async def _sample(bench, clients):
     count = clients * _ROUNDS_OF_A_SAMPLE
+    for member, _ in bench.members:
+        # One pause of a busy machine would move the flushes to a thread, for all later samples.
+        member.consensus.flush_times.mean = 0.0
     with _Tracer() as tracer:
         await bench.run(clients, count)
         await bench.idle()
