@@ -17,6 +17,7 @@ import httptools
 
 from raftd.telemetry.logger import Log
 from raftd.web.connection import Connection
+from raftd.web.heads import HEAD_BYTES_MAX, ordinary_head, split_target
 from raftwire.limits import FRAME_PROGRESS_BYTES, KIB
 
 _FRAMING: Final = ("content-length", "transfer-encoding")
@@ -105,6 +106,7 @@ class Http1(asyncio.Protocol):
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
         self._parser = httptools.HttpRequestParser(self)
+        self._known_head_bytes = min(HEAD_BYTES_MAX, self._limits.head_bytes)
         self._session: dict[str, Any] = {}
         self._waiting: deque[Request] = deque()  # The first one is being answered.
         self._pending: Pending | None = None  # It may still be making the body of its answer.
@@ -130,6 +132,8 @@ class Http1(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._refusal:
             return
+        if not (self._waiting or self._incomplete) and self._took_whole(data):
+            return
         self._unreported += len(data)
         try:
             try:
@@ -148,6 +152,32 @@ class Http1(asyncio.Protocol):
             self._answer_next()
         elif self._incomplete:
             self._await_rest()
+
+    def _took_whole(self, data: bytes) -> bool:
+        """Begin to answer ``data`` if it is exactly one ordinary request, as it usually is."""
+        end = data.find(b"\r\n\r\n", 0, self._known_head_bytes) + 4
+        if end < 4 or (head := ordinary_head(data[:end])) is None:
+            return False
+        size, connection = head.body_bytes, self._connection
+        if len(data) != end + size or size > self._limits.body_bytes:
+            return False
+        self._waiting.append(
+            Request(
+                head.method,
+                head.path,
+                head.headers,
+                data[end:],
+                connection.certificate,
+                True,
+                "1.1",
+                self._session,
+                connection.host,
+                head.query,
+            )
+        )
+        connection.hold(size)
+        self._answer_next()
+        return True
 
     def _ignore_upgrades(self, rest: bytes) -> None:
         """Parse on after an offer to change the protocol, which Java's and Apache's clients make.
@@ -230,7 +260,7 @@ class Http1(asyncio.Protocol):
             self._upgrading = None  # These headers were only repeated.
             return
         parser = self._parser
-        path, _, query = self._url.decode("latin-1").partition("?")
+        path, query = split_target(self._url)
         self._request = request = Request(
             parser.get_method().decode("latin-1"),
             path,

@@ -6,12 +6,12 @@ from tests.etcd.bytecodes import measure
 from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
 
 BYTECODES = {
-    "put": 1860,
-    "put-lease": 1940,
-    "get": 2110,
-    "delete": 2100,
-    "txn": 3550,
-    "keepalive": 2650,
+    "put": 1720,
+    "put-lease": 1800,
+    "get": 1930,
+    "delete": 1960,
+    "txn": 3420,
+    "keepalive": 2450,
 }
 """Of the front ends for one request in JSON. `python -m tests.etcd.bytecodes --top 30` shows where
 they are."""
