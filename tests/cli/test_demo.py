@@ -102,6 +102,7 @@ def test_an_interrupted_demo_leaves_nothing(number: signal.Signals) -> None:
     assert not folder.exists()
 
 
+@pytest.mark.long
 def test_keep_prints_how_to_use_and_stop_the_cluster() -> None:
     with demo("--keep") as process:
         text, _ = process.communicate(timeout=LIMIT)

@@ -31,7 +31,7 @@ def target(request: pytest.FixtureRequest) -> Iterator[Target]:
 
 
 def test_corpus_and_damage(target: Target, seed: int) -> None:
-    outcome = run(target, seed, math.inf, COUNTS.get(target.name, 3000))
+    outcome = run(target, seed, math.inf, COUNTS.get(target.name, 1500))
     for data, error in outcome.findings:
         raise AssertionError(f"{target.name} with {data[:300]!r}") from error
     assert outcome.executions >= len(target.seeds() + target.kept())

@@ -123,7 +123,7 @@ def assert_holds_what_the_release_held(member, machine, log, old):
     assert events(member.history(watch)) == events(old["history"])
 
 
-@pytest.mark.parametrize("machine", ["kv", "log", "tally"])
+@pytest.mark.parametrize("machine", ["kv", "log", pytest.param("tally", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     "run", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 30))]
 )

@@ -22,14 +22,11 @@ def test_every_place_is_tortured() -> None:
 LONG = pytest.mark.long
 
 
-# Each place also has a test of its own in tests/daemon, so here a few stand for all.
+# Each place also has a test of its own in tests/daemon, so here one stands for all.
 @pytest.mark.parametrize(
     ("kind", "place"),
     [
-        *(
-            pytest.param(Crash, place, marks=() if place == "written" else LONG)
-            for place in Crash.PLACES
-        ),
+        *(pytest.param(Crash, place, marks=LONG) for place in Crash.PLACES),
         pytest.param(CrashMaking, "compact.written", marks=LONG),
         pytest.param(CrashInstalling, "snapshot.staged", marks=LONG),
         pytest.param(CrashInstallingMembers, "snapshot.installed", marks=LONG),

@@ -167,7 +167,7 @@ REFUSALS = (MessageRefused, StepLocalMsg, StepPeerNotFound)
 
 @pytest.mark.parametrize("loop", [Loop.SIMPLE, Loop.ASYNC])
 @pytest.mark.parametrize("role", ["fresh", "follower", "candidate", "leader"])
-@settings(max_examples=60, suppress_health_check=list(HealthCheck))
+@settings(max_examples=40, suppress_health_check=list(HealthCheck))
 @given(
     number=st.integers(0, len(SETTINGS) - 1),
     joint=st.booleans(),

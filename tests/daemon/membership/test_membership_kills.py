@@ -16,8 +16,7 @@ def test_every_place_and_item_is_in_the_table() -> None:
     assert len(cells()) > len(cells("57")) > len(cells("57:leader")) == 1
 
 
-@pytest.mark.parametrize(
-    ("item", "role"), [("56", "leader"), ("57w", "new"), ("60", "old"), ("65d", "leader")]
-)
+# `make matrix` runs all cells.
+@pytest.mark.parametrize(("item", "role"), [("57w", "new"), ("65d", "leader")])
 def test_kill_9_during_a_change(item: str, role: str) -> None:
     assert run(item, role)

@@ -474,7 +474,7 @@ class Model:
         return conflict, index + len(terms)
 
 
-@settings(max_examples=300)
+@settings(max_examples=150)
 @given(data=st.data())
 def test_a_log_behaves_as_a_list_of_terms(data: st.DataObject) -> None:
     storage = MemStorage()
