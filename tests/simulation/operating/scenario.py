@@ -8,7 +8,7 @@
     A cluster that served before a command serves after it, whether the change is done or not.
 ``change_advice``
     Following ``member status`` makes a cluster serve, and ends its change. No command that it
-    advises is refused, and no node that it says to start is connected.
+    advises is refused, and no node that it says to start is known to run.
 ``change_rollback``
     No Finalize is appended before a majority of the new voters has stored its Begin.
 
@@ -276,7 +276,7 @@ class OperatorRun(HandicappedRun):
         self._tell(f"node {asked} advises: {text}")
         advice, world = read_advice(text), self.world
         for node_id in advice.start:
-            if world.nodes[node_id].up and world.nodes[asked].outbound.connected(node_id):
+            if world.nodes[node_id].up and self._known_to_run(node_id, asked):
                 raise self._violation("change_advice", f"node {node_id} runs and is connected")
         if advice.commands and (by_command or not advice.repairs):
             self._run_advised(asked, self.rng.choice(advice.commands))
@@ -290,6 +290,18 @@ class OperatorRun(HandicappedRun):
         ):
             for node_id in sorted(node_ids):
                 repair(node_id)
+
+    def _known_to_run(self, node_id, asked):
+        """Return whether the advice of node ``asked`` must not suggest that a node is down.
+
+        The advice is that of the leader. Members tell it whom they hear, but not whose connection
+        is silent: that of a host without power is silent too.
+        """
+        node = self.world.nodes[asked]
+        leader = self.world.nodes.get(node.raft.leader_id, node)
+        if leader.up and not leader.outbound.connected(node_id):
+            return node.engine.cluster.reachable(node_id)
+        return node.outbound.connected(node_id)
 
     def _run_advised(self, asked, words):
         kind, _, node_id = words.partition(" ")
