@@ -12,7 +12,7 @@ from zlib import crc32
 
 from raftd.objects.format.calls import initialize_command, join
 from raftd.objects.format.codec import decode_given, is_typed, without_defaults
-from raftd.objects.format.features import Features
+from raftd.objects.format.features import Features, applying
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
@@ -159,6 +159,7 @@ def initialize(transaction: ObjectTransaction, values: list[Any]) -> None:
         ValueError, TypeError, AttributeError: The values are malformed.
     """
     state, done = transaction.state, {""}
+    replaced: list[str] = []  # A call has put another kind of object there since they were sent.
     for path, text, items in values:
         row, contents = _checked(path, text, items)
         parent, _, name = path.rpartition(".")
@@ -166,7 +167,10 @@ def initialize(transaction: ObjectTransaction, values: list[Any]) -> None:
             parent in state.objects and parent not in state.unstored
         )
         is_stored = transaction.row(path) is not None and path not in state.unstored
-        if is_stored or not parent_is_stored:
+        is_other = is_stored and row.startswith(OBJECT) and row != transaction.row(path)
+        if is_other and applying.features.records_shapes:
+            replaced.append(path)
+        if is_stored or not parent_is_stored or any(is_below(path, one) for one in replaced):
             continue
         if row in VIEWS or row != transaction.row(path):
             transaction.write(parent, name, row, contents)
