@@ -31,7 +31,7 @@ make manual    regenerate the manual pages, completions and schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
 make html      write the manual as web pages: dist/html/index.html
 make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
-make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14
+make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14 (30 min)
 make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
@@ -145,8 +145,8 @@ $(eval $(call long,sim-weak,tests.simulation.weak_members,simulate disks that lo
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
-$(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (5 min)))
-$(eval $(call long,search,tests.search,take a membership change through every order of events (15 min)))
+$(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (10 min)))
+$(eval $(call long,search,tests.search,take a membership change through every order of events (20 min)))
 $(eval $(call long,costs,tests.costs,search for the request of kv that holds a node longest: SEEDS=20 (15 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and check that the search notices))
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
@@ -158,12 +158,12 @@ $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged b
 .PHONY: long
 long: setup
 	@$(BIN)/python -m pytest -q -m long --timeout 1800 $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test (30 min)
 
 .PHONY: upgrade
 upgrade: setup
 	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,refusals,unequal}.py $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (5 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (7 min)
 
 .PHONY: siege
 siege: setup
