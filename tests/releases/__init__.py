@@ -15,5 +15,5 @@ ROOT = Path(__file__).parents[2]
 RELEASES = sorted(path.name for path in RECORDED.glob("*") if path.is_dir())
 """The commits that were released."""
 
-FIRST, SECOND, THIRD = "8f384db", "5dae991", "1d5127a"
-"""The commits of 0.1a, 0.1b and 0.2.0; man/upgrade.md defines these names."""
+FIRST, SECOND, THIRD, FOURTH = "8f384db", "5dae991", "1d5127a", "322f611"
+"""The commits of 0.1a, 0.1b, 0.2.0 and 0.3.0; man/upgrade.md defines these names."""

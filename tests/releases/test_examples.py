@@ -14,36 +14,56 @@ import pytest
 from raftctl.ports import free_port
 from tests.harness.processes import environment, running_cluster, wait_for
 from tests.harness.secured import Secured
-from tests.releases import FIRST, RECORDED, RELEASES, ROOT, SECOND, THIRD
+from tests.releases import FIRST, FOURTH, RECORDED, RELEASES, ROOT, SECOND, THIRD
 from tests.releases.fixtures import example, write_examples
+
+LATER = (THIRD, FOURTH)
+"""The releases whose programs are files of man/examples, under the same names."""
+
+
+def in_later_releases(programs):
+    return {(release, name): value for release in LATER for name, value in programs.items()}
+
 
 ALONE = [(path.parts[-3], path.stem) for path in sorted(RECORDED.glob("*/examples/*.out"))]
 WITH_A_SOCKET = {
     (FIRST, "readme_2"): r"\d+",
     (SECOND, "readme_1"): r"running, token \d+",
-    (THIRD, "raftwire_1"): "",
-    (THIRD, "readme_client"): r"count 1 with fencing token \d+",
+    **in_later_releases({"raftwire_1": "", "readme_client": r"count 1 with fencing token \d+"}),
 }
-WITH_ARGUMENTS = {
-    (THIRD, "lock_election"): (["ann"], ["ann leads"]),
-    (THIRD, "lock_fencing"): ([], ["True", "True", "False"]),
-    (THIRD, "lock_report"): ([], ["written"]),
-    (THIRD, "transfer"): ([], ["True", "accounts/ann 20", "accounts/bob 30"]),
-}
+WITH_ARGUMENTS = in_later_releases(
+    {
+        "lock_election": (["ann"], ["ann leads"]),
+        "lock_fencing": ([], ["True", "True", "False"]),
+        "lock_report": ([], ["written"]),
+        "transfer": ([], ["True", "accounts/ann 20", "accounts/bob 30"]),
+    }
+) | {(FOURTH, "lease_registry"): (["7"], [f"workers: {count}" for count in "1110"])}
 """The arguments before the socket, and the lines printed."""
 EMBEDDED = {
     (SECOND, "raftd_embed_1"): "\n10\n",
     (SECOND, "raftd_embed_2"): "working in term",
     (SECOND, "readme_2"): "working",
-    (THIRD, "counter"): "\n10\n",
-    (THIRD, "leader_job"): "working in term",
-    (THIRD, "readme_node"): "\n3\n",
+    **in_later_releases(
+        {"counter": "\n10\n", "leader_job": "working in term", "readme_node": "\n3\n"}
+    ),
 }
 """What each prints."""
 WEB = (SECOND, "raftd_embed_3")
-WEB_SERVERS = {
-    (THIRD, "flask_app"): "gunicorn -w 2 -b 127.0.0.1:{port} flask_app:app",
-    (THIRD, "fastapi_app"): "uvicorn --port {port} fastapi_app:app",
+WEB_SERVERS = in_later_releases(
+    {
+        "flask_app": "gunicorn -w 2 -b 127.0.0.1:{port} flask_app:app",
+        "fastapi_app": "uvicorn --port {port} fastapi_app:app",
+    }
+)
+TOURS = {
+    THIRD: ["changed: colour to green 10", "working: send the invoice", "paid once: 7 7 balance 7"],
+    FOURTH: [
+        "changed: colour to green 10.00",
+        "working: send the invoice",
+        "paid once: 7 7 balance 7",
+        "stored: Decimal('2.50') in 2030",
+    ],
 }
 BY_NAME = {
     *("admin_client", "admin_protocol", "example_async", "example_blocking", "mirror"),
@@ -99,7 +119,7 @@ def test_the_asyncio_client_and_the_client_of_generated_code(release, tmp_path):
         socket = cluster[1].socket
         lines = run(example(release, "example_async"), socket)
         assert lines == ["1000 of 1000 applied", "1000 read back"]
-        program = example(release, "admin_protocol" if release == THIRD else "admin_client")
+        program = example(release, "admin_protocol" if release in LATER else "admin_client")
         lines = run(program, socket, "a", "b", options=["-S"], PYTHONPATH=only_protobuf)
         assert [line.split()[1] for line in lines[1:]] == ["a", "b"]
 
@@ -168,11 +188,16 @@ def test_the_web_application_with_an_embedded_node(short_dir):
 @pytest.mark.parametrize(("release", "name"), WITH_ARGUMENTS)
 def test_a_client_that_is_given_its_socket(release, name, kv):
     arguments, printed = WITH_ARGUMENTS[release, name]
+    with kv.client() as client:
+        client.kv.delete("accounts/", prefix=True)  # The same program of another release.
     assert run(example(release, name), *arguments, kv[1].socket) == printed
 
 
-def test_the_mirror(kv):
-    command = [sys.executable, "-c", example(THIRD, "mirror"), kv[1].socket]
+@pytest.mark.parametrize("release", LATER)
+def test_the_mirror(release, kv):
+    with kv.client() as client:
+        client.kv.delete("config/a")
+    command = [sys.executable, "-c", example(release, "mirror"), kv[1].socket]
     with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as mirror:
         try:
             assert mirror.stdout.readline() == b"{}\n"
@@ -183,17 +208,18 @@ def test_the_mirror(kv):
             mirror.kill()
 
 
-def test_the_clients_on_other_hosts():
+@pytest.mark.parametrize("release", LATER)
+def test_the_clients_on_other_hosts(release):
     with Secured(1) as cluster:
         cluster.issue("orders", "--read-write")
         cluster.issue("reports", "--read-write")
         cluster.start()
-        [line] = run(example(THIRD, "lock_remote"), cluster.url(1), cwd=cluster.folder)
+        [line] = run(example(release, "lock_remote"), cluster.url(1), cwd=cluster.folder)
         assert line.startswith("written with fencing token")
         address = f"127.0.0.1:{cluster.ports[1]}"
         # The library requests prefers a CA from the environment to that of the program.
         printed = run(
-            example(THIRD, "etcd3gw_lock"),
+            example(release, "etcd3gw_lock"),
             address,
             cwd=cluster.tls,
             REQUESTS_CA_BUNDLE="",
@@ -202,25 +228,24 @@ def test_the_clients_on_other_hosts():
         assert printed == ["running"]
 
 
-def test_the_tour_of_the_objects(short_dir):
-    write_examples(THIRD, short_dir)
-    program = example(THIRD, "objects_tour").replace(":7001", f":{free_port()}")
-    assert run(program, cwd=short_dir)[1:] == [
-        "changed: colour to green 10",
-        "working: send the invoice",
-        "paid once: 7 7 balance 7",
-    ]
+@pytest.mark.parametrize("release", LATER)
+def test_the_tour_of_the_objects(release, short_dir):
+    write_examples(release, short_dir)
+    program = example(release, "objects_tour").replace(":7001", f":{free_port()}")
+    assert run(program, cwd=short_dir)[1:] == TOURS[release]
 
 
 @pytest.mark.long
-def test_the_tests_of_an_object(short_dir):
-    write_examples(THIRD, short_dir)
+@pytest.mark.parametrize("release", LATER)
+def test_the_tests_of_an_object(release, short_dir):
+    write_examples(release, short_dir)
     assert "3 passed" in run("import pytest; pytest.main()", "-q", cwd=short_dir)[-1]
 
 
-def test_the_state_machine_with_features(short_dir):
+@pytest.mark.parametrize("release", LATER)
+def test_the_state_machine_with_features(release, short_dir):
     program = (
-        example(THIRD, "register")
+        example(release, "register")
         + f"""
 with raftd.BlockingNode(
     1, {{1: "127.0.0.1:{free_port()}"}}, data_dir="data", state_machine=Register()

@@ -1,4 +1,4 @@
-"""Programs with embedded nodes go from 0.2.0 to today's release and back, under object calls."""
+"""Programs with embedded nodes go from a release to today's code and back, under object calls."""
 
 import random
 
@@ -6,15 +6,13 @@ import pytest
 
 from tests.harness.ctl import raftctl
 from tests.harness.processes import wait_for
-from tests.releases import THIRD
+from tests.releases import FOURTH, THIRD
 from tests.releases.upgrade.mixed import TODAY, check_verify, python
 from tests.torture.embedded.scene import EmbeddedScene, Program
 
-HOLD = ("--max-cluster-version", "2")
-
 
 class ReleaseProgram(Program):
-    release = THIRD
+    release = TODAY
 
     def interpreter(self):
         return python(self.release)
@@ -55,17 +53,20 @@ class MixedScene(EmbeddedScene):
 
 
 @pytest.mark.parametrize("how", ["terminate", "kill"])
-def test_a_rolling_upgrade_under_object_calls_goes_back_and_forward_again(how):
+@pytest.mark.parametrize(("earlier", "version"), [(THIRD, 2), (FOURTH, 3)])
+def test_a_rolling_upgrade_under_object_calls_goes_back_and_forward_again(earlier, version, how):
     """After a kill, the other release applies the last calls again."""
     with MixedScene(3, random.Random(1)) as cluster:
+        for node in cluster.nodes.values():
+            node.release = earlier
         cluster.start()
         cluster.wait_for_more_calls()
         # The second member gets a snapshot, in each direction.
-        for release, options in ((TODAY, HOLD), (THIRD, ())):
+        for release, options in ((TODAY, ("--max-cluster-version", str(version))), (earlier, ())):
             for node_id in (1, 2, 3):
                 cluster.restart(node_id, release, *options, how=how, lags=node_id == 2)
                 cluster.check_calls()
-            assert cluster.version() == 2
+            assert cluster.version() == version
         for node_id in (1, 2, 3):
             cluster.restart(node_id, TODAY, how=how)
         wait_for("cluster version 3", lambda: cluster.version() == 3)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.ctl import on
 from tests.harness.processes import wait_for
-from tests.releases import FIRST, SECOND, THIRD
+from tests.releases import FIRST, FOURTH, SECOND, THIRD
 from tests.releases.upgrade.mixed import TODAY, Mixed, ctl
 
 
@@ -74,7 +74,11 @@ MAY_BE_REFUSED = {
 
 @pytest.mark.parametrize(
     ("client", "daemon"),
-    [pair for release in (FIRST, SECOND, THIRD) for pair in ((release, TODAY), (TODAY, release))],
+    [
+        pair
+        for release in (FIRST, SECOND, THIRD, FOURTH)
+        for pair in ((release, TODAY), (TODAY, release))
+    ],
 )
 def test_a_client_is_understood_or_refused(client, daemon):
     with Mixed([daemon], "--state-machine", "kv") as cluster:

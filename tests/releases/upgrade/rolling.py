@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import wait_for
-from tests.releases import FIRST, ROOT, SECOND, THIRD
+from tests.releases import FIRST, FOURTH, ROOT, SECOND, THIRD
 from tests.releases.programs.contents import contents
 from tests.releases.upgrade.mixed import (
     TODAY,
@@ -25,7 +25,7 @@ def version_line(node):
 
 @pytest.mark.parametrize(
     ("earlier", "name", "version", "machine"),
-    [(SECOND, "0.1.0", 1, "kv"), (THIRD, "0.2.0", 2, "log")],
+    [(SECOND, "0.1.0", 1, "kv"), (THIRD, "0.2.0", 2, "log"), (FOURTH, "0.3.0", 3, "kv")],
 )
 def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, version, machine):
     hold = ("--max-cluster-version", str(version))
@@ -45,7 +45,7 @@ def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, versi
 
             restart(1, TODAY, *hold)
             assert f"node 2 runs raftd {name}, node 3 runs raftd {name}" in version_line(cluster[1])
-            # A node of 0.2.0 is at its highest cluster version, so it only reports the difference.
+            # From 0.2.0 on, a node is at its highest cluster version, so it only reports the difference.
             assert "upgrade the other members" in on(cluster[1], "doctor").out
             warning = "upgrade the other members" if earlier == SECOND else "[warn] versions"
             assert warning in on(cluster[2], "doctor").out
@@ -74,7 +74,8 @@ def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, versi
 
 
 @pytest.mark.parametrize(
-    ("sender", "receiver"), [(TODAY, SECOND), (SECOND, TODAY), (TODAY, THIRD), (THIRD, TODAY)]
+    ("sender", "receiver"),
+    [pair for release in (SECOND, THIRD, FOURTH) for pair in ((TODAY, release), (release, TODAY))],
 )
 def test_a_snapshot_goes_from_one_release_to_the_other(sender, receiver):
     with Mixed([sender, sender, receiver], "--state-machine", "kv") as cluster:
