@@ -36,7 +36,7 @@ Relay = pb.Relay
 MAGIC: Final = b"RAFT"
 #: Versions of the peer protocol this code speaks, both ends included.
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 3
+PROTOCOL_MAX: Final = 4
 
 _REFUSED_BYTES_MAX: Final = 16 * ENTRIES_PER_FRAME_MAX
 _NO_FRAME: Final = "a frame does not parse"

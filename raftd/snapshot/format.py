@@ -27,7 +27,7 @@ from raftd.storage.kvstore import UNREADABLE, ColumnFamily, View
 from raftd.storage.records import AppliedState
 
 MAGIC: Final = b"RAFTSNAP"
-VERSION: Final = 3
+VERSION: Final = 4
 """The highest version this code reads. A file's version is the cluster version of its state."""
 CHUNK_BYTES: Final = 64 * 1024
 """Target size of a chunk: about 0.3 ms of work, so it does not hold up the event loop."""

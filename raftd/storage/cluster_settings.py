@@ -11,7 +11,7 @@ from typing import Any, Final
 from raftd.storage.kvstore import UNREADABLE, CorruptionError
 from raftwire.limits import MIB
 
-CLUSTER_VERSION_MAX: Final = 3
+CLUSTER_VERSION_MAX: Final = 4
 """The highest cluster version that this code can apply; raftd/DESIGN.md says what each brings."""
 
 # The cluster version that brings each feature; for objects, see `objects/format/features.py`.

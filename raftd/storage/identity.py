@@ -14,7 +14,7 @@ _META: Final = ColumnFamily.META
 
 SIDE_IDENTITY: Final = "identity"
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 """The highest data format that this code reads. A directory only gets the format that its cluster
 version needs, so a node can be rolled back to an earlier release until that version is raised.
 """

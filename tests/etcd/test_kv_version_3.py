@@ -204,7 +204,7 @@ def test_below_version_3_a_large_range_is_refused_whole(short_dir, monkeypatch):
 @pytest.mark.parametrize("count", [10_500, pytest.param(105_000, marks=pytest.mark.long)])
 def test_etcdctl_deletes_a_prefix_of_any_size(count):
     with running_raftd() as cluster, cluster.client(timeout=DEADLINE) as client:
-        wait_for("cluster version 3", lambda: client.hello().cluster_version == 3)
+        wait_for("cluster version 4", lambda: client.hello().cluster_version == 4)
         for first in range(0, count, 500):
             client.kv.txn(success=[kv.put(f"old/{n}", "x") for n in range(first, first + 500)])
         client.kv.put("older", "")

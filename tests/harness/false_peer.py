@@ -89,7 +89,7 @@ class FalsePeer:
         hello = Hello(
             magic=MAGIC,
             protocol_min=1,
-            protocol_max=3,
+            protocol_max=4,
             cluster_id=self._cluster_id,
             node_id=self.node_id,
             to_node_id=self.target.id,

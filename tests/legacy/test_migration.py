@@ -259,7 +259,7 @@ def test_members_at_different_positions_form_one_cluster(old_source, rng):
         for node in cluster.running():
             assert "data differs" not in node.log_path.read_text()
             assert (node.status().first_index == 2) == (node.id in (2, 5))
-            assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 3
+            assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 4
 
 
 @pytest.mark.long

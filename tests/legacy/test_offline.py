@@ -58,7 +58,7 @@ def assert_goes_on(cluster, old):
         again = client.kv.cas("seat", "ann", expect_absent=True, idempotency_key="once")
         assert (again.succeeded, kv.current(again).value) == (True, b"ann")
         assert client.kv.put("new", "value").revision > old["revision"] + 10**9
-    assert json.loads((cluster[1].data_dir / "identity.json").read_bytes())["format"] == 3
+    assert json.loads((cluster[1].data_dir / "identity.json").read_bytes())["format"] == 4
 
 
 def test_looking_changes_nothing(cluster, written):

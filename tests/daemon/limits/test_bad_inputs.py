@@ -77,7 +77,7 @@ class Target:
         fields: dict[str, object] = {
             "magic": MAGIC,
             "protocol_min": 1,
-            "protocol_max": 3,
+            "protocol_max": 4,
             "cluster_id": self.cluster_id,
             "node_id": self.attacker,
             "to_node_id": self.id,
@@ -227,7 +227,7 @@ FIRST: dict[str, tuple[Bytes, str]] = {
     "its own id": (lambda t: encode_frame(t.hello(node_id=t.id).SerializeToString()), "same_id"),
     "id 0": (hello(node_id=0), "invalid_request"),
     "to another node": (hello(to_node_id=77), "wrong_node"),
-    "a newer protocol": (hello(protocol_min=4, protocol_max=9), "unsupported_version"),
+    "a newer protocol": (hello(protocol_min=8, protocol_max=9), "unsupported_version"),
     "another state machine": (hello(state_machine="kv"), "state_machine_mismatch"),
 }
 

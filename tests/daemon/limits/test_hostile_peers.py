@@ -54,7 +54,7 @@ class Enemy:
             Hello(
                 magic=MAGIC,
                 protocol_min=1,
-                protocol_max=3,
+                protocol_max=4,
                 cluster_id=self.cluster_id,
                 node_id=self.node_id,
                 to_node_id=self.to,

@@ -29,7 +29,7 @@ def test_a_new_cluster_raises_its_version_before_the_first_proposal():
         with cluster.client(timeout=DEADLINE) as client:
             assert client.propose(b"first").index == 4
             assert [entry.description for entry in client.log_read(types=["control"])] == [
-                "set_version 3"
+                "set_version 4"
             ]
         assert data_format(cluster[1]) == 3
 

@@ -141,11 +141,11 @@ def test_status_and_doctor_name_what_holds_the_cluster_version_back(tmp_path):
     settings.write_text("[upgrade]\nmax_cluster_version = 1\n")
     with running_cluster(1, "--config", str(settings)) as cluster:
         node = cluster[1]
-        held = "cluster version 1 of 3; held back: node 1 has max-cluster-version 1"
+        held = "cluster version 1 of 4; held back: node 1 has max-cluster-version 1"
         assert held in on(node, "status").out
         assert held in on(node, "doctor").out
         assert raftctl("health", node=node)["live"] is True
         assert "apply" in on(node, "top", "--count", "1", "--json").out
         settings.write_text("")
         raftctl("reload", node=node)
-        wait_for("version 3", lambda: "cluster version 3\n" in on(node, "status").out)
+        wait_for("version 4", lambda: "cluster version 4\n" in on(node, "status").out)

@@ -49,7 +49,7 @@ def cluster(tmp_path_factory):
         cluster.start()
         for node in cluster.nodes.values():
             with node.client(DEADLINE) as client:
-                wait_for("cluster version 3", lambda: client.hello().cluster_version == 3)
+                wait_for("cluster version 4", lambda: client.hello().cluster_version == 4)
         yield cluster
 
 

@@ -126,5 +126,5 @@ def check_membership_commands(cluster):
     raftctl("wait", "healthy", node=first)
     status = raftctl("status", node=first)
     assert (status["config"]["voters"], status["config"]["learners"]) == ([1, 3], [4, 5, 6])
-    assert (status["config"]["joint"], status["versions"]["cluster_version"]) == (False, 3)
+    assert (status["config"]["joint"], status["versions"]["cluster_version"]) == (False, 4)
     check_verify(cluster)

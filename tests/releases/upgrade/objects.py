@@ -69,7 +69,7 @@ def test_a_rolling_upgrade_under_object_calls_goes_back_and_forward_again(earlie
             assert cluster.version() == version
         for node_id in (1, 2, 3):
             cluster.restart(node_id, TODAY, how=how)
-        wait_for("cluster version 3", lambda: cluster.version() == 3)
+        wait_for("cluster version 4", lambda: cluster.version() == 4)
         cluster.restart(1, TODAY, how=how)
         cluster.restart(2, TODAY, how=how, lags=True)
         ends = cluster.check_calls()

@@ -43,7 +43,7 @@ def test_a_member_takes_no_part_in_a_cluster_of_the_first_release():
 def test_the_second_release_cannot_join_once_the_cluster_version_is_raised():
     with Mixed([TODAY], "--state-machine", "kv") as cluster:
         cluster.start()
-        wait_for("version 3", lambda: cluster[1].status().versions.cluster_version == 3)
+        wait_for("version 4", lambda: cluster[1].status().versions.cluster_version == 4)
         old = cluster._new(2)
         old.arguments = ["--join", cluster[1].address, "--listen", old.address]
         old.restart_as(SECOND)

@@ -62,7 +62,7 @@ def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, versi
             for node_id in (1, 2, 3):
                 assert version_line(cluster[1]).startswith(f"cluster version {version}")
                 restart(node_id, TODAY)
-            assert version_line(cluster[1]) == "cluster version 3"
+            assert version_line(cluster[1]) == "cluster version 4"
 
             cluster[3].restart_as(earlier)
             assert cluster[3].wait() != 0
@@ -127,5 +127,5 @@ def test_the_first_release_is_upgraded_with_a_stop_of_all_nodes(how):
                 found = contents(client, "kv", ["key-0", "key-199"], 1, 202)
             assert found == json.loads(written.stdout)
         check_verify(cluster)
-        wait_for("version 3", lambda: version_line(cluster[1]) == "cluster version 3")
+        wait_for("version 4", lambda: version_line(cluster[1]) == "cluster version 4")
         check_membership_commands(cluster)
