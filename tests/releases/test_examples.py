@@ -61,7 +61,7 @@ TOURS = {
     FOURTH: [
         "changed: colour to green 10.00",
         "working: send the invoice",
-        "paid once: 7 7 balance 7",
+        "paid once: 7.50 7.50 balance 7.50",
         "stored: Decimal('2.50') in 2030",
     ],
 }
