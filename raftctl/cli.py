@@ -42,6 +42,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "snapshot": "Create, save, check and restore snapshots.",
         "compact": "Delete the beginning of a node's log.",
         "verify": "Compare the state of all members.",
+        "repair": "Give an outvoted node the majority's state.",
         "offline": "Inspect the data of a stopped node.",
         "recover": "Recover from the permanent loss of a majority.",
     },

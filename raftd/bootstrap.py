@@ -15,6 +15,7 @@ from raftd.offline import recover
 from raftd.service.handlers.log import LogService
 from raftd.service.handlers.maintenance import DataService
 from raftd.service.handlers.membership import MembershipService
+from raftd.service.handlers.soundness import SoundnessService
 from raftd.service.handlers.status import StatusService
 from raftd.service.service import Service
 from raftd.service.unix_socket import AdminServer
@@ -266,7 +267,7 @@ async def open_member(
         store.close()
         raise
     service = Service(member, log)
-    for subject in (StatusService, MembershipService, LogService, DataService):
+    for subject in (StatusService, MembershipService, LogService, DataService, SoundnessService):
         subject(service)
     server = AdminServer(config, service, log)
     member.attach(server)

@@ -74,7 +74,14 @@ MIGRATION: Final = {
 }
 """Failpoints that are reached only with data of an earlier release."""
 
-_ALL: Final = PLACES | CHANGES | MIGRATION
+REPAIR: Final = {
+    "repair.saved": "the differing state is saved as a backup",
+    "repair.switch": "the majority's state is staged, and about to become the active one",
+    "repair.switched": "it is the active state, not durable, and has not caught up",
+}
+"""Failpoints that are reached only while a member is repaired."""
+
+_ALL: Final = PLACES | CHANGES | MIGRATION | REPAIR
 
 _hits: Counter[str] = Counter()
 

@@ -16,7 +16,7 @@ from raft import Config, RawNode, ReadOnlyOption
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
 from raftd.consensus.flush import Threads
-from raftd.consensus.health import Health, judge
+from raftd.consensus.health import Health, Reason, judge, why_not_serving
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
 from raftd.duties.compaction import Compaction
@@ -116,8 +116,12 @@ class Member(Wiring):
 
     def _wire_storage(self) -> tuple[Compaction, tuple[Callable[[], None], ...]]:
         node, threads = self.consensus, self._threads
-        self.snapshots = Snapshots(node, self._writer, self.peers.dial_for_snapshot, threads)
-        compaction = Compaction(node, self._writer, self.snapshots.needed_from, threads)
+        self.snapshots = Snapshots(
+            node, self._writer, self.witnesses, self.peers.dial_for_snapshot, threads
+        )
+        compaction = Compaction(
+            node, self._writer, self.snapshots.needed_from, threads, self.snapshots.wanted_from
+        )
         return compaction, (compaction.consider, self.snapshots.consider)
 
     # --- start and stop -----------------------------------------------------------------------
@@ -222,11 +226,16 @@ class Member(Wiring):
             )
         )
 
+    def why_not_serving(self) -> Reason | None:
+        """Return why this node may not serve data; None if it may."""
+        return why_not_serving(self.consensus.cluster.facts())
+
     def counters(self) -> dict[str, int]:
         """Return the number of events since the start, by name."""
         counters = self.consensus.counters
         found = {name: getattr(counters, name) for name in type(counters).__slots__}
         found["messages_dropped"] = self.peers.outbound.dropped
+        found["damaged_frames"] = self.peers.inbound.damaged + self.peers.outbound.damaged
         found["log_lines_dropped"] = Backlog.dropped
         for kind, count in self.consensus.refusals.items():
             found[f"refused_message_{kind}"] = count

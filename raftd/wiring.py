@@ -18,6 +18,7 @@ from raftd.duties.leader import LeaderDuties
 from raftd.duties.lease_expiry import LeaseKeeper
 from raftd.duties.quota import Quota
 from raftd.duties.versions import Versions
+from raftd.duties.witnesses import Witnesses
 from raftd.membership.peers import Peers
 from raftd.membership.planned import PlannedChange
 from raftd.state_machine.applier import Applied, Applier
@@ -80,11 +81,12 @@ class Wiring(ABC):
         store.may_fetch = node.catch_up.may_fetch
         node.lost_entries.load(store.kv)
         node.read_lease.load(store.kv)
+        self.witnesses = Witnesses(node, applier)
         self.planned = environment.planned(node, applier, store.identity.cluster_id)
         self.duties = environment.duties(node, applier)
         self.compaction, storage_steps = self._wire_storage()
         self.quota = Quota(node, replica, self.compaction, self.duties)
-        self.conditions = Conditions(node, self.quota, applier, environment.wall_ms)
+        self.conditions = Conditions(node, self.quota, applier, self.witnesses, environment.wall_ms)
         self.versions = Versions(node, applier, environment.wall_ms)
         self.leases = LeaseKeeper(node, applier, environment.lease_second)
         self._replica = replica

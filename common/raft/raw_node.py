@@ -477,6 +477,25 @@ class RawNode(Generic[StorageT]):
         if raft.state is _LEADER:
             raft.uncommitted.restore(entries, raft.term)
 
+    def apply_again_after(self, index: int) -> None:
+        """Have the next Readys hand out the committed entries after `index` again.
+
+        For a follower whose application has replaced its state by a snapshot at `index`, between
+        two Readys. The log, the term and the vote stay as they are.
+
+        Raises:
+            ViolatesContract: This node leads, entries that were handed out are not applied, or
+                `index` is not applied, is compacted, or precedes the last change of members.
+        """
+        raft, log = self.raft, self.raft.raft_log
+        lowest = max(log.first_index() - 1, raft.prs.config_index)
+        if raft.state is _LEADER or not lowest <= index <= log.applied == self._handed_out:
+            raise ViolatesContract(
+                f"the entries after {index} cannot be applied again: only a follower that has "
+                f"applied all that was handed out can go back, to {lowest} to {log.applied}"
+            )
+        log.applied = self._handed_out = index
+
     def advance_apply_to(self, applied: int) -> None:
         """Report that the state machine has applied everything up to `applied`.
 

@@ -45,7 +45,9 @@ from raftwire.proto import admin_pb2 as pb
 
 #: Versions of the admin protocol this code speaks, both ends included.
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 3
+PROTOCOL_MAX: Final = 4
+#: From this version on, a client knows the code OUTVOTED.
+OUTVOTED_PROTOCOL: Final = 4
 
 Request = pb.Request
 Response = pb.Response
@@ -455,11 +457,27 @@ def snapshot_list(*, timeout: float | None = None) -> Call[pb.SnapshotListReply]
 
 
 def snapshot_save(
-    *, allow_stale: bool = False, timeout: float | None = None
+    *, allow_stale: bool = False, force: bool = False, timeout: float | None = None
 ) -> Call[pb.SnapshotSaveReply]:
-    """Stream a new snapshot; with ``allow_stale``, even one that may lack recent writes."""
-    body = pb.SnapshotSaveRequest(allow_stale=allow_stale)
+    """Stream a new snapshot; see ``Client.snapshot_save``."""
+    body = pb.SnapshotSaveRequest(allow_stale=allow_stale, force=force)
     return _read(pb.SnapshotSaveReply, timeout, snapshot_save=body)
+
+
+def repair(*, dry_run: bool = False, timeout: float | None = 3600.0) -> Call[pb.RepairReply]:
+    """Save the state of an outvoted node as a backup, and replace it by the majority's.
+
+    Returns when the node serves again. The repair goes on if the caller leaves, and can be
+    repeated. On a sound node it does nothing, and the reply has ``unchanged``.
+
+    Args:
+        dry_run: Only say what would be done.
+
+    Raises:
+        AdminError: PRECONDITION or NO_QUORUM: no state has a majority. OUTVOTED: the node went
+            wrong again at once.
+    """
+    return _read(pb.RepairReply, timeout, repair=pb.RepairRequest(dry_run=dry_run))
 
 
 def compact(

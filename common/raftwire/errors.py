@@ -322,6 +322,12 @@ class Code(StrEnum):
     CORRUPT = _refused(
         "CORRUPT", ExitCode.CORRUPT, None, "do not restart it: replace the member under a new id"
     )
+    OUTVOTED = _refused(
+        "OUTVOTED",
+        ExitCode.CORRUPT,
+        None,
+        "ask another member; on this one, find the cause and run `raftctl repair`",
+    )
     # Protocol and identity.
     CLUSTER_MISMATCH = _refused(
         "CLUSTER_MISMATCH",

@@ -90,6 +90,10 @@ class FrameDecoder:
         frame = b"".join((first, *chunks[1:], memoryview(source)[:used]))
         return [frame, *self._split(source[used:])]
 
+    def pending_head(self, size: int) -> bytes:
+        """Return the first ``size`` buffered bytes of a partial frame, with its length."""
+        return b"".join(chunk[:size] for chunk in self._chunks[:2])[:size]
+
     def _buffer(self, data: bytes) -> None:
         """Buffer a chunk of a partial frame."""
         chunks = self._chunks

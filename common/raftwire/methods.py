@@ -195,7 +195,11 @@ def _metrics(*, timeout: float | None = None) -> Call[str]:
 
 
 def _snapshot_save(
-    write: Callable[[bytes], object], *, allow_stale: bool = False, timeout: float | None = None
+    write: Callable[[bytes], object],
+    *,
+    allow_stale: bool = False,
+    force: bool = False,
+    timeout: float | None = None,
 ) -> Steps[SnapshotInfo]:
     """Read a new snapshot that has every acknowledged write, and verify its checksums.
 
@@ -203,6 +207,7 @@ def _snapshot_save(
         write: Called with each chunk, in order. The data is valid only once this method has
             returned.
         allow_stale: Take the node's state as it is, even without a quorum.
+        force: Take it even from a node that is outvoted; the result then has ``outvoted``.
         timeout: Seconds to wait for each chunk.
 
     Raises:
@@ -210,11 +215,11 @@ def _snapshot_save(
             snapshot lacks acknowledged writes.
     """
     acknowledged = 0
-    if not allow_stale:
+    if not (allow_stale or force):
         # A daemon of protocol 1 does not check this by itself.
         seconds = None if timeout is None else min(timeout, 10.0)
         acknowledged = (yield admin.read_index(timeout=seconds)).index
-    call = admin.snapshot_save(allow_stale=allow_stale, timeout=timeout)
+    call = admin.snapshot_save(allow_stale=allow_stale, force=force, timeout=timeout)
     info: SnapshotInfo = yield Snapshot(call, write, acknowledged)
     return info
 
@@ -346,6 +351,7 @@ class AdminMethods:
     events = StreamMethod(admin.events, Events, Event)
     metrics = Method(_metrics)
     verify = Method(admin.verify)
+    repair = Method(admin.repair)
     # Membership and leadership.
     member_list = Method(admin.member_list)
     member_status = Method(admin.member_status)

@@ -492,6 +492,7 @@ def _answers() -> dict[str, Answer]:
         ),
         "compact": Answer(ref("CompactReply")),
         "verify": Answer(ref("VerifyReply"), ref("VerifyRow")),
+        "repair": Answer(ref("RepairReply")),
         "offline info": Answer(INFO),
         "offline log dump": Answer(
             record(

@@ -94,6 +94,7 @@ def check_running(facts: RunningNode) -> list[Finding]:
         _plaintext_clients,
         _safety,
         _shared_settings,
+        _pythons,
         _refused,
     )
     return [finding for check in checks for finding in check(facts)]
@@ -414,7 +415,31 @@ def _shared_settings(facts: RunningNode) -> Iterator[Finding]:
         yield Finding("settings", OK, "the members that answer agree on their shared settings")
 
 
+def _pythons(facts: RunningNode) -> Iterator[Finding]:
+    """Compare the versions of Python of the members that run their user's code."""
+    found: dict[str, list[int]] = {}
+    for member in sorted(facts.status.members, key=lambda one: one.id):
+        if member.status.python:
+            found.setdefault(member.status.python, []).append(member.id)
+    if len(found) > 1:
+        listed = "; ".join(f"{python} on {format_ids(ids)}" for python, ids in found.items())
+        yield Finding(
+            "python",
+            WARN,
+            f"the members run your code on different versions of Python: {listed}",
+            "the same method can then have different results; use one version on all; see "
+            '"Determinism" in raftd-embed(7)',
+        )
+
+
 def _refused(facts: RunningNode) -> Iterator[Finding]:
+    if damaged := facts.status.counters.get("damaged_frames"):
+        yield Finding(
+            "network",
+            WARN,
+            f"{damaged} frames from other members were damaged on the way, and sent again",
+            "check the network cards, cables and proxies between the members",
+        )
     for name, number in sorted(facts.status.counters.items()):
         # That refusal is how a removed node learns of its removal, so every removal causes one.
         if name == "refused_connection_removed_member":

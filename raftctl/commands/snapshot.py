@@ -23,7 +23,7 @@ from raftctl.output import format_bytes, format_ids, format_ms
 from raftctl.progress_bar import Bars
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.errors import Code
+from raftwire.errors import AdminError, Code
 from raftwire.message_json import to_dict
 
 if TYPE_CHECKING:
@@ -93,7 +93,11 @@ def list_(session: Session) -> None:
 def save(
     session: Session,
     file: str = argument("FILE|-"),
-    force: bool = option("--force", "Replace FILE, unless it is a backup from another history."),
+    force: bool = option(
+        "--force",
+        "Replace FILE, unless it is a backup from another history. "
+        "Save even an outvoted node's state, but only to a new FILE.",
+    ),
     discard_history: bool = option(
         "--discard-history", "Replace FILE even if it has data that this cluster has lost."
     ),
@@ -110,12 +114,10 @@ def save(
     """
     out = session.out
     if file == "-":
-        if force or discard_history or out.machine:
-            flag = "--force" if force else "--discard-history" if discard_history else ""
-            out.warn(
-                f"{flag or 'the output format'} has no effect on a snapshot on standard output"
-            )
-        info = _fetch(session, sys.stdout.buffer, stale=stale)
+        if discard_history or out.machine:
+            flag = "--discard-history" if discard_history else "the output format"
+            out.warn(f"{flag} has no effect on a snapshot on standard output")
+        info = _fetch(session, sys.stdout.buffer, stale=stale, outvoted=force)
         sys.stdout.buffer.flush()
         out.note(f"index {info.index}, {info.bytes} bytes, sha256 {info.sha256}")
         return
@@ -126,19 +128,35 @@ def save(
     # Read it first: a concurrent backup could legitimately replace it with a later one.
     former = None if discard_history else read_former(path)
     with new_file(path) as stream:
-        info = _fetch(session, stream, stale=stale)
+        # A nightly job has --force, and must not put wrong data in the place of a sound backup.
+        may_be_wrong = force and (discard_history or not path.exists())
+        info = _fetch(session, stream, stale=stale, outvoted=may_be_wrong)
+        if info.differs_from and former is not None:
+            raise CtlError(
+                Code.PRECONDITION,
+                f"{path} was kept: this node's data differs from that of node"
+                f" {format_ids(info.differs_from)}, and may be wrong.",
+                hint="save it to a new file, and see `raftctl verify`",
+            )
         _compare(stream, info, path.parent)
         if former is not None:
             check_same_history(path, former, Path(stream.name), info.timeline)
+    quality = f"{'POSSIBLY STALE' if stale else 'current'}, verified"
+    if info.outvoted or info.differs_from:
+        quality = "OUTVOTED" if info.outvoted else "DIFFERS FROM ANOTHER MEMBER"
     human = (
         f"saved {path}: index={info.index} term={info.term} {format_bytes(info.bytes)},"
-        f" {'POSSIBLY STALE' if stale else 'current'}, verified (sha256 {info.sha256[:16]}...)"
+        f" {quality} (sha256 {info.sha256[:16]}...)"
     )
-    out.result({"file": str(path), **to_dict(info), "stale": stale}, human)
+    out.result({"file": str(path), **to_dict(info), "stale": stale or info.outvoted}, human)
 
 
-def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
-    """Write a new snapshot to a stream, verifying the checksums of each chunk and the whole."""
+def _fetch(session: Session, stream: BinaryIO, *, stale: bool, outvoted: bool) -> SnapshotInfo:
+    """Write a new snapshot to a stream, verifying the checksums of each chunk and the whole.
+
+    Args:
+        outvoted: Take it even if the node is outvoted.
+    """
     done = 0
     try:
         with session.client() as client, Bars(session.out, "snapshot") as bars:
@@ -151,14 +169,31 @@ def _fetch(session: Session, stream: BinaryIO, *, stale: bool) -> SnapshotInfo:
 
             bars.update(0, 0, 0, "the node is writing the snapshot")
             timeout = session.settings.deadline(MAKE_TIMEOUT)
-            info = client.snapshot_save(write, allow_stale=stale, timeout=timeout)
+            try:
+                info = client.snapshot_save(write, allow_stale=stale, timeout=timeout)
+            except AdminError as error:
+                if error.code != Code.OUTVOTED or done or not outvoted:
+                    raise
+                info = client.snapshot_save(write, force=True, timeout=timeout)
     except CtlError as error:
+        if error.code == Code.OUTVOTED:
+            error.hint = (
+                "no backup was made; take it on another node; to keep this node's data for"
+                " analysis, give --force and a new file"
+            )
         if not stale and not done and error.code in _UNCONFIRMED:
             error.hint = (
                 "no backup was made; take it on another node, or when the cluster is healthy;"
                 " after a disaster, --stale takes what this node has"
             )
         raise
+    if info.outvoted:
+        session.out.warn("this node is outvoted: the snapshot is not of the cluster's state")
+    elif info.differs_from:
+        session.out.warn(
+            f"this node's data differs from that of node {format_ids(info.differs_from)}, and may"
+            " be wrong; see `raftctl verify`"
+        )
     if stale:
         session.out.warn(
             "this snapshot was not confirmed by a majority, and may lack acknowledged"

@@ -17,29 +17,31 @@ def verify(session: Session) -> None:
     """Compare a hash of everything that each member has applied, including the results.
 
     The command appends an entry, and each member reports its hash at that entry. Exit code 9:
-    members differ; one that differs from a majority must be replaced. 7: a member did not answer.
+    members differ; one that a majority outvotes needs `raftctl repair`. 7: a member did not answer.
     """
     reply = session.call(admin.verify(), timeout=30.0)
-    differing = [row.id for row in reply.rows if row.hash and not row.agrees]
+    outvoted = [row.id for row in reply.rows if row.outvoted]
     unanswered = [row for row in reply.rows if not row.hash]
-    groups = [[row.id for row in reply.rows if row.hash == one] for one in _hashes(reply)]
-    if len(groups) > 1 and 2 * max(map(len, groups)) <= len(reply.rows):
+    if any(row.hash and not (row.agrees or row.outvoted) for row in reply.rows):
+        groups = [[row.id for row in reply.rows if row.hash == one] for one in _hashes(reply)]
+        absent = format_ids(row.id for row in unanswered)
         raise _failed(
             reply,
             Code.CORRUPT,
             f"the members differ at entry {reply.index}, and no majority of them agrees; equal "
-            f"among themselves: {'; '.join(map(format_ids, groups))}.",
-            "replace no member yet, since it is not known which is right: keep a copy of each "
-            "one's data, and check that all run the same deterministic code",
+            f"among themselves: {'; '.join(map(format_ids, groups))}. A state that was copied by a "
+            "snapshot counts only once.",
+            "replace and delete nothing yet, since it is not known which is right; "
+            + (f"start node {absent}, which may decide it; otherwise " if unanswered else "")
+            + "save a backup on each member, and follow raftctl-repair(1)",
         )
-    if differing:
+    if outvoted:
         raise _failed(
             reply,
             Code.CORRUPT,
-            f"the state of node {format_ids(differing)} differs from that of the other members at"
-            f" entry {reply.index}.",
-            f"stop it and replace it: raftctl member replace {differing[0]} NEW=HOST:PORT; keep"
-            " its data for analysis",
+            f"node {format_ids(outvoted)} is outvoted: its state has differed from that of the"
+            " majority, so it serves nothing.",
+            f"find out why it differs; then, on node {format_ids(outvoted)}: raftctl repair",
         )
     if unanswered:
         reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)

@@ -144,6 +144,8 @@ class AdmittedRequests:
             return AdminError(Code.SHUTTING_DOWN, f"node {self._id} is stopping")
         if self._cluster.outside:
             return self._cluster.not_member_error()
+        if self._cluster.outvoted_at:
+            return self._cluster.outvoted_error()
         if waiting >= self._admission.window:
             return self._admission.refusal(waiting)
         most = self._config.max_pending

@@ -13,9 +13,9 @@ from raft import Progress, StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus, Refusal
-from raftd.consensus.health import in_words, why_no_leader
+from raftd.consensus.health import in_words, outvoted_reason, why_no_leader
 from raftd.consensus.sync import Sync
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 
 REMOVED_EVENT: Final = "removed from the cluster"
 
@@ -79,9 +79,6 @@ class Reports(Protocol):
     def unreached(self) -> dict[int, set[int]]:
         """Return for each member the others that it does not reach."""
 
-    def differing(self) -> list[int]:
-        """Return the members whose data differs from this node's."""
-
     def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
 
@@ -90,6 +87,16 @@ class Reports(Protocol):
 
     def roll_answers(self) -> dict[int, set[int]]:
         """Return for each member that has answered the roll call the others that it has heard."""
+
+
+class Comparisons(Protocol):
+    """The comparisons of the members' data; see `raftd.duties.witnesses`."""
+
+    def differing(self) -> list[int]:
+        """Return the members that differ from this node without a majority on either side."""
+
+    def outvoted(self) -> dict[int, int]:
+        """Return the outvoted members, this node included, each with the index of a difference."""
 
 
 class ClusterView:
@@ -112,6 +119,8 @@ class ClusterView:
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
         self.sync = Sync(context)
         self.reports: Reports | None = None
+        self.comparisons: Comparisons | None = None
+        self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
         self._linked: set[int] = set()
 
@@ -309,7 +318,8 @@ class ClusterView:
             lagging=self.sync.lagging(missing),
             unreached={} if reports is None else reports.unreached(),
             refusals={} if reports is None else reports.refusals(),
-            differing=() if reports is None else reports.differing(),
+            differing=() if self.comparisons is None else self.comparisons.differing(),
+            outvoted=self.outvoted(),
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},
@@ -321,14 +331,18 @@ class ClusterView:
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
         )
 
+    def outvoted(self) -> dict[int, int]:
+        """Return the outvoted members, this node included, each with the index of a difference."""
+        return {} if self.comparisons is None else self.comparisons.outvoted()
+
     def best_successor(self, among: Container[int] | None = None) -> int:
-        """Return the connected voter with the longest log, to transfer leadership to; 0 if none.
+        """Return the sound, connected voter with the longest log, to hand over to; 0 if none.
 
         Not only one that the core calls active: just after it has checked its quorum none is.
         ``among``: only one of these members.
         """
         prs = self._raft.prs
-        voters = (prs.next_configuration or prs.configuration).voters
+        voters = (prs.next_configuration or prs.configuration).voters - self.outvoted().keys()
         candidates = [
             (-progress.matched, peer_id)
             for peer_id, progress in prs.iter()
@@ -349,6 +363,17 @@ class ClusterView:
             f"are {voters}; the request was not passed on",
             hint=f"ask a member: {voters}",
             details={"voters": voters},
+        )
+
+    def outvoted_error(self, outcome: Outcome = Outcome.NOT_APPLIED) -> AdminError:
+        """Return the refusal of requests that need this node's data."""
+        reason = outvoted_reason(self.id, self.outvoted_at)
+        return AdminError(
+            Code.OUTVOTED,
+            reason.text,
+            hint=f"ask another member; {reason.advice}",
+            outcome=outcome,
+            details={"reason": reason.cause, "index": self.outvoted_at},
         )
 
     def no_leader_error(self) -> AdminError:

@@ -57,8 +57,10 @@ class Facts:
     incomplete: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Refusal] = field(default_factory=dict)
-    # The members whose data differs from this node's.
+    # The members whose data differs from this node's, without a majority on either side.
     differing: Sequence[int] = ()
+    # The members that a majority contradicts, this node included, each with an index of that.
+    outvoted: Mapping[int, int] = field(default_factory=dict)
     # The number of committed but unapplied entries, and its limit (0 for none).
     apply_lag: int = 0
     apply_lag_max: int = 0

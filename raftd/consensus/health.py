@@ -3,6 +3,8 @@
 `judge` is the only place that decides this. `raftctl status`, `health`, `wait`, `top` and `doctor`,
 the member commands, the probes, the metrics and the live page all show its result.
 
+`why_not_serving` says whether this node may take clients at all.
+
 `raftd.consensus.tolerance` decides which members count, here and before a membership change.
 """
 
@@ -14,13 +16,14 @@ from raft import majority
 from raft.eraftpb import member_ids
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.tolerance import (
+    DISPUTE_ADVICE,
     INCOMPLETE,
-    VERIFY_ADVICE,
     assess,
     broken_links,
     ids_in_prose,
     lag_advice,
     link_advice,
+    outvoted_problem,
     own_problems,
     problems_in_words,
     repairs,
@@ -35,7 +38,7 @@ class State(StrEnum):
     DEGRADED = "degraded"  # It serves reads and writes, but something needs attention.
     READ_ONLY = "read_only"  # It serves reads and refuses writes.
     UNHEALTHY = "unhealthy"
-    """It serves neither: no quorum, no leader, or this node lags or is not a member."""
+    """It serves neither: no quorum or leader, or this node lags, is outvoted or is not a member."""
 
 
 _ORDER = tuple(State)
@@ -81,6 +84,28 @@ def judge(facts: Facts) -> Health:
     return Health(state, tolerance, leader, tuple(reasons), tuple(sorted(in_sync)))
 
 
+def why_not_serving(facts: Facts) -> Reason | None:
+    """Return why this node may not serve data; None if it may.
+
+    It may not if it holds no data yet, is catching up with a cluster that serves without it, or is
+    outvoted. A member that merely lacks a quorum may: it still answers stale reads.
+    """
+    if facts.node_id in facts.outvoted:
+        return outvoted_reason(facts.node_id, facts.outvoted[facts.node_id])
+    if facts.status is MemberStatus.WAITING:
+        return _non_member_reason(facts)
+    lag = facts.lagging.get(facts.node_id)
+    if lag is not None and lag.blocks_commits and _working_leader(facts) not in (0, facts.node_id):
+        return next(one for one in _lag_reasons(facts) if one.cause == "catching_up")
+    return None
+
+
+def outvoted_reason(node_id: int, index: int) -> Reason:
+    """Return why this node serves nothing, after a majority has contradicted it at ``index``."""
+    problem = outvoted_problem(node_id, index)
+    return Reason("outvoted", State.UNHEALTHY, f"node {node_id} {problem.text}", problem.advice)
+
+
 def can_roll_back(facts: Facts) -> bool:
     """Return whether `raftctl member abort` would undo a joint configuration, and then serve."""
     if not facts.config.voters_outgoing or facts.ending:
@@ -90,9 +115,9 @@ def can_roll_back(facts: Facts) -> bool:
 
 def _for_election(facts: Facts) -> Facts:
     """Return the facts that matter without a leader: nobody can catch up, but everyone can vote."""
-    return (
-        facts if facts.leader and facts.leader not in facts.missing else replace(facts, lagging={})
-    )
+    if facts.leader and facts.leader not in facts.missing:
+        return facts
+    return replace(facts, lagging={}, outvoted={})
 
 
 def _way_out(facts: Facts) -> str:
@@ -218,7 +243,23 @@ def _non_member_reason(facts: Facts) -> Reason:
     )
 
 
+def _data_reasons(facts: Facts) -> Iterator[Reason]:
+    for member, index in sorted(facts.outvoted.items()):
+        reason = outvoted_reason(member, index)
+        is_own = member == facts.node_id
+        yield reason if is_own else replace(reason, cause="data_differs", state=State.DEGRADED)
+    for member in facts.differing:
+        yield Reason(
+            "data_differs",
+            State.DEGRADED,
+            f"the data of node {member} differs from that of node {facts.node_id}, and neither has "
+            "a majority",
+            DISPUTE_ADVICE,
+        )
+
+
 def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+    yield from _data_reasons(facts)
     if not leader:
         yield why_no_leader(facts)
     else:
@@ -228,13 +269,6 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         for member in facts.incomplete:
             text = f"node {member} {INCOMPLETE.text}"
             yield Reason("log_incomplete", State.DEGRADED, text, INCOMPLETE.advice)
-    for member in facts.differing:
-        yield Reason(
-            "data_differs",
-            State.DEGRADED,
-            f"the data of node {member} differs from that of node {facts.node_id}",
-            VERIFY_ADVICE,
-        )
     yield from _missing_reasons(facts, leader)
     if facts.config.voters_outgoing:
         yield Reason(

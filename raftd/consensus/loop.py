@@ -242,6 +242,30 @@ class RaftLoop(NodeContext):
             self.proposals.leave()
             self.reads.leave()
 
+    def set_outvoted(self, index: int) -> None:
+        """A majority has contradicted this node's state at ``index``; with 0, it serves again."""
+        self.cluster.outvoted_at = index
+        if index:
+            self.proposals.withhold()
+            self.reads.withhold()
+            self._give_up_leadership()
+        self.wake()
+
+    def _give_up_leadership(self) -> None:
+        """As an outvoted leader, hand over. The successor first gets the entries that it lacks."""
+        stays = self.is_leader and not self.raft.lead_transferee
+        if stays and (target := self.cluster.best_successor()):
+            self.log.warning("handing leadership over", to=target, reason="it is outvoted")
+            self._guard(lambda: self.raw.transfer_leader(target))
+            self.schedule()
+
+    def apply_again_after(self, index: int, replace_state: Callable[[], None]) -> None:
+        """Have ``replace_state`` put the state back to ``index``, and apply the log from there."""
+        self._guard(lambda: self.raw.apply_again_after(index))
+        self._guard(replace_state)
+        self.schedule()
+        self.wake()
+
     def links_changed(self) -> None:
         """A link came up or was lost: a majority may be connected now, or not any more."""
         self.cluster.update_links()
@@ -348,6 +372,8 @@ class RaftLoop(NodeContext):
         self.proposals.times.fold()
         self.flush_times.fold()
         self._guard(self._note_election)
+        if self.cluster.outvoted_at:
+            self._give_up_leadership()
         self._guard(self.read_lease.tick)
         self._guard(self.lost_entries.tick)
         self._guard(self.owner.ticked)
@@ -360,8 +386,12 @@ class RaftLoop(NodeContext):
             # The core expects that no lease it has granted outlasts its election timeout.
             promised = self.raft.ticks + 1 < self.raft.lease_granted_until
             receiving = self.raft.ticks < self._no_campaign_until
+            # By then every sound voter has campaigned. If none has won, this log may be needed.
+            yields = self.cluster.outvoted_at and (
+                self.raft.election_elapsed < 2 * self.raft.config.election_tick
+            )
             # The configuration of a node that is outside is out of date.
-            if (self.cluster.outside or receiving or promised) and not self.is_leader:
+            if (self.cluster.outside or receiving or promised or yields) and not self.is_leader:
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()

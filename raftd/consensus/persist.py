@@ -108,6 +108,13 @@ class Replica:
         hit("snapshot.installed")
         self._reload()
 
+    def replace_state(self, switch: Callable[[Batch], None]) -> None:
+        """Write what ``switch`` puts into a batch, and load the state anew; between two Readys."""
+        self.save()
+        switch(self._batch)
+        self._write()
+        self._reload()
+
     def _apply(self, entries: Sequence[Entry]) -> Sequence[Applied]:
         if (self.applier.inherited or entries[0].sync_log) and self._replay is not None:
             changes, rest = self._replay(self._batch, entries)

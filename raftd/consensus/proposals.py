@@ -518,6 +518,11 @@ class Proposals(AdmittedRequests):
         )
         self._end(self.waiting.everything(), self._cluster.not_member_error(), unknown)
 
+    def withhold(self) -> None:
+        """This node is outvoted: fail all proposals, because their results could be wrong."""
+        error = self._cluster.outvoted_error
+        self._end(self.waiting.everything(), error(), error(Outcome.UNKNOWN))
+
     def stop(self) -> None:
         """The node stops: fail all proposals, each with its known or unknown outcome."""
         words = f"node {self._id} is stopping"

@@ -183,6 +183,10 @@ class Reads(AdmittedRequests):
         """This node is not a member any more: refuse all reads."""
         self._refuse_all(self._cluster.not_member_error())
 
+    def withhold(self) -> None:
+        """This node is outvoted: refuse all reads."""
+        self._refuse_all(self._cluster.outvoted_error())
+
     def stop(self) -> None:
         """The node stops: refuse all reads."""
         self._refuse_all(AdminError(Code.SHUTTING_DOWN, f"node {self._id} is stopping"))

@@ -20,7 +20,10 @@ class Problem(NamedTuple):
     advice: str  # Empty for a disconnected member of which nothing more is known; see `repairs`.
 
 
-VERIFY_ADVICE: Final = "`raftctl verify` compares all members, and says which one to replace"
+DISPUTE_ADVICE: Final = (
+    "replace and delete nothing yet; start all voters, so that a majority can decide; if `raftctl "
+    "verify` still finds none, save a backup on each member and follow raftctl-repair(1)"
+)
 INCOMPLETE: Final = Problem(
     "may have lost acknowledged entries from the end of its log",
     "stop no other member until it has received them again from the leader",
@@ -75,8 +78,9 @@ def own_problems(facts: Facts) -> dict[int, Problem]:
     """Return the members that no set of voters can rely on, each with its deepest cause."""
     found = dict.fromkeys(facts.incomplete, INCOMPLETE)
     found |= {k: Problem(lag.text, lag_advice(facts, k)) for k, lag in facts.lagging.items()}
-    differs = Problem(f"has data that differs from that of node {facts.node_id}", VERIFY_ADVICE)
+    differs = Problem(f"has data that differs from that of node {facts.node_id}", DISPUTE_ADVICE)
     found |= dict.fromkeys(facts.differing, differs)
+    found |= {k: outvoted_problem(k, index) for k, index in facts.outvoted.items()}
     for member, refusal in facts.refusals.items():
         advice = f"on node {member}: {refusal.advice}"
         found[member] = Problem(f"takes no writes: {refusal.text}", advice)
@@ -100,6 +104,14 @@ def broken_links(facts: Facts, among: Set[int]) -> list[tuple[int, int]]:
 
 
 # --- problems and their repair in words -----------------------------------------------------------
+
+
+def outvoted_problem(member: int, index: int) -> Problem:
+    """Return the problem of a member that a majority has contradicted at ``index``."""
+    return Problem(
+        f"is outvoted: after entry {index} its data differed from that of the majority",
+        f"find out why it differs; then, on node {member}: raftctl repair",
+    )
 
 
 def lag_advice(facts: Facts, member: int) -> str:

@@ -32,16 +32,22 @@ class Compaction:
 
     Args:
         needed_from: Returns the first entry that a snapshot's receiver will need; 0 if none.
+        wanted_from: The same for entries that are kept only while the disk has space for them.
     """
 
     def __init__(
-        self, node: RaftLoop, replica: Replica, needed_from: Callable[[], int], threads: Threads
+        self,
+        node: RaftLoop,
+        replica: Replica,
+        needed_from: Callable[[], int],
+        threads: Threads,
+        wanted_from: Callable[[], int] = lambda: 0,
     ) -> None:
         self._config, self._fail, self._log = node.config, node.fail, node.log
         self._store = replica.store
         self._replica = replica
         self._applier = replica.applier
-        self._needed_from = needed_from
+        self._needed_from, self._wanted_from = needed_from, wanted_from
         self._threads = threads
         # (applied index, total bytes written by then), oldest first.
         self._marks: deque[tuple[int, int]] = deque()
@@ -70,7 +76,7 @@ class Compaction:
         first = self._first_to_keep(applied, trailing, max_bytes)
         if not self._worth_dropping(first):
             return
-        needed = self._needed_from()
+        needed = min(filter(None, (self._needed_from(), self._wanted_from())), default=0)
         if 0 < needed < first:
             first = max(needed, self._first_to_keep(applied, applied, HELD_FACTOR * max_bytes))
             if not self._worth_dropping(first):

@@ -7,7 +7,7 @@ applied state, and which members it reaches. These reports are used in four ways
   still forwards its clients' writes.
 * In a partial partition, a member that reaches more members than the leader takes over, so that
   fewer members are left without a leader.
-* Health reports members whose digests differ.
+* `raftd.duties.witnesses` compares the digests.
 * Before a step of a membership change the leader calls the roll. Each member that hears of it
   reports to all others at once, and then names those whose reports have arrived. That tests every
   link in both directions, whereas silence reveals a broken one only after seconds.
@@ -22,6 +22,7 @@ from raftd.consensus.facts import Refusal
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.quota import Quota
+from raftd.duties.witnesses import Witnesses
 from raftd.state_machine.applier import Applier
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MEMBERS_MAX, NUMBER_MAX
@@ -56,7 +57,12 @@ class Conditions:
     """Collects the members' reports, and builds this node's own."""
 
     def __init__(
-        self, node: RaftLoop, quota: Quota, applier: Applier, wall_ms: Callable[[], int]
+        self,
+        node: RaftLoop,
+        quota: Quota,
+        applier: Applier,
+        witnesses: Witnesses,
+        wall_ms: Callable[[], int],
     ) -> None:
         self._loop = node.loop
         self._node = node
@@ -71,7 +77,8 @@ class Conditions:
             0  # Consecutive checks in which another member was better connected.
         )
         self._reports: dict[int, _Report] = {}
-        self._differing: set[int] = set()
+        self._witnesses = witnesses
+        witnesses.send_reports = lambda: self.send_reports()  # noqa: PLW0108  (it is replaced)
         # The latest roll call, as term and number, and the members whose reports have named it.
         self._roll_call = (0, 0)
         self._present: set[int] = set()
@@ -90,8 +97,9 @@ class Conditions:
                 round_trip += (last - round_trip) * (_SMOOTHING if round_trip else 1.0)
             ahead = (condition.now_ms - self._wall_ms()) / 1000 + round_trip / 2
             self._reports[peer_id] = _Report(condition, now, round_trip, ahead)
-            if condition.applied == self._applier.index:
-                self._compare(peer_id, condition.digest)
+            self._witnesses.heard(peer_id, condition)
+            if condition.testimony.wants_reply and self._extra_report is None:
+                self.report_soon()
             self._node.cluster.sync.heard(peer_id, condition.applied, condition.stalled_index)
             if condition.HasField("roll_call"):
                 self._heard_roll_call(peer_id, _roll_call_of(condition))
@@ -143,17 +151,6 @@ class Conditions:
 
     def _last_report(self, peer_id: int) -> _Report:
         return self._reports.get(peer_id, _Report(Condition()))
-
-    def _compare(self, peer_id: int, digest: bytes) -> None:
-        if digest == self._applier.digest:
-            self._differing.discard(peer_id)
-        elif peer_id not in self._differing:
-            self._differing.add(peer_id)
-            self._node.log.error("data differs", peer=peer_id, applied=self._applier.index)
-
-    def differing(self) -> list[int]:
-        """Return the members whose data was found to differ from this node's."""
-        return sorted(self._differing.intersection(self._node.raft.prs.ids()))
 
     def refusals(self) -> dict[int, Refusal]:
         """Return the members that refuse writes, this node included, each with the reason."""
@@ -275,6 +272,7 @@ class Conditions:
             now_ms=self._wall_ms(),
             applied=applier.index,
             digest=applier.digest,
+            testimony=self._witnesses.testify(peer_id),
             refusal=refusal.text,
             advice=refusal.advice,
             reaches=filter(self._node.cluster.reachable, self._node.raft.prs.ids()),

@@ -39,7 +39,8 @@ class Leadership:
         if member is None or self._access.failure is not None:
             return 0
         term = member.consensus.leading_term
-        return term if term == member.applier.term else 0
+        is_sound = not member.consensus.cluster.outvoted_at
+        return term if term == member.applier.term and is_sound else 0
 
     def stop(self) -> None:
         """End the terms, before the node hands leadership over and stops."""

@@ -66,6 +66,13 @@ class MemberHandle:
             raise self.not_running()
         return member
 
+    def serving(self) -> Member:
+        """Return the member for a read of its state; AdminError also if it is outvoted."""
+        member = self.running()
+        if member.consensus.cluster.outvoted_at:
+            raise member.consensus.cluster.outvoted_error()
+        return member
+
     def not_running(self) -> AdminError:
         if self._pid == os.getpid():
             hint = "it runs from start() to close(), or inside `with`"

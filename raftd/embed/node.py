@@ -399,7 +399,7 @@ class Node:
         """
         if linearizable:
             await self.read_barrier(timeout=timeout)
-        member = self._running()
+        member = self._access.serving()
         if state_machine and state_machine not in member.applier.hosted:
             raise no_such_machine(state_machine)
         try:
@@ -443,7 +443,8 @@ class Node:
         """Return when the cluster has a leader and this node's state is up to date.
 
         A node that joins is ready once it was added and has received the state. A command that it
-        proposes earlier can end with an unknown outcome.
+        proposes earlier can end with an unknown outcome. A node that is outvoted is ready once it
+        was repaired, for which it must run.
 
         Raises:
             TimeoutError: That took longer than ``timeout`` seconds; the text says why.
@@ -459,11 +460,12 @@ class Node:
             try:
                 return await self.read_barrier(timeout=min(deadline - loop.time(), attempt_seconds))
             except AdminError as error:
-                if not error.retryable:
+                if not error.retryable and error.code != Code.OUTVOTED:
                     raise
                 if loop.time() >= deadline:
                     raise TimeoutError(str(error)) from error
-                await asyncio.sleep(error.retry_after_ms / 1000)
+                pause = error.retry_after_ms / 1000 if error.retryable else self._config.heartbeat
+                await asyncio.sleep(pause)
 
     def leadership(self) -> AsyncIterator[Term]:
         """Yield a `Term` each time that this node becomes the leader.

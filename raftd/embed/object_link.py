@@ -240,7 +240,7 @@ class NodeLink(ObjectRoute):
         return self._read(call)
 
     def _read(self, call: ObjectCall) -> Any:
-        self.access.running()
+        self.access.serving()
         return run_read(self._state, call.name, *call.arguments())
 
     async def _confirm(self, call: ObjectCall) -> None:

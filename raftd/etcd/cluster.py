@@ -93,9 +93,13 @@ def alarms(call: EtcdCall, request: pb.AlarmRequest) -> None:
 
 
 def active_alarms(backend: Backend) -> list[pb.AlarmMember]:
-    """Return the alarms of all members."""
-    conditions = backend.member.conditions
-    causes = ((pb.NOSPACE, conditions.refusals()), (pb.CORRUPT, conditions.differing()))
+    """Return the alarms of all members, except other members that are outvoted.
+
+    Those harm nobody, and etcdctl calls an endpoint unhealthy if it lists any alarm.
+    """
+    member, view = backend.member, backend.member.consensus.cluster
+    corrupt = [view.id] if view.outvoted_at else member.witnesses.differing()
+    causes = ((pb.NOSPACE, member.conditions.refusals()), (pb.CORRUPT, corrupt))
     return [
         pb.AlarmMember(memberID=node_id, alarm=alarm)
         for alarm, node_ids in causes

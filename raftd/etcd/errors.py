@@ -56,6 +56,7 @@ _BY_CODE: Final[Mapping[str, _Known]] = {
     Code.LEADERSHIP_LOST_UNKNOWN: _LEADER_CHANGED,
     Code.NOT_MEMBER: STOPPED,
     Code.SHUTTING_DOWN: STOPPED,
+    Code.OUTVOTED: (Status.UNAVAILABLE, "raftd: member is outvoted"),
     Code.OVERLOADED: TOO_MANY_REQUESTS,
     Code.QUOTA: (Status.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
     Code.TOO_LARGE: TOO_LARGE,

@@ -86,7 +86,7 @@ async def _problem(call: EtcdCall, check: str) -> str:
     if check == "serializable_read":
         return _stalled(backend)
     if check == "data_corruption":
-        return "alarm activated: CORRUPT" if backend.member.conditions.differing() else ""
+        return "alarm activated: CORRUPT" if consensus.cluster.outvoted_at else ""
     if consensus.closing:
         return "the node is stopping"
     if not backend.has_leader:

@@ -43,7 +43,7 @@ def next_step(node: RaftLoop, planned: PlannedChange) -> tuple[str, str]:
 def _stuck(facts: Facts) -> dict[int, Problem]:
     """Return the members that do not recover by themselves, whether or not a change needs them."""
     lagging = {member for member, lag in facts.lagging.items() if lag.advice}
-    stuck = lagging.union(facts.missing, facts.refusals, facts.differing)
+    stuck = lagging.union(facts.missing, facts.refusals, facts.differing, facts.outvoted)
     return {k: problem for k, problem in sorted(own_problems(facts).items()) if k in stuck}
 
 

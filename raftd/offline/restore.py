@@ -21,6 +21,7 @@ from raftd.storage.identity import Identity
 from raftd.storage.kvstore import KeyValueStore
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.standing import Standing, save_standing
 from raftd.storage.timeline import TimelineState, bar_earlier_releases, save_timeline
 from raftd.telemetry.timing import now_ms
 
@@ -96,6 +97,8 @@ def create_pending(
         settings=replace(header.settings, planned_change=""),
         epoch=epoch,
     )
+    # Restored members begin equal, so each is a witness of all that follows.
+    save_standing(store, Standing())
     bar_earlier_releases(kv, store.identity)
     return store
 

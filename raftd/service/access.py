@@ -58,7 +58,8 @@ _KINDS: Final[Mapping[Rule, str]] = {
     "metrics member_list snapshot_list config",
     _RELAYED_READ: "status progress member_status",
     Rule(Right.WRITE, relayed=True): "propose leases",
-    Rule(Right.ADMINISTER, relayed=True, recorded=True): "verify member_change transfer_leader",
+    Rule(Right.ADMINISTER, relayed=True, recorded=True): "verify member_change transfer_leader "
+    "repair",
     # To save a snapshot is to read all data at once.
     Rule(Right.ADMINISTER, recorded=True): "campaign snapshot_create snapshot_save compact "
     "loglevel reload",
@@ -124,6 +125,8 @@ def rule_of(request: Request) -> Rule | None:
     """Return the rule for a request; None: there is no such kind, so it is refused."""
     body = request.WhichOneof("body") or ""
     # In these forms they change nothing.
+    if body == "repair" and request.repair.dry_run:
+        return _READ
     if (body == "member_change" and request.member_change.dry_run) or (
         body == "verify" and request.verify.index
     ):

@@ -98,6 +98,8 @@ class Answers:
 
     def read(self, request_id: int, query: Query | None, stale_ms: int = 0) -> bytes:
         """Return the answer to a query from the present state; without ``query`` its index."""
+        if self._view.outvoted_at:  # The read has waited for its client's turn meanwhile.
+            return self.error(request_id, self._view.outvoted_error())
         index = self._view.applied
         response = Response()
         response.id = request_id
@@ -122,6 +124,13 @@ class Answers:
         if stale_ms:
             reply.stale_ms = stale_ms
         return response.SerializeToString() + self._header()
+
+
+def under_code(code: Code, error: AdminError) -> AdminError:
+    """Return an error under another code, for a client that acts on that one."""
+    return AdminError(
+        code, error.message, hint=error.hint, outcome=error.outcome, details=error.details
+    )
 
 
 def refused_query(error: CommandRefused) -> AdminError:

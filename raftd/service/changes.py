@@ -119,7 +119,7 @@ class WatchNotifier:
                 continue
             _wake(self._single, [(key, key + b"\x00") for key in keys], start)
             _wake(self._ranges, [span for span in self._ranges if _any_within(keys, *span)], start)
-            if self._member.consensus.cluster.outside:
+            if self._member.consensus.cluster.outside or self._member.consensus.cluster.outvoted_at:
                 self._wake_all()
             elif self._reported - machine.history.first < self._position - self._reported:
                 self._wake_all()  # Their reported position is in the older half of the history.

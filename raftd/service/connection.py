@@ -12,13 +12,14 @@ from typing import Final, cast
 from raftd.config.daemon_config import DaemonConfig
 from raftd.consensus.pending import Query, over_limit
 from raftd.service.access import Role, User, is_owner, role_of
+from raftd.service.answers import under_code
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.member_requests import MemberRequests
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
 from raftwire import limits, parts
-from raftwire.admin import error_response, parse_request, read_id
+from raftwire.admin import OUTVOTED_PROTOCOL, error_response, parse_request, read_id
 from raftwire.credentials import Credentials, credentials_of
 from raftwire.errors import AdminError, Code, FrameError, MessageError, Outcome
 from raftwire.frame import FrameDecoder, encode_frame
@@ -166,6 +167,12 @@ class AdminConnection(Caller, PacedProtocol):
             self.send_encoded(request_id, self.answers.read(request_id, query))
 
     # --- answers --------------------------------------------------------------------------------
+
+    def request_failed(self, request_id: int, error: AdminError) -> None:
+        """Send an error. Clients of earlier releases leave a member only for codes they know."""
+        if error.code == Code.OUTVOTED and self._protocol < OUTVOTED_PROTOCOL:
+            error = under_code(Code.SHUTTING_DOWN, error)
+        super().request_failed(request_id, error)
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         """Queue an answer; all that are queued are sent in one write."""

@@ -24,6 +24,7 @@ from raftd.service.access import (
 from raftd.service.audit import AuditLog
 from raftd.service.budget import Account
 from raftd.service.prefix import WITHOUT_DATA, confine
+from raftd.state_machine.kv.kinds import KINDS, Allowed
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftd.telemetry.timing import now_ms
@@ -35,12 +36,22 @@ _ROLES: Final = {"ro": Role.READER, "rw": Role.WRITER, "admin": Role.ADMINISTRAT
 """The role of a user, by the role in its certificate."""
 
 _ADMINISTRATIVE: Final = frozenset(
-    {"config", "events", "loglevel", "member_change", "snapshot_list", "verify"}
+    {"config", "events", "loglevel", "member_change", "repair", "snapshot_list", "verify"}
 )
 """Local readers may ask for these in the forms that change nothing. They show settings and the
 audit log, or make the node dial an address, so a client needs the right to administer."""
 
+_WITHHELD: Final = frozenset(
+    {"campaign", "leases", "log_read", "outcome", "propose", "query", "read_index", "watch"}
+    | {"snapshot_create", "snapshot_save"}
+)
+"""An outvoted member refuses these. It still reports its status, and can be administered."""
+
 _ADMINISTRATORS: Final = frozenset(role for role in ROLES if Right.ADMINISTER in ROLES[role])
+
+_FOR_ADMINISTRATORS: Final = frozenset(
+    name for name, kind in KINDS.items() if kind.allowed is Allowed.ADMINISTRATORS
+)
 
 _DECODERS: Final = (KvCommand.FromString,)
 _DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
@@ -53,6 +64,7 @@ class Gate:
 
     def __init__(self, member: Member, audit: AuditLog) -> None:
         self._member = member
+        self._view = member.consensus.cluster
         self._audit = audit
         self._accounts = lru_cache(USERS_MAX)(
             lambda name, role: Account(limited=role == Role.READER)
@@ -112,6 +124,8 @@ class Gate:
         refused = self._refusal(user, request, body, via != 0)
         if refused is not None:
             self._audit.refused(user, body, via)
+        elif self._view.outvoted_at and body in _WITHHELD and not request.snapshot_save.force:
+            return self._view.outvoted_error()
         return refused
 
     def _refusal(self, user: User, request: Request, body: str, relayed: bool) -> AdminError | None:
@@ -125,7 +139,7 @@ class Gate:
             if body in _ADMINISTRATIVE:
                 return _lacks(user, body, Right.ADMINISTER)
             to_kv = body == "propose" and machine == "kv"
-            if to_kv and _denies_clients(request.propose.data, self._member.versions.current):
+            if to_kv and _administers(request.propose.data, self._member.versions.current):
                 return _lacks(user, "tls deny", Right.ADMINISTER)
         if not always:
             rule = rule_of(request)
@@ -170,14 +184,14 @@ def _spellings(serial: str) -> frozenset[str]:
     return frozenset(forms | {each.upper() for each in forms})
 
 
-def _denies_clients(data: bytes, cluster_version: int) -> bool:
-    """Return whether ``kv`` may read a command as one that denies or allows clients.
+def _administers(data: bytes, cluster_version: int) -> bool:
+    """Return whether ``kv`` may read a command as one that only administrators may send.
 
     Version 1 skips the kinds of command that it does not know, and so can find another one.
     """
     for decode in _DECODERS_VERSION_1 if cluster_version < KV_COMMANDS_VERSION else _DECODERS:
         try:
-            if decode(data).HasField("deny"):
+            if decode(data).WhichOneof("command") in _FOR_ADMINISTRATORS:
                 return True
         except DecodeError:
             continue

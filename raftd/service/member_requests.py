@@ -7,6 +7,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftd.service.access import User, user_of
+from raftd.service.answers import under_code
 from raftd.service.budget import Account
 from raftd.service.handler import Caller
 from raftd.service.service import Service
@@ -29,6 +30,12 @@ class RelayedCaller(Caller):
     def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
         super().__init__(service.answers, user, account, via)
         self._member = service.member
+
+    def request_failed(self, request_id: int, error: AdminError) -> None:
+        """Send an error. For the client of a sound member, an outvoted leader is one that goes."""
+        if error.code == Code.OUTVOTED:
+            error = under_code(Code.NOT_LEADER, error)
+        super().request_failed(request_id, error)
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         for frame in self._frames_of(encoded):

@@ -11,7 +11,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from raftd.state_machine.interface import CommandRefused
-from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, translate
+from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, kind_of, translate
+from raftd.state_machine.kv.kinds import Allowed
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
@@ -92,7 +93,7 @@ def _confine_proposal(request: Request, prefix: bytes) -> None:
     if command.HasField("txn") and commands_in(command) is None:
         most = BRANCHES_OPERATIONS_MAX
         raise _refusal(prefix, f"may not send a transaction of more than {most} operations")
-    if command.WhichOneof("command") not in ("lease_grant", "lease_revoke"):
+    if kind_of(command).allowed is not Allowed.OWN_LEASES:
         for each in _operations(command, nested=False):
             if isinstance(each, KvCommand):
                 raise _refusal(prefix, f"may not use {each.WhichOneof('command') or 'this'} here")
@@ -120,18 +121,17 @@ _Keys = KvCompare | KvDeleteRange | KvRange | KvWatch
 def _operations(command: KvCommand, *, nested: bool) -> Iterator[_Keys | KvCommand]:
     """Yield the ranges that a command names, in both branches; commands of other kinds whole."""
     kind = command.WhichOneof("command")
-    if kind == "put" or (kind in _SHORT_FORMS and not nested):
-        yield KvRange(key=getattr(command, kind).key)
-    elif kind == "delete_range":
-        yield command.delete_range
-    elif kind == "range" and nested:
-        yield command.range
+    misplaced = kind in _SHORT_FORMS if nested else kind == "range"
+    if kind is None or misplaced or kind_of(command).allowed is not Allowed.KEYS:
+        yield command
     elif kind == "txn":
         yield from command.txn.compare
         for each in (*command.txn.success, *command.txn.failure):
             yield from _operations(each, nested=True)
+    elif isinstance(body := getattr(command, kind), KvDeleteRange | KvRange):
+        yield body
     else:
-        yield command
+        yield KvRange(key=body.key)
 
 
 def _confined_query(data: bytes, prefix: bytes) -> bytes:

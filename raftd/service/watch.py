@@ -42,6 +42,7 @@ class WatchService(HandlerGroup):
         confirmed = False
         span: Span | None = None
         while True:
+            require_sound(self._member)
             try:
                 page = self._service.pages.read(request.state_machine, watch, position)
             except HistoryAhead as error:
@@ -97,8 +98,16 @@ def _fragments(reply: pb.WatchReply) -> list[pb.WatchReply]:
     return [pb.WatchReply(data=each.SerializeToString(), index=reply.index) for each in fragments]
 
 
+def require_sound(member: Member) -> None:
+    """End a stream whose member has been outvoted since it began."""
+    if member.consensus.cluster.outvoted_at:
+        raise member.consensus.cluster.outvoted_error()
+
+
 def removed_error(member: Member) -> AdminError | None:
-    """Return the error for readers that would wait in vain, because this member was removed."""
+    """Return the error for readers that wait in vain: this member was removed, or is outvoted."""
+    if member.consensus.cluster.outvoted_at:
+        return member.consensus.cluster.outvoted_error()
     if not member.consensus.cluster.outside:
         return None
     return AdminError(

@@ -6,7 +6,7 @@ import json
 import os
 import re
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -240,6 +240,8 @@ class SnapshotStore:
         self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}
         self.pinned: Collection[str] = ()  # Ids that `prune` must keep.
+        self.is_own: Callable[[SnapshotFile], bool] = lambda file: True
+        """Returns whether a file is of this node's state; `latest` returns no other."""
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
@@ -290,7 +292,8 @@ class SnapshotStore:
 
     def latest(self, at_least: int = 0) -> SnapshotFile | None:
         """Return the newest snapshot in the current layout, unless it ends before ``at_least``."""
-        newest = next((file for file in self.list() if file.header.log_time_ms is None), None)
+        current = (file for file in self.list() if file.header.log_time_ms is None)
+        newest = next(filter(self.is_own, current), None)
         return newest if newest is not None and newest.header.index >= at_least else None
 
     def find(self, snapshot_id: str) -> SnapshotFile | None:

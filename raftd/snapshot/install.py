@@ -65,12 +65,17 @@ class Stager:
                 f" install is at index {metadata.index}, term {metadata.term}"
             )
         log_store.install_snapshot(batch, metadata)
+        self.replace_state(batch, log_store)
+
+    def replace_state(self, batch: Batch, log_store: LogStore) -> None:
+        """Like `install`, but leave the log as it is. It must contain the snapshot's last entry."""
+        header = self.header
         for family in FAMILIES:
             batch.delete_range(family, *keys.epoch_range(1 - self._epoch))
         log_store.set_epoch(batch, self._epoch)
         log_store.set_addresses(batch, header.addresses)
         log_store.set_settings(batch, header.settings)
-        log_store.set_applied(batch, header.applied)
+        log_store.set_applied(batch, header.applied, again=True)
 
 
 def put_records(

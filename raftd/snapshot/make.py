@@ -92,9 +92,13 @@ class SnapshotMaker:
     def consider(self) -> None:
         """Make a snapshot if enough has been applied or written since the last one."""
         entries, size = self._config.snapshot_entries, self._config.snapshot_bytes
-        if self._task is None and (
-            (entries and self._applier.index - self._last_index >= entries)
-            or (size and self._replica.bytes_written - self._last_bytes >= size)
+        if (
+            self._task is None
+            and not self._node.cluster.outvoted_at
+            and (
+                (entries and self._applier.index - self._last_index >= entries)
+                or (size and self._replica.bytes_written - self._last_bytes >= size)
+            )
         ):
             self.make()
 

@@ -17,16 +17,19 @@ from raft.eraftpb import Message, MsgSnapshot
 from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
+from raftd.duties.witnesses import Witnesses
 from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager, clear_stage
 from raftd.snapshot.preload import preloaded
+from raftd.snapshot.repair import Copy, Repair
 from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
+from raftd.storage.standing import ANY_MEMBER
 from raftd.transport.inbound import Connection, Session
-from raftwire.errors import Code
-from raftwire.limits import SNAPSHOT_BYTES_MAX
+from raftwire.errors import AdminError, Code
+from raftwire.limits import MEMBERS_MAX, SNAPSHOT_BYTES_MAX
 from raftwire.peer import PeerFrame
 from raftwire.proto.peer_pb2 import SnapshotDone, SnapshotOffer, SnapshotResume
 
@@ -44,12 +47,17 @@ class Receiver:
         node: RaftLoop,
         replica: Replica,
         files: SnapshotStore,
+        witnesses: Witnesses,
+        repair: Repair,
         threads: Threads,
         installed: Callable[[], None],
     ) -> None:
         self._node = node
         self._replica, self._store, self._applier = replica, replica.store, replica.applier
         self._files = files
+        self._witnesses, self._repair = witnesses, repair
+        self.unverified: set[str] = set()
+        """Ids of files that were received, and are not known to be of this node's state."""
         self._threads = threads
         self._installed = installed
         self._session: SnapshotSession | None = None
@@ -83,6 +91,9 @@ class Receiver:
             damaged = isinstance(error, SnapshotDamaged)
             code, reason = Code.CORRUPT if damaged else Code.INVALID_REQUEST, str(error)
             self._note_failure(reason)
+        except AdminError as error:
+            code, reason = Code.INTERNAL, f"cannot save the differing state first: {error.message}"
+            self._note_failure(reason, error.hint)
         except OSError as error:
             code, reason = Code.INTERNAL, f"cannot keep the snapshot: {error}"
             self._note_failure(reason)
@@ -127,6 +138,10 @@ class Receiver:
         An offer from a newer leader, or a new connection from the same one, replaces a running
         download, whose sender may be gone.
         """
+        if session.peer_id in self._witnesses.outvoted():
+            return f"node {session.peer_id} is outvoted"
+        if session.repairs and session.peer_id != self._repair.awaits:
+            return "this node has not asked for it"
         previous = self._session
         if previous is not None:
             if previous.installing:
@@ -185,6 +200,7 @@ class Receiver:
         except OSError:
             self._files.drop(manifest.id)  # The disk may be full, so free the space.
             raise
+        self.unverified.add(file.id)
         self._files.add(file)
         return file
 
@@ -195,7 +211,7 @@ class Receiver:
         hit("snapshot.received")
         if (file.header.index, file.header.term) != (metadata.index, metadata.term):
             return "the file is of another index or term than the message says"
-        if self._node.raft.raft_log.committed >= metadata.index:
+        if self._node.raft.raft_log.committed >= metadata.index and not session.repairs:
             # The node has caught up meanwhile. The core's reply tells the leader so.
             self._node.receive_snapshot(session.peer_id, message)
             return ""
@@ -208,15 +224,22 @@ class Receiver:
             self._files.remove(file)  # Or every later offer would find this copy and fail again.
             raise
         hit("snapshot.staged")
+        if not session.repairs:
+            await self._repair.save_if_different()
         applier = self._applier
         machines = {
             "" if hosted is applier.default else name: hosted.machine
             for name, hosted in applier.hosted.items()
         }
         async with preloaded(kv, 1 - applier.epoch, machines):
-            return await self._switch_to(staged, session)
+            if session.peer_id in self._witnesses.outvoted():
+                return f"node {session.peer_id} is outvoted"
+            copy = Copy(staged, session.sources, self._witnesses)
+            if session.repairs:
+                return await self._repair.switch_to(copy, file)
+            return await self._switch_to(copy, session)
 
-    async def _switch_to(self, staged: Stager, session: "SnapshotSession") -> str:
+    async def _switch_to(self, staged: Copy, session: "SnapshotSession") -> str:
         """Hand a staged snapshot to the core; return the reason if it is not installed."""
         self._replica.staged = staged
         self._node.receive_snapshot(session.peer_id, session.message)
@@ -246,6 +269,8 @@ class SnapshotSession(Session):
         self.wire = wire
         self.peer_id = peer_id
         self.message = Message()  # The Raft message that refers to the file.
+        self.sources = [ANY_MEMBER]  # The members that its state goes back to.
+        self.repairs = False  # This node has asked for it; see `raftd.snapshot.repair`.
         self.installing = False  # True once the whole file has arrived.
         self._discarding = False
         self._offset = 0
@@ -317,4 +342,5 @@ def _parse_offer(session: SnapshotSession, offer: SnapshotOffer) -> SnapshotMani
         raise SnapshotRefused("the offer's message is not a snapshot message of its sender")
     if (manifest.id, manifest.size, manifest.sha256) != (offer.id, offer.size, offer.sha256):
         raise SnapshotRefused("the offer and its message name different files")
+    session.sources, session.repairs = offer.sources[:MEMBERS_MAX] or session.sources, offer.repair
     return manifest

@@ -15,6 +15,7 @@ from typing import BinaryIO, Final
 from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
+from raftd.duties.witnesses import Witnesses
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
 from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
@@ -68,11 +69,19 @@ class Sender:
         dial: Opens a snapshot connection to a member. Its second argument receives the replies.
     """
 
-    def __init__(self, node: RaftLoop, files: SnapshotStore, dial: Dial, threads: Threads) -> None:
+    def __init__(
+        self,
+        node: RaftLoop,
+        files: SnapshotStore,
+        witnesses: Witnesses,
+        dial: Dial,
+        threads: Threads,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self._config, self._log, self._report = node.config, node.log, node.snapshot_sent
         self._sync = node.cluster.sync
         self._files = files
+        self._witnesses = witnesses
         self._dial = dial
         self._threads = threads
         self._tasks: dict[int, tuple[int, asyncio.Task[None]]] = {}
@@ -133,6 +142,17 @@ class Sender:
         if file is None:
             return "the file has been replaced by a newer one"
         self._unfinished[message.to] = file.id
+        return await self.transfer(file, message)
+
+    async def transfer(self, file: SnapshotFile, message: Message, *, repair: bool = False) -> str:
+        """Send a file; return the reason why it was not installed, or an empty string.
+
+        Args:
+            repair: The receiver has asked for it, and the core knows nothing of this transfer.
+
+        Raises:
+            OSError, RemoteError: The connection has failed.
+        """
         answers: _Answers = asyncio.Queue()
         dialer = await self._dial(message.to, answers.put_nowait)
         dialer.closed.add_done_callback(lambda _: answers.put_nowait(None))
@@ -149,6 +169,8 @@ class Sender:
                 sha256=file.sha256,
                 term=message.term,
                 message=message.SerializeToString(),
+                sources=self._witnesses.lineage(),
+                repair=repair,
             )
             dialer.write(PeerFrame(offer=offer))
             answer = await self._answer(dialer, answers)
@@ -156,8 +178,9 @@ class Sender:
                 transfer = Transfer(
                     file, self._loop.time(), answer.resume.offset, answer.resume.offset
                 )
-                self.transfers[message.to] = transfer
-                self._sync.snapshot_accepted(message.to)
+                if not repair:
+                    self.transfers[message.to] = transfer
+                    self._sync.snapshot_accepted(message.to)
                 await self._send_chunks(dialer, source, transfer, answers)
                 self._failures.pop(message.to, None)
                 answer = await self._answer(dialer, answers)
@@ -181,6 +204,8 @@ class Sender:
         source.seek(transfer.offset)
         due = self._loop.time()
         while transfer.offset < size:
+            if self._witnesses.standing.outvoted_at:
+                raise ConnectionAbortedError("this node is outvoted")
             data = source.read(SEND_BYTES)
             if not data:
                 raise OSError(f"{transfer.file.path} has become shorter")

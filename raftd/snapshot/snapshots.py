@@ -8,25 +8,31 @@ import os
 from pathlib import Path
 
 from raft import SnapshotTemporarilyUnavailable
-from raft.eraftpb import Snapshot, member_ids
+from raft.eraftpb import Message, MsgSnapshot, Snapshot, member_ids
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
+from raftd.consensus.sync import REPORT_SECONDS
+from raftd.duties.witnesses import Witnesses
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.log_hold import LogHold
 from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
+from raftd.snapshot.repair import Repair
 from raftd.snapshot.send import Dial, Sender
 from raftd.telemetry.timing import now_ms
 from raftd.transport.inbound import Connection
+from raftwire.errors import AdminError, Code, RemoteError
 from raftwire.proto.admin_pb2 import SnapshotInfo
 
 
 class Snapshots:
-    """A node's snapshots: combines `SnapshotMaker`, `Sender`, `Receiver` and `LogHold`."""
+    """A node's snapshots: `SnapshotMaker`, `Sender`, `Receiver`, `LogHold` and `Repair`."""
 
-    def __init__(self, node: RaftLoop, replica: Replica, dial: Dial, threads: Threads) -> None:
-        self._node = node
+    def __init__(
+        self, node: RaftLoop, replica: Replica, witnesses: Witnesses, dial: Dial, threads: Threads
+    ) -> None:
+        self._node, self._witnesses = node, witnesses
         self._store, self._applier = replica.store, replica.applier
         directory = Path(os.path.abspath(node.config.data_dir)) / "snapshots"
         cluster_id = self._store.identity.cluster_id
@@ -34,9 +40,15 @@ class Snapshots:
         for path in files.damaged:
             node.log.warning("snapshot damaged", file=str(path), reason="it is not offered")
         self._maker = SnapshotMaker(node, replica, files, threads)
-        self._sender = Sender(node, files, dial, threads)
+        self._sender = Sender(node, files, witnesses, dial, threads)
         self._hold = LogHold(node.raft, self._sender, self._maker.next_index, node.loop.time)
-        self._receiver = Receiver(node, replica, files, threads, self._maker.installed)
+        self.repair = Repair(node, replica, witnesses, files, self._maker, threads)
+        self._receiver = Receiver(
+            node, replica, files, witnesses, self.repair, threads, self._maker.installed
+        )
+        self._unverified = self._receiver.unverified
+        self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
+        files.is_own = self._is_own
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
@@ -47,17 +59,69 @@ class Snapshots:
             self._sender.forget_all()
         if not self._receiver.busy:
             self.files.drop_obsolete_parts(self._applier.index)
+            if self._unverified:
+                self._verify_files()
         self._maker.consider()
+
+    def _is_own(self, file: SnapshotFile) -> bool:
+        """Return whether a file is of this node's state: one that was not installed may not be."""
+        digest = self._applier.digests.at(file.header.index)
+        if digest is None:
+            return file.id not in self._unverified
+        return digest == file.header.applied.digest
+
+    def _verify_files(self) -> None:
+        """Remove the received files that this node has passed with another state."""
+        files = [file for file in self.files.list() if file.id in self._unverified]
+        for file in files:
+            if file.header.index <= self._applier.index and not self._is_own(file):
+                self.files.remove(file)
+        self._unverified.intersection_update(
+            file.id for file in files if file.header.index > self._applier.index
+        )
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return a snapshot for member ``to``, or start creating one if none is suitable."""
+        if self._node.cluster.outvoted_at:
+            raise SnapshotTemporarilyUnavailable
         at_least = max(request_index, self._store.first_index() - 1)
         file = self._sender.unfinished(to, at_least) or self.files.latest(at_least)
         # A member refuses a snapshot whose configuration does not include it.
-        if file is not None and to in member_ids(file.header.conf_state):
+        if file is None or to not in member_ids(file.header.conf_state):
+            self._maker.ask()
+        elif self._witnesses.may_send(file.header.index, to):
             return file.message()
-        self._maker.ask()
         raise SnapshotTemporarilyUnavailable
+
+    async def compared(self, index: int) -> None:
+        """Wait a moment until the state at ``index`` was compared with the other members'."""
+        deadline = self._node.loop.time() + REPORT_SECONDS
+        await self._node.until(lambda: self._witnesses.is_compared(index), deadline)
+
+    async def send_for_repair(self, to: int, at_least: int) -> None:
+        """Send an outvoted member the majority's state; AdminError unless it is installed."""
+        node = self._node
+        # An existing file lets an interrupted transfer continue.
+        file = self.files.latest(at_least) or await self.fresh()
+        await self.compared(file.header.index)
+        if self._witnesses.confirmed < file.header.index or node.cluster.outvoted_at:
+            raise AdminError(
+                Code.NO_QUORUM,
+                f"no majority confirms the state of node {node.id} at entry {file.header.index}",
+                hint="see `raftctl verify`",
+            )
+        message = Message(msg_type=MsgSnapshot, from_=node.id, to=to, snapshot=file.message())
+        try:
+            reason = await self._sender.transfer(file, message, repair=True)
+        except (OSError, RemoteError) as error:
+            reason = str(error) or repr(error)
+        if reason:
+            raise AdminError(
+                Code.SNAPSHOT_BUSY,
+                f"node {to} has not installed the snapshot of node {node.id}: {reason}",
+                hint="its state is unchanged; repeat the command",
+            )
+        node.log.info("snapshot sent", to=to, index=file.header.index)
 
     def info(self) -> SnapshotInfo | None:
         """Describe the newest snapshot for clients."""
@@ -73,8 +137,13 @@ class Snapshots:
         near = self._applier.index - self._node.config.compact_trailing // 2
         return self._hold.needed_from(self._store.first_index(), near)
 
+    def wanted_from(self) -> int:
+        """Return the first entry to keep because of differing data or its repair; 0 if none."""
+        return self.repair.log_needed_from or self._witnesses.log_needed_from()
+
     def close(self) -> None:
         """Stop making, sending and receiving."""
+        self.repair.close()
         self._sender.close()
         self._maker.close()
         self._receiver.close()

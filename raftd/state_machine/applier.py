@@ -184,7 +184,8 @@ class Applier(ReplicatedState):
             link = _pack_link(self.digest, index, term, kind, outcome, len(origin), size)
             hasher = _new_hasher()
             hasher.update(b"".join((link, origin, data, digested)))
-            self.digest = hasher.digest()
+            self.digest = digest = hasher.digest()
+            self.digests.append(digest)
             self.index = index
             self.term = term
             if origin[_INCARNATION] == self._own or kind is _CONF or self._own is None:

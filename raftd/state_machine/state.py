@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from raft.errors import InvariantViolation
 from raftd.state_machine.catalog import Catalog
 from raftd.state_machine.clock import ClusterClock
+from raftd.state_machine.digests import DigestHistory
 from raftd.state_machine.hosted import (
     ApplyError,
     HostedMachine,
@@ -82,6 +83,7 @@ class ReplicatedState:
         self.epoch = epoch = store.load_epoch()
         # The last applied entry, and the rolling digest up to it.
         self.index, self.term, self.digest = applied.index, applied.term, applied.digest
+        self.digests = DigestHistory(self.index, self.digest)
         # The replicated addresses of the members; replaced, never changed in place.
         self.addresses: Mapping[int, str] = store.load_addresses()
         self.clock.open(epoch)
@@ -157,6 +159,7 @@ class ReplicatedState:
         for records in self._records():
             records.flush(batch)
         self.clock.flush(batch)
+        self.digests.trim()
         applied = AppliedState(self.index, self.term, self.digest, *self.sessions.counters)
         self.log_store.set_applied(batch, applied)
         self._saved_in, self._saved_index = batch, self.index

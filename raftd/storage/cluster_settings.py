@@ -25,6 +25,8 @@ WORK_LIMIT_VERSION: Final = 3
 STORED_REVOCATIONS_VERSION: Final = 3
 RELAYED_PARTS_VERSION: Final = 3
 CLIENT_URLS_VERSION: Final = 3
+STANDING_VERSION: Final = 4
+"""Every release that opens the data records where its state was copied from."""
 
 
 @dataclass(frozen=True, slots=True)

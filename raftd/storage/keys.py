@@ -30,6 +30,7 @@ RECOVERED: Final = b"recovered"
 KNOWN_DATA: Final = b"known_data"
 TOKEN: Final = b"token"
 CLIENT_URLS: Final = b"client_urls"
+STANDING: Final = b"standing"
 
 SESSION_BY_KEY: Final = b"k"
 SESSION_BY_AGE: Final = b"o"

@@ -444,9 +444,12 @@ class LogStore:
         self.conf_state = conf_state_of(conf_state)
         batch.put(_META, keys.CONF_STATE, keys.seal(conf_state.SerializeToString()))
 
-    def set_applied(self, batch: Batch, applied: AppliedState) -> None:
-        """Put the applied position into ``batch``; it never goes back."""
-        if applied.index < self.applied.index:
+    def set_applied(self, batch: Batch, applied: AppliedState, *, again: bool = False) -> None:
+        """Put the applied position into ``batch``.
+
+        It goes back only with ``again``, and no further than the log can be applied again.
+        """
+        if applied.index < (self._truncated_index if again else self.applied.index):
             raise InvariantViolation(
                 "the applied index would go back",
                 {"applied": self.applied.index, "to": applied.index},

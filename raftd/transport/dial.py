@@ -10,9 +10,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, cast
 
+from raftd.transport import checksums
+from raftd.transport.checksums import SealedDecoder, seal_frame
 from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, RENEWAL, Admission, Security, SecurityError, why_not
-from raftwire.errors import Code, HelloRefused, RemoteError
+from raftwire.errors import Code, FrameError, HelloRefused, RemoteError
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import HELLO_REPLY_BYTES_MAX, HELLO_TIMEOUT_MS, PEER_FRAME_BYTES_MAX
 from raftwire.peer import (
@@ -167,11 +169,17 @@ class Dialer(asyncio.Protocol):
         self._timeouts = timeouts
         self._mine = mine
         self._to = to
-        self._hello = encode_frame(make_hello(mine, to, kind).SerializeToString())
+        self.is_sealed = security.client is None and mine.protocol_max >= checksums.PROTOCOL
+        """Whether its frames carry checksums; until the reply, whether it has offered that."""
+        self.encode = seal_frame if self.is_sealed else encode_frame
+        self._hello = self.encode(make_hello(mine, to, kind).SerializeToString())
+        self.on_damaged: Callable[[int, bytes], None] = lambda offset, marker: self.abort()
+        """Called when the peer has lost the frames from an offset on, and waits for a marker."""
+        self.found_damage = False  # Whether it was closed because a frame of the peer was damaged.
         self._on_frame = on_frame
         self._security = security
         self._admission: Admission | None = None
-        self._decoder = FrameDecoder(HELLO_REPLY_BYTES_MAX)
+        self._decoder: FrameDecoder | SealedDecoder = FrameDecoder(HELLO_REPLY_BYTES_MAX)
         self.accepted: asyncio.Future[HelloReply] = loop.create_future()
         self.closed: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason when the connection closes."""
@@ -205,8 +213,7 @@ class Dialer(asyncio.Protocol):
         try:
             for frame in self._decoder.feed(data):
                 if not self.accepted.done():
-                    self._decoder.bytes_max = PEER_FRAME_BYTES_MAX
-                    reply = parse_hello_reply(frame)
+                    reply = self._read_reply(frame)
                     check_hello_reply(reply, self._mine, self._to)
                     certified = self._admission.name if self._admission is not None else None
                     if certified is not None and reply.node_id != certified.node_id:
@@ -215,12 +222,31 @@ class Dialer(asyncio.Protocol):
                     self.accepted.set_result(reply)
                 elif (parsed := parse_frame(frame)).received:
                     self.flow.take_receipt(parsed.received)
+                elif parsed.HasField("damaged"):
+                    self.on_damaged(parsed.damaged.offset, parsed.damaged.marker)
                 elif self._on_frame is not None:
                     self._on_frame(parsed)
         except RemoteError as error:
             if not self.accepted.done():
                 self.accepted.set_exception(error)
             self.abort()
+
+    def _read_reply(self, frame: bytes) -> HelloReply:
+        """Parse the reply to the hello, and use checksums from here on if it has one."""
+        offered, self.is_sealed = self.is_sealed, checksums.is_sealed(frame)
+        reply = parse_hello_reply(frame)
+        expected = self.is_sealed or (offered and reply.protocol >= checksums.PROTOCOL)
+        if expected and not checksums.is_intact(frame):
+            raise FrameError("the hello or its answer was damaged on the way")
+        if self.is_sealed:
+            self._decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, 0, self._reply_damaged)
+        else:
+            self._decoder.bytes_max, self.encode = PEER_FRAME_BYTES_MAX, encode_frame
+        return reply
+
+    def _reply_damaged(self, _offset: int, _marker: bytes) -> None:
+        self.found_damage = True
+        self.abort()
 
     def _set_patient(self, patient: bool) -> None:
         if self.transport is not None and not self.transport.is_closing():
@@ -242,7 +268,7 @@ class Dialer(asyncio.Protocol):
         # A closed uvloop handle raises on any call, before connection_lost is delivered.
         if self.transport is None or self.transport.is_closing():
             raise ConnectionResetError("the peer closed the connection")
-        encoded = encode_frame(frame.SerializeToString())
+        encoded = self.encode(frame.SerializeToString())
         self.flow.written += len(encoded)
         self.transport.write(encoded)
 

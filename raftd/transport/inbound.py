@@ -15,6 +15,7 @@ from typing import Final, Protocol, cast
 
 from raftd import open_files
 from raftd.telemetry.logger import Log
+from raftd.transport.checksums import SealedDecoder, is_intact, is_sealed, seal_frame
 from raftd.transport.dial import tune
 from raftd.transport.listen import listen
 from raftd.transport.local_users import refuse_other_users
@@ -39,10 +40,13 @@ from raftwire.peer import (
     parse_frame,
     parse_hello,
 )
+from raftwire.proto.peer_pb2 import Damaged
 
 _SWEEP_INTERVAL: Final = 1.0
 _STALLED_SWEEPS: Final = round(limits.FRAME_TIMEOUT_MS / 1000 / _SWEEP_INTERVAL)
 """Sweeps are counted instead of seconds: time in which this node was stopped is not its peer's."""
+_MARKER_SWEEPS: Final = 2
+"""The wait for the marker after a damaged frame; it may have been damaged too."""
 RECEIPT_SECONDS: Final = 0.1
 """The longest interval between receipts, while a frame arrives."""
 _RECEIPTS_PROTOCOL: Final = 3
@@ -96,7 +100,9 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, inbound: "Inbound") -> None:
         self._inbound = inbound
-        self._decoder = FrameDecoder(limits.HELLO_BYTES_MAX)
+        self._decoder: FrameDecoder | SealedDecoder = FrameDecoder(limits.HELLO_BYTES_MAX)
+        self._encode = encode_frame
+        self._marker_sweeps = 0
         self._session: Session | None = None
         self._transport: asyncio.Transport | None = None
         self._strikes = self.node_id = 0
@@ -212,9 +218,26 @@ class Connection(asyncio.Protocol):
             self._stalled_sweeps += 1
         return self._stalled_sweeps > _STALLED_SWEEPS
 
+    def lacks_marker(self) -> bool:
+        """Return whether the stream has not continued after a damaged frame; once a sweep."""
+        waits = isinstance(self._decoder, SealedDecoder) and self._decoder.marker
+        self._marker_sweeps = self._marker_sweeps + 1 if waits else 0
+        return self._marker_sweeps > _MARKER_SWEEPS
+
+    def _damaged(self, offset: int, marker: bytes) -> None:
+        self._marker_sweeps = 0
+        self._inbound.count_damaged(self.peer)
+        self.send(PeerFrame(damaged=Damaged(offset=offset, marker=marker)))
+
     def _hello(self, frame: bytes) -> None:
+        inbound, sealed = self._inbound, is_sealed(frame)
+        if sealed and not is_intact(frame):
+            # Unread: a refusal of what it seems to say could stop its sender.
+            inbound.count_damaged(self.peer)
+            self.abort()
+            return
+        self._encode = seal_frame if sealed else encode_frame
         hello = parse_hello(frame)
-        inbound = self._inbound
         reply = check_hello(hello, inbound.receiver.mine())
         certified = self._admission.name if self._admission is not None else None
         if reply.ok and certified is not None and certified.node_id != hello.node_id:
@@ -238,6 +261,10 @@ class Connection(asyncio.Protocol):
             self.close(reply.code.lower(), reply.message)
             return
         self._decoder.bytes_max = limits.PEER_FRAME_BYTES_MAX
+        if sealed:
+            self._decoder = SealedDecoder(
+                limits.PEER_FRAME_BYTES_MAX, self._received, self._damaged
+            )
         self.peer = f"node {hello.node_id}"
         self.node_id = hello.node_id
         self._takes_receipts = reply.protocol >= _RECEIPTS_PROTOCOL
@@ -254,7 +281,7 @@ class Connection(asyncio.Protocol):
     def send(self, frame: PeerFrame | HelloReply) -> None:
         """Send a reply to the dialer, for its hello or its snapshot."""
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(encode_frame(frame.SerializeToString()))
+            self._transport.write(self._encode(frame.SerializeToString()))
 
     def pause(self) -> None:
         """Read no more until `resume`."""
@@ -343,6 +370,7 @@ class Inbound:
         self._sweeper: asyncio.TimerHandle | None = None
         self.refused: Counter[str] = Counter()
         self.refusals = Refusals()
+        self.damaged = 0  # Frames that did not match their checksum.
 
     @property
     def accepted(self) -> int:
@@ -473,6 +501,12 @@ class Inbound:
                 times=self.refused[reason],
             )
 
+    def count_damaged(self, peer: str) -> None:
+        """Count a damaged frame; the first, and every 100th, is logged."""
+        self.damaged += 1
+        if self.damaged % 100 == 1:
+            self._log.warning("frame damaged", peer=peer, times=self.damaged)
+
     def _sweep(self) -> None:
         loop = asyncio.get_running_loop()
         # Reschedule first, so that an error below cannot stop the timer.
@@ -484,6 +518,8 @@ class Inbound:
         for connection in [*self._before_hello, *self._accepted]:
             if connection.has_stalled():
                 connection.close("timeout", "a frame was begun and has stalled")
+            elif connection.lacks_marker():
+                connection.abort()
 
     def close(self) -> None:
         """Listen no more and close all connections."""

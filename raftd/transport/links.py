@@ -13,11 +13,12 @@ import contextlib
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final, NamedTuple, Protocol
 
 from raft.eraftpb import ConfState, Message, MsgAppend, MsgHeartbeat, MsgSnapshot
 from raftd.telemetry.logger import Log
+from raftd.transport.checksums import SentFrames, seal_frame, sealed_head
 from raftd.transport.dial import (
     ONCE,
     Dialer,
@@ -71,13 +72,12 @@ _SMALL_BYTES: Final = 2 * limits.ENTRIES_PER_FRAME_MAX
 
 
 @lru_cache(maxsize=1024)
-def _head_of_single(size: int) -> bytes:
-    """Return the bytes before a message of ``size`` bytes that has a frame to itself."""
-    field = _MESSAGES_TAG + varint(size)
-    return (len(field) + size).to_bytes(HEADER_BYTES, "big") + field
+def _field_head(size: int) -> bytes:
+    """Return the bytes before a message of ``size`` bytes in a frame."""
+    return _MESSAGES_TAG + varint(size)
 
 
-def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
+def encode_message_frames(messages: Sequence[Message], sealed: bool = False) -> list[bytes]:
     """Encode ``messages`` as frames within the limits, and return the buffers to write.
 
     A message too large for any frame is dropped. The core's size limits rule that out.
@@ -85,18 +85,18 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
     if len(messages) == 1:
         # The usual case, which needs none of the counting below.
         encoded = messages[0].SerializeToString()
+        head = _field_head(len(encoded))
         if len(encoded) < _SMALL_BYTES:
-            return [_head_of_single(len(encoded)) + encoded]
-        if len(messages[0].entries) <= limits.ENTRIES_PER_FRAME_MAX:
-            head = _head_of_single(len(encoded))
-            if len(head) - HEADER_BYTES + len(encoded) <= limits.PEER_FRAME_BYTES_MAX:
-                return [head, encoded]
+            return [seal_frame(head + encoded) if sealed else encode_frame(head + encoded)]
+        fits = len(head) + len(encoded) <= limits.PEER_FRAME_BYTES_MAX
+        if fits and len(messages[0].entries) <= limits.ENTRIES_PER_FRAME_MAX:
+            return [_frame_head((head, encoded), sealed) + head, encoded]
     buffers: list[bytes] = []
     parts: list[bytes] = []
     size = count = entries = 0
     for message in _split(messages):
         encoded = message.SerializeToString()
-        head = _MESSAGES_TAG + varint(len(encoded))
+        head = _field_head(len(encoded))
         needed = len(head) + len(encoded)
         if needed > limits.PEER_FRAME_BYTES_MAX:
             continue
@@ -106,7 +106,7 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
             or count == limits.MESSAGES_PER_FRAME_MAX
             or entries + carried > limits.ENTRIES_PER_FRAME_MAX
         ):
-            _add_frame(buffers, size, parts)
+            _add_frame(buffers, size, parts, sealed)
             parts = []
             size = count = entries = 0
         parts += (head, encoded)
@@ -114,12 +114,16 @@ def encode_message_frames(messages: Sequence[Message]) -> list[bytes]:
         count += 1
         entries += carried
     if parts:
-        _add_frame(buffers, size, parts)
+        _add_frame(buffers, size, parts, sealed)
     return buffers
 
 
-def _add_frame(buffers: list[bytes], size: int, parts: list[bytes]) -> None:
-    head = size.to_bytes(4, "big")
+def _frame_head(parts: Sequence[bytes], sealed: bool) -> bytes:
+    return sealed_head(parts) if sealed else sum(map(len, parts)).to_bytes(HEADER_BYTES, "big")
+
+
+def _add_frame(buffers: list[bytes], size: int, parts: list[bytes], sealed: bool) -> None:
+    head = _frame_head(parts, sealed)
     if size < _JOINED_MAX:
         buffers.append(b"".join((head, *parts)))
     else:
@@ -198,6 +202,7 @@ class Link:
         self._wake = asyncio.Event()
         self._task = self._loop.create_task(self._run(), name=f"link-{peer_id}")
         self._logged_reason = ""
+        self._sent = SentFrames()  # Of the open connection.
 
     @property
     def _transport(self) -> asyncio.Transport | None:
@@ -217,18 +222,46 @@ class Link:
         transport.writelines(frames)
         return True
 
+    def send_frame(self, frame: PeerFrame) -> bool:
+        """Send a frame that nobody would repeat; False if it was dropped, as by `write`."""
+        dialer = self._dialer
+        return dialer is not None and self._write_kept(
+            dialer, dialer.encode(frame.SerializeToString())
+        )
+
+    def _write_kept(self, dialer: Dialer, encoded: bytes) -> bool:
+        offset = dialer.flow.written
+        written = self.write((encoded,))
+        if written and dialer.is_sealed:
+            self._sent.keep(offset, encoded)
+        return written
+
+    def _send_again(self, dialer: Dialer, offset: int, marker: bytes) -> None:
+        """Continue after a damaged frame; dial again if what was lost is no longer kept."""
+        frames = self._sent.take_from(offset) if dialer is self._dialer else None
+        if not (
+            frames is not None
+            and self.write((marker,))
+            and all(self._write_kept(dialer, frame) for frame in frames)
+        ):
+            dialer.abort()
+        self._append, self._heartbeat_end = None, 0
+        self._outbound.owner.message_dropped(self.peer_id)
+
     def send(self, messages: Sequence[Message]) -> bool:
         """Send Raft messages, except repetitions; False if they were dropped, as by `write`."""
-        if self._dialer is None:
+        if (dialer := self._dialer) is None:
             return False
-        flow, frames = self._dialer.flow, encode_message_frames(messages)
+        flow, frames = dialer.flow, encode_message_frames(messages, dialer.is_sealed)
         if len(frames) == 1 and len(frames[0]) < _BULK_BYTES and not flow.is_slow:
             return self.write(frames)
         needed = self._without_repetitions(messages, flow)
         if not needed:
             return True
         if not self.write(
-            frames if len(needed) == len(messages) else encode_message_frames(needed)
+            frames
+            if len(needed) == len(messages)
+            else encode_message_frames(needed, dialer.is_sealed)
         ):
             return False
         for message in needed:
@@ -352,6 +385,7 @@ class Link:
         former, self._dialer = self._dialer, dialer
         self.dialed, self._tried = address, addresses
         self._append, self._heartbeat_end, flow = None, 0, dialer.flow
+        self._sent, dialer.on_damaged = SentFrames(), partial(self._send_again, dialer)
         flow.on_progress = lambda: outbound.owner.peer_reads(self.peer_id)
         flow.on_window = lambda: outbound.owner.window_changed(self.peer_id, flow.window)
         if former is not None and former.transport is not None:
@@ -385,6 +419,7 @@ class Link:
         """
         self._silent_checks = self._silent_checks + 1 if heard == self._heard or self.held else 0
         self._heard = heard
+        self._sent.age()
         if self._silent_checks == _SILENT_CHECKS and self.held and self._dialer is not None:
             self._not_reached(_FIRST_RELEASE, _FIRST_RELEASE_ADVICE)
         if self._silent_checks == _SILENT_CHECKS and self.state.reachable:
@@ -398,6 +433,7 @@ class Link:
 
     def _lost(self, dialer: Dialer) -> None:
         """Handle a closed connection, unless it has already been replaced."""
+        self._outbound.damaged += dialer.found_damage
         if self._dialer is dialer:
             self._dialer = None
             self._not_connected(dialer.closed.result())
@@ -490,6 +526,7 @@ class Outbound:
         self.security = security
         self.random = random.Random()  # noqa: S311  (only for jitter)
         self.dropped = 0
+        self.damaged = 0  # Frames from the other end that did not match their checksum.
         self._links: dict[int, Link] = {}
         self._leaving: dict[int, asyncio.TimerHandle] = {}
         self._closed = False
@@ -553,7 +590,7 @@ class Outbound:
     def send_frame(self, peer_id: int, frame: PeerFrame) -> bool:
         """Send one frame; False if it was dropped."""
         link = self._links.get(peer_id)
-        return link is not None and link.write((encode_frame(frame.SerializeToString()),))
+        return link is not None and link.send_frame(frame)
 
     def close(self) -> None:
         """Close all links permanently."""

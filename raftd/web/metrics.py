@@ -71,6 +71,7 @@ _HELP: Final = {
     "raftd_peer_last_contact_seconds{peer}": "Time since the last message from a member.",
     "raftd_peer_clock_ahead_seconds{peer}": "How far a member's clock is ahead of this node's.",
     "raftd_messages_dropped_total": "Raft messages dropped because a link was down or full.",
+    "raftd_damaged_frames_total": "Frames from members that did not match their checksum.",
     "raftd_peer_match_index{peer}": "Last entry known to be on a member.",
     "raftd_peer_lag_entries{peer}": "Entries that a member lags behind the leader.",
     "raftd_peer_inflight_messages{peer}": "Appends sent and not answered.",
@@ -267,6 +268,7 @@ class Metrics:
         return {
             "raftd_refused_connections_total": dict(sorted(member.peers.inbound.refused.items())),
             "raftd_refused_messages_total": dict(sorted(member.consensus.refusals.items())),
+            "raftd_damaged_frames_total": member.counters()["damaged_frames"],
             "raftd_log_lines_dropped_total": Backlog.dropped,
             "raftd_refused_clients_total": {
                 name.removeprefix("refused_"): number for name, number in requests.items()

@@ -28,7 +28,14 @@ POLL_STEP_S: Final = 1.0
 """How often ``Poll.left`` is called."""
 
 TRY_ANOTHER_MEMBER: Final = frozenset(
-    {Code.NOT_LEADER, Code.NO_LEADER, Code.NO_QUORUM, Code.NOT_MEMBER, Code.SHUTTING_DOWN}
+    {
+        Code.NOT_LEADER,
+        Code.NO_LEADER,
+        Code.NO_QUORUM,
+        Code.NOT_MEMBER,
+        Code.OUTVOTED,
+        Code.SHUTTING_DOWN,
+    }
 )
 """Errors after which another member should be tried."""
 
@@ -161,6 +168,9 @@ class Attempts:
             # The node was removed, or has not been added yet.
             untried = self._blamed < self._sockets + self._spare
             return others and untried and error.outcome is Outcome.NOT_APPLIED
+        if error.code == Code.OUTVOTED:
+            untried = self._blamed < self._sockets + self._spare
+            return others and untried and (call.repeatable or error.outcome is Outcome.NOT_APPLIED)
         if not error.retryable:
             return False
         if error.code == Code.CONNECT:

@@ -23,7 +23,7 @@ COMMITTED: Outcome
 SUBMITTED: Outcome
 
 class Request(_message.Message):
-    __slots__ = ("id", "deadline_ms", "no_forward", "protocol", "state_machine", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "loglevel", "config", "reload")
+    __slots__ = ("id", "deadline_ms", "no_forward", "protocol", "state_machine", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "repair", "loglevel", "config", "reload")
     ID_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     NO_FORWARD_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +55,7 @@ class Request(_message.Message):
     SNAPSHOT_LIST_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_SAVE_FIELD_NUMBER: _ClassVar[int]
     COMPACT_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
     LOGLEVEL_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     RELOAD_FIELD_NUMBER: _ClassVar[int]
@@ -89,13 +90,14 @@ class Request(_message.Message):
     snapshot_list: SnapshotListRequest
     snapshot_save: SnapshotSaveRequest
     compact: CompactRequest
+    repair: RepairRequest
     loglevel: LogLevelRequest
     config: ConfigRequest
     reload: ReloadRequest
-    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., no_forward: _Optional[bool] = ..., protocol: _Optional[int] = ..., state_machine: _Optional[str] = ..., hello: _Optional[_Union[HelloRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., propose: _Optional[_Union[ProposeRequest, _Mapping]] = ..., query: _Optional[_Union[QueryRequest, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeRequest, _Mapping]] = ..., log_read: _Optional[_Union[LogReadRequest, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatRequest, _Mapping]] = ..., watch: _Optional[_Union[WatchRequest, _Mapping]] = ..., leases: _Optional[_Union[LeasesRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., progress: _Optional[_Union[ProgressRequest, _Mapping]] = ..., health: _Optional[_Union[HealthRequest, _Mapping]] = ..., wait: _Optional[_Union[WaitRequest, _Mapping]] = ..., events: _Optional[_Union[EventsRequest, _Mapping]] = ..., metrics: _Optional[_Union[MetricsRequest, _Mapping]] = ..., verify: _Optional[_Union[VerifyRequest, _Mapping]] = ..., member_list: _Optional[_Union[MemberListRequest, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeRequest, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusRequest, _Mapping]] = ..., campaign: _Optional[_Union[CampaignRequest, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderRequest, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateRequest, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListRequest, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveRequest, _Mapping]] = ..., compact: _Optional[_Union[CompactRequest, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelRequest, _Mapping]] = ..., config: _Optional[_Union[ConfigRequest, _Mapping]] = ..., reload: _Optional[_Union[ReloadRequest, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., no_forward: _Optional[bool] = ..., protocol: _Optional[int] = ..., state_machine: _Optional[str] = ..., hello: _Optional[_Union[HelloRequest, _Mapping]] = ..., cancel: _Optional[_Union[CancelRequest, _Mapping]] = ..., propose: _Optional[_Union[ProposeRequest, _Mapping]] = ..., query: _Optional[_Union[QueryRequest, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeRequest, _Mapping]] = ..., log_read: _Optional[_Union[LogReadRequest, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatRequest, _Mapping]] = ..., watch: _Optional[_Union[WatchRequest, _Mapping]] = ..., leases: _Optional[_Union[LeasesRequest, _Mapping]] = ..., status: _Optional[_Union[StatusRequest, _Mapping]] = ..., progress: _Optional[_Union[ProgressRequest, _Mapping]] = ..., health: _Optional[_Union[HealthRequest, _Mapping]] = ..., wait: _Optional[_Union[WaitRequest, _Mapping]] = ..., events: _Optional[_Union[EventsRequest, _Mapping]] = ..., metrics: _Optional[_Union[MetricsRequest, _Mapping]] = ..., verify: _Optional[_Union[VerifyRequest, _Mapping]] = ..., member_list: _Optional[_Union[MemberListRequest, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeRequest, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusRequest, _Mapping]] = ..., campaign: _Optional[_Union[CampaignRequest, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderRequest, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateRequest, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListRequest, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveRequest, _Mapping]] = ..., compact: _Optional[_Union[CompactRequest, _Mapping]] = ..., repair: _Optional[_Union[RepairRequest, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelRequest, _Mapping]] = ..., config: _Optional[_Union[ConfigRequest, _Mapping]] = ..., reload: _Optional[_Union[ReloadRequest, _Mapping]] = ...) -> None: ...
 
 class Response(_message.Message):
-    __slots__ = ("id", "more", "node", "leader", "term", "error", "cluster_id", "as_of_ms", "part", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "loglevel", "config", "reload")
+    __slots__ = ("id", "more", "node", "leader", "term", "error", "cluster_id", "as_of_ms", "part", "hello", "cancel", "propose", "query", "read_index", "outcome", "log_read", "log_stat", "watch", "leases", "status", "progress", "health", "wait", "events", "metrics", "verify", "member_list", "member_change", "member_status", "campaign", "transfer_leader", "snapshot_create", "snapshot_list", "snapshot_save", "compact", "repair", "loglevel", "config", "reload")
     ID_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +133,7 @@ class Response(_message.Message):
     SNAPSHOT_LIST_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_SAVE_FIELD_NUMBER: _ClassVar[int]
     COMPACT_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
     LOGLEVEL_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     RELOAD_FIELD_NUMBER: _ClassVar[int]
@@ -169,10 +172,11 @@ class Response(_message.Message):
     snapshot_list: SnapshotListReply
     snapshot_save: SnapshotSaveReply
     compact: CompactReply
+    repair: RepairReply
     loglevel: LogLevelReply
     config: ConfigReply
     reload: ReloadReply
-    def __init__(self, id: _Optional[int] = ..., more: _Optional[bool] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., cluster_id: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., part: _Optional[_Union[ResponsePart, _Mapping]] = ..., hello: _Optional[_Union[HelloReply, _Mapping]] = ..., cancel: _Optional[_Union[CancelReply, _Mapping]] = ..., propose: _Optional[_Union[ProposeReply, _Mapping]] = ..., query: _Optional[_Union[QueryReply, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeReply, _Mapping]] = ..., log_read: _Optional[_Union[LogReadReply, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatReply, _Mapping]] = ..., watch: _Optional[_Union[WatchReply, _Mapping]] = ..., leases: _Optional[_Union[LeasesReply, _Mapping]] = ..., status: _Optional[_Union[StatusReply, _Mapping]] = ..., progress: _Optional[_Union[ProgressReply, _Mapping]] = ..., health: _Optional[_Union[HealthReply, _Mapping]] = ..., wait: _Optional[_Union[WaitReply, _Mapping]] = ..., events: _Optional[_Union[EventsReply, _Mapping]] = ..., metrics: _Optional[_Union[MetricsReply, _Mapping]] = ..., verify: _Optional[_Union[VerifyReply, _Mapping]] = ..., member_list: _Optional[_Union[MemberListReply, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeReply, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusReply, _Mapping]] = ..., campaign: _Optional[_Union[CampaignReply, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderReply, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateReply, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListReply, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveReply, _Mapping]] = ..., compact: _Optional[_Union[CompactReply, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelReply, _Mapping]] = ..., config: _Optional[_Union[ConfigReply, _Mapping]] = ..., reload: _Optional[_Union[ReloadReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., more: _Optional[bool] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., cluster_id: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., part: _Optional[_Union[ResponsePart, _Mapping]] = ..., hello: _Optional[_Union[HelloReply, _Mapping]] = ..., cancel: _Optional[_Union[CancelReply, _Mapping]] = ..., propose: _Optional[_Union[ProposeReply, _Mapping]] = ..., query: _Optional[_Union[QueryReply, _Mapping]] = ..., read_index: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeReply, _Mapping]] = ..., log_read: _Optional[_Union[LogReadReply, _Mapping]] = ..., log_stat: _Optional[_Union[LogStatReply, _Mapping]] = ..., watch: _Optional[_Union[WatchReply, _Mapping]] = ..., leases: _Optional[_Union[LeasesReply, _Mapping]] = ..., status: _Optional[_Union[StatusReply, _Mapping]] = ..., progress: _Optional[_Union[ProgressReply, _Mapping]] = ..., health: _Optional[_Union[HealthReply, _Mapping]] = ..., wait: _Optional[_Union[WaitReply, _Mapping]] = ..., events: _Optional[_Union[EventsReply, _Mapping]] = ..., metrics: _Optional[_Union[MetricsReply, _Mapping]] = ..., verify: _Optional[_Union[VerifyReply, _Mapping]] = ..., member_list: _Optional[_Union[MemberListReply, _Mapping]] = ..., member_change: _Optional[_Union[MemberChangeReply, _Mapping]] = ..., member_status: _Optional[_Union[MemberStatusReply, _Mapping]] = ..., campaign: _Optional[_Union[CampaignReply, _Mapping]] = ..., transfer_leader: _Optional[_Union[TransferLeaderReply, _Mapping]] = ..., snapshot_create: _Optional[_Union[SnapshotCreateReply, _Mapping]] = ..., snapshot_list: _Optional[_Union[SnapshotListReply, _Mapping]] = ..., snapshot_save: _Optional[_Union[SnapshotSaveReply, _Mapping]] = ..., compact: _Optional[_Union[CompactReply, _Mapping]] = ..., repair: _Optional[_Union[RepairReply, _Mapping]] = ..., loglevel: _Optional[_Union[LogLevelReply, _Mapping]] = ..., config: _Optional[_Union[ConfigReply, _Mapping]] = ..., reload: _Optional[_Union[ReloadReply, _Mapping]] = ...) -> None: ...
 
 class ResponsePart(_message.Message):
     __slots__ = ("data", "last")
@@ -501,7 +505,7 @@ class PeerStatus(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., reachable: _Optional[bool] = ..., since_ms: _Optional[int] = ..., error: _Optional[str] = ..., rtt_us: _Optional[int] = ..., version: _Optional[str] = ..., queued_bytes: _Optional[int] = ..., last_contact_ms: _Optional[int] = ...) -> None: ...
 
 class SnapshotInfo(_message.Message):
-    __slots__ = ("index", "term", "bytes", "age_ms", "id", "sha256", "voters", "learners", "timeline")
+    __slots__ = ("index", "term", "bytes", "age_ms", "id", "sha256", "voters", "learners", "timeline", "outvoted", "differs_from")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -511,6 +515,8 @@ class SnapshotInfo(_message.Message):
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    OUTVOTED_FIELD_NUMBER: _ClassVar[int]
+    DIFFERS_FROM_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     bytes: int
@@ -520,7 +526,9 @@ class SnapshotInfo(_message.Message):
     voters: _containers.RepeatedScalarFieldContainer[int]
     learners: _containers.RepeatedScalarFieldContainer[int]
     timeline: TimelineInfo
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., id: _Optional[str] = ..., sha256: _Optional[str] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., timeline: _Optional[_Union[TimelineInfo, _Mapping]] = ...) -> None: ...
+    outvoted: bool
+    differs_from: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., id: _Optional[str] = ..., sha256: _Optional[str] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., timeline: _Optional[_Union[TimelineInfo, _Mapping]] = ..., outvoted: _Optional[bool] = ..., differs_from: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TimelineInfo(_message.Message):
     __slots__ = ("id", "index", "origin", "above")
@@ -694,7 +702,7 @@ class MemberVersion(_message.Message):
     def __init__(self, id: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., obstacle: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "versions", "apply", "shared_settings", "members")
+    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "versions", "apply", "shared_settings", "python", "members")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -745,6 +753,7 @@ class StatusReply(_message.Message):
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     APPLY_FIELD_NUMBER: _ClassVar[int]
     SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    PYTHON_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
@@ -782,8 +791,9 @@ class StatusReply(_message.Message):
     versions: VersionStatus
     apply: Latency
     shared_settings: _containers.ScalarMap[str, str]
+    python: str
     members: _containers.RepeatedCompositeFieldContainer[MemberAnswer]
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., versions: _Optional[_Union[VersionStatus, _Mapping]] = ..., apply: _Optional[_Union[Latency, _Mapping]] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., versions: _Optional[_Union[VersionStatus, _Mapping]] = ..., apply: _Optional[_Union[Latency, _Mapping]] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., python: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
 
 class MemberAnswer(_message.Message):
     __slots__ = ("id", "addr", "error", "status")
@@ -973,18 +983,20 @@ class VerifyRequest(_message.Message):
     def __init__(self, index: _Optional[int] = ...) -> None: ...
 
 class VerifyRow(_message.Message):
-    __slots__ = ("id", "index", "hash", "error", "agrees")
+    __slots__ = ("id", "index", "hash", "error", "agrees", "outvoted")
     ID_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     AGREES_FIELD_NUMBER: _ClassVar[int]
+    OUTVOTED_FIELD_NUMBER: _ClassVar[int]
     id: int
     index: int
     hash: str
     error: Error
     agrees: bool
-    def __init__(self, id: _Optional[int] = ..., index: _Optional[int] = ..., hash: _Optional[str] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., agrees: _Optional[bool] = ...) -> None: ...
+    outvoted: bool
+    def __init__(self, id: _Optional[int] = ..., index: _Optional[int] = ..., hash: _Optional[str] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., agrees: _Optional[bool] = ..., outvoted: _Optional[bool] = ...) -> None: ...
 
 class VerifyReply(_message.Message):
     __slots__ = ("ok", "index", "rows")
@@ -1279,10 +1291,12 @@ class SnapshotListReply(_message.Message):
     def __init__(self, snapshots: _Optional[_Iterable[_Union[SnapshotInfo, _Mapping]]] = ...) -> None: ...
 
 class SnapshotSaveRequest(_message.Message):
-    __slots__ = ("allow_stale",)
+    __slots__ = ("allow_stale", "force")
     ALLOW_STALE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     allow_stale: bool
-    def __init__(self, allow_stale: _Optional[bool] = ...) -> None: ...
+    force: bool
+    def __init__(self, allow_stale: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class SnapshotSaveReply(_message.Message):
     __slots__ = ("snapshot", "offset", "crc32", "data", "stale")
@@ -1297,6 +1311,32 @@ class SnapshotSaveReply(_message.Message):
     data: bytes
     stale: bool
     def __init__(self, snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., offset: _Optional[int] = ..., crc32: _Optional[int] = ..., data: _Optional[bytes] = ..., stale: _Optional[bool] = ...) -> None: ...
+
+class RepairRequest(_message.Message):
+    __slots__ = ("dry_run", "send_from")
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    SEND_FROM_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    send_from: int
+    def __init__(self, dry_run: _Optional[bool] = ..., send_from: _Optional[int] = ...) -> None: ...
+
+class RepairReply(_message.Message):
+    __slots__ = ("unchanged", "dry_run", "outvoted_at", "majority", "source", "backup", "took_ms")
+    UNCHANGED_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    OUTVOTED_AT_FIELD_NUMBER: _ClassVar[int]
+    MAJORITY_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
+    TOOK_MS_FIELD_NUMBER: _ClassVar[int]
+    unchanged: bool
+    dry_run: bool
+    outvoted_at: int
+    majority: _containers.RepeatedScalarFieldContainer[int]
+    source: int
+    backup: str
+    took_ms: int
+    def __init__(self, unchanged: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., outvoted_at: _Optional[int] = ..., majority: _Optional[_Iterable[int]] = ..., source: _Optional[int] = ..., backup: _Optional[str] = ..., took_ms: _Optional[int] = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ("to_index", "keep", "force")

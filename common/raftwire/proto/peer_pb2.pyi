@@ -109,7 +109,7 @@ class HelloReply(_message.Message):
     def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., client_urls: _Optional[_Mapping[int, str]] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done", "received")
+    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done", "received", "damaged")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
@@ -125,6 +125,7 @@ class PeerFrame(_message.Message):
     CHUNK_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     RECEIVED_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[_eraftpb_pb2.Message]
     forward: Forward
     refused: ForwardRefused
@@ -140,7 +141,16 @@ class PeerFrame(_message.Message):
     chunk: SnapshotChunk
     done: SnapshotDone
     received: int
-    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., log_report: _Optional[_Union[LogReport, _Mapping]] = ..., lease_promise: _Optional[_Union[LeasePromise, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ..., received: _Optional[int] = ...) -> None: ...
+    damaged: Damaged
+    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., log_report: _Optional[_Union[LogReport, _Mapping]] = ..., lease_promise: _Optional[_Union[LeasePromise, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ..., received: _Optional[int] = ..., damaged: _Optional[_Union[Damaged, _Mapping]] = ...) -> None: ...
+
+class Damaged(_message.Message):
+    __slots__ = ("offset", "marker")
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    MARKER_FIELD_NUMBER: _ClassVar[int]
+    offset: int
+    marker: bytes
+    def __init__(self, offset: _Optional[int] = ..., marker: _Optional[bytes] = ...) -> None: ...
 
 class FrameParts(_message.Message):
     __slots__ = ("messages", "forward", "refused")
@@ -223,7 +233,7 @@ class Announce(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings")
+    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings", "testimony")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +246,7 @@ class Condition(_message.Message):
     ROLL_CALL_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
     SIGHTINGS_FIELD_NUMBER: _ClassVar[int]
+    TESTIMONY_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     advice: str
     now_ms: int
@@ -248,7 +259,30 @@ class Condition(_message.Message):
     roll_call: RollCall
     present: _containers.RepeatedScalarFieldContainer[int]
     sightings: _containers.RepeatedCompositeFieldContainer[Sighting]
-    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ...) -> None: ...
+    testimony: Testimony
+    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+
+class Testimony(_message.Message):
+    __slots__ = ("digests", "sources", "confirmed", "outvoted_at", "wants_reply")
+    DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    OUTVOTED_AT_FIELD_NUMBER: _ClassVar[int]
+    WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
+    digests: _containers.RepeatedCompositeFieldContainer[Digest]
+    sources: _containers.RepeatedScalarFieldContainer[int]
+    confirmed: int
+    outvoted_at: int
+    wants_reply: bool
+    def __init__(self, digests: _Optional[_Iterable[_Union[Digest, _Mapping]]] = ..., sources: _Optional[_Iterable[int]] = ..., confirmed: _Optional[int] = ..., outvoted_at: _Optional[int] = ..., wants_reply: _Optional[bool] = ...) -> None: ...
+
+class Digest(_message.Message):
+    __slots__ = ("index", "digest")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    digest: bytes
+    def __init__(self, index: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
 class Sighting(_message.Message):
     __slots__ = ("node_id", "host", "refusal", "advice", "announced", "age_ms")
@@ -315,20 +349,24 @@ class MachineSupport(_message.Message):
     def __init__(self, name: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SnapshotOffer(_message.Message):
-    __slots__ = ("id", "metadata", "size", "sha256", "term", "message")
+    __slots__ = ("id", "metadata", "size", "sha256", "term", "message", "sources", "repair")
     ID_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_FIELD_NUMBER: _ClassVar[int]
     id: str
     metadata: _eraftpb_pb2.SnapshotMetadata
     size: int
     sha256: bytes
     term: int
     message: bytes
-    def __init__(self, id: _Optional[str] = ..., metadata: _Optional[_Union[_eraftpb_pb2.SnapshotMetadata, _Mapping]] = ..., size: _Optional[int] = ..., sha256: _Optional[bytes] = ..., term: _Optional[int] = ..., message: _Optional[bytes] = ...) -> None: ...
+    sources: _containers.RepeatedScalarFieldContainer[int]
+    repair: bool
+    def __init__(self, id: _Optional[str] = ..., metadata: _Optional[_Union[_eraftpb_pb2.SnapshotMetadata, _Mapping]] = ..., size: _Optional[int] = ..., sha256: _Optional[bytes] = ..., term: _Optional[int] = ..., message: _Optional[bytes] = ..., sources: _Optional[_Iterable[int]] = ..., repair: _Optional[bool] = ...) -> None: ...
 
 class SnapshotResume(_message.Message):
     __slots__ = ("offset",)

@@ -17,6 +17,7 @@ from raftd.service.watch import (
     caught_up,
     compacted_error,
     removed_error,
+    require_sound,
 )
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.hosted import HostedMachine
@@ -85,6 +86,7 @@ class LogService(HandlerGroup):
         # Entries that are not committed may be replaced by fewer.
         confirmed = not read.follow or read.uncommitted
         while left > 0:
+            require_sound(self._member)
             if position > entries.end() and not confirmed:
                 confirmed = await caught_up(self._service, request)
                 if confirmed and position > entries.end():

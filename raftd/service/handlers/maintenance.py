@@ -1,18 +1,16 @@
-"""Maintenance requests: outcomes of idempotency keys, snapshots, log compaction, verification."""
+"""Maintenance requests: outcomes of idempotency keys, snapshots, log compaction."""
 
 import asyncio
 import hashlib
-import os
 import zlib
-from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Final
 
 from google.protobuf.message import Message
 
-from raftd.membership.peer_requests import answers_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
+from raftd.service.watch import require_sound
 from raftd.snapshot.files import open_file
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
@@ -21,9 +19,7 @@ from raftd.storage.log_store import BOOTSTRAP_INDEX
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KIB
-from raftwire.peer import ControlCommand
 from raftwire.proto import admin_pb2 as pb
-from raftwire.proto.peer_pb2 import VerifyAt
 
 _CHUNK_BYTES: Final = 256 * KIB
 
@@ -39,7 +35,6 @@ class DataService(HandlerGroup):
             "snapshot_list": self._snapshot_list,
             "snapshot_save": self._snapshot_save,
             "compact": self._compact,
-            "verify": self._verify,
         }
 
     async def _outcome(self, caller: Caller, request: Request) -> Message:
@@ -78,7 +73,8 @@ class DataService(HandlerGroup):
         return pb.SnapshotListReply(snapshots=map(info_of, self._member.snapshots.files.list()))
 
     async def _snapshot_save(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
-        stale = request.snapshot_save.allow_stale
+        forced = request.snapshot_save.force
+        stale = request.snapshot_save.allow_stale or bool(forced and self._view.outvoted_at)
         if not stale:
             await self._confirm_current(request)
         elif self._member.applier.index <= BOOTSTRAP_INDEX:
@@ -88,16 +84,23 @@ class DataService(HandlerGroup):
                 hint="take the backup on another node",
             )
         file = await self._member.snapshots.fresh()
+        await self._member.snapshots.compared(file.header.index)
         info, restored = info_of(file), self._member.peers.timeline
+        info.outvoted = bool(self._view.outvoted_at)
+        info.differs_from.extend(self._member.witnesses.differing())
         if restored is not None and restored.begun and restored.timeline is not None:
             info.timeline.id, info.timeline.index = restored.timeline.id, restored.timeline.index
             info.timeline.origin, info.timeline.above = restored.origin, restored.above
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
         with open_file(file.path) as source:
+            if not forced:
+                require_sound(self._member)
             yield pb.SnapshotSaveReply(snapshot=info, stale=stale)
             offset = 0
             while offset < file.size:
+                if not info.outvoted:
+                    require_sound(self._member)
                 data = source.read(_CHUNK_BYTES)
                 if not data:
                     raise AdminError(Code.INTERNAL, f"{file.path} ends after {offset} bytes")
@@ -115,6 +118,7 @@ class DataService(HandlerGroup):
         try:
             await self._service.linearize(Request(deadline_ms=int(seconds * 1000)))
         except AdminError as error:
+            require_sound(self._member)
             raise AdminError(
                 error.code,
                 f"no backup was made, because it might lack acknowledged writes: {error.message}",
@@ -163,54 +167,3 @@ class DataService(HandlerGroup):
                 hint=f"compact up to {matched}, wait for it, or insist with --yes",
                 details={"slowest": peer_id, "matched": matched},
             )
-
-    async def _verify(self, caller: Caller, request: Request) -> Message:
-        if request.verify.index:
-            row = await self._own_row(request.verify.index, seconds_of(request))
-            return pb.VerifyReply(index=row.index, rows=[row])
-        if not self._node.is_leader:
-            return await self._service.relay(caller, request)
-        deadline = self._node.loop.time() + seconds_of(request)
-        # Every member records its hash at the same entry.
-        command = ControlCommand(verify_at=VerifyAt(nonce=os.urandom(8)))
-        applied = await self._node.proposals.control(command, seconds_of(request))
-        return await self._compare(caller, applied.entry_index, deadline)
-
-    async def _compare(self, caller: Caller, index: int, deadline: float) -> pb.VerifyReply:
-        seconds = max(0.1, deadline - self._node.loop.time())
-        query = Request(id=1, deadline_ms=int(seconds * 900), verify=pb.VerifyRequest(index=index))
-        peers = self._member.peer_ids()
-        answers = await answers_of(
-            {peer: self._service.ask(caller, peer, query, seconds) for peer in peers}
-        )
-        rows = [await self._own_row(index, seconds)]
-        for peer_id, answer in answers.items():
-            if answer.HasField("error"):
-                rows.append(pb.VerifyRow(id=peer_id, index=index, error=answer.error))
-            else:
-                rows.append(pb.VerifyRow(id=peer_id, index=index, hash=answer.verify.rows[0].hash))
-        return compare_hashes(index, rows)
-
-    async def _own_row(self, index: int, seconds: float) -> pb.VerifyRow:
-        """Return this node's hash as of the entry at ``index``, once it is applied."""
-        applier, node = self._member.applier, self._node
-        if not await node.until(lambda: applier.index >= index, node.loop.time() + seconds):
-            raise AdminError(
-                Code.TIMEOUT, f"node {node.id} has applied {applier.index} only, not {index}"
-            )
-        if applier.verified is None or applier.verified[1] != index:
-            raise AdminError(
-                Code.PRECONDITION,
-                f"node {node.id} went past entry {index} without applying it: it took a snapshot,"
-                " was started again, or another comparison came in between; compare again",
-            )
-        return pb.VerifyRow(id=node.id, index=index, hash=applier.verified[2].hex())
-
-
-def compare_hashes(index: int, rows: list[pb.VerifyRow]) -> pb.VerifyReply:
-    """Compare the members' hashes: the most common one is right, on a tie that of the first."""
-    votes = Counter(row.hash for row in rows if row.hash)
-    right = max(votes, key=lambda found: (votes[found], found == rows[0].hash), default="")
-    for row in rows:
-        row.agrees = bool(right) and row.hash == right
-    return pb.VerifyReply(ok=all(row.agrees for row in rows), index=index, rows=rows)

@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 from raft import Error
 from raftd.consensus.cluster_view import OUTSIDE
 from raftd.consensus.facts import MemberStatus
+from raftd.consensus.health import outvoted_reason
 from raftd.consensus.pending import FutureClient
 from raftd.membership.change import error_of
 from raftd.service.handler import Caller, Handler, seconds_of
@@ -270,6 +271,9 @@ class MembershipService(HandlerGroup):
                 raise AdminError(Code.UNKNOWN_MEMBER, f"node {wanted} is not a member")
             if wanted not in members.voter_ids():
                 raise AdminError(Code.NOT_PROMOTABLE, f"node {wanted} is a learner")
+            if index := self._view.outvoted().get(wanted):
+                reason = outvoted_reason(wanted, index)
+                raise AdminError(Code.NOT_PROMOTABLE, reason.text, hint=reason.advice)
             if not node.cluster.reachable(wanted):
                 raise AdminError(
                     Code.MEMBER_UNREACHABLE,

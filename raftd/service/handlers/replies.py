@@ -5,6 +5,7 @@ They come from this node's memory, so they can be made without a leader or a quo
 
 import os
 import resource
+import sys
 from collections.abc import Container, Iterable
 from typing import Final
 
@@ -15,6 +16,7 @@ from raftd.consensus import health
 from raftd.member import Member
 from raftd.membership.preview import configuration_message
 from raftd.membership.status import next_step
+from raftd.state_machine.registry import BUILT_IN
 from raftd.telemetry.timing import now_ms
 from raftd.version import __version__
 from raftwire import admin, peer
@@ -72,6 +74,8 @@ def status_reply(member: Member) -> pb.StatusReply:
         loop=member.loop_name,
         now_ms=now_ms(),
     )
+    if member.applier.hosted.keys() - BUILT_IN:
+        reply.python = f"{sys.implementation.name} {sys.version.split()[0]}"
     reply.peers.extend(_peers(member))
     reply.health.CopyFrom(health_message(member.health()))
     storage = reply.storage

@@ -129,7 +129,7 @@ class StatusService(HandlerGroup):
             try:
                 await self._confirm_view(wait, end)
             except AdminError as error:
-                if error.code in (Code.NOT_MEMBER, Code.SHUTTING_DOWN):
+                if error.code in (Code.NOT_MEMBER, Code.OUTVOTED, Code.SHUTTING_DOWN):
                     raise
                 if node.loop.time() + node.config.heartbeat >= end:
                     raise _timed_out(wait, f"no majority confirmed it: {error.message}") from error

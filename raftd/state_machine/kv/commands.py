@@ -9,6 +9,7 @@ from typing import Final, cast
 from google.protobuf.message import DecodeError
 
 from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
 from raftwire.proto import kv_pb2 as pb
@@ -158,12 +159,23 @@ def version_needed(data: bytes) -> int:
         return 1
     if (commands := commands_in(command)) is None:
         return KV_COMMANDS_VERSION
-    if any(each.delete_range.in_steps or each.delete_range.max_mod_revision for each in commands):
+    needed = max(map(_version_of, commands), default=1)
+    return max(needed, KV_COMMANDS_VERSION) if form or command.scope else needed
+
+
+def _version_of(command: pb.KvCommand) -> int:
+    """Return the cluster version of a command's kind, or that of a field which came later."""
+    if command.delete_range.in_steps or command.delete_range.max_mod_revision:
         return WORK_LIMIT_VERSION
-    ranges = (each.range for each in commands if each.HasField("range"))
-    if form or command.scope or any(each.revision or is_bounded(each) for each in ranges):
+    if command.HasField("range") and (command.range.revision or is_bounded(command.range)):
         return KV_COMMANDS_VERSION
-    return 1
+    return kind_of(command).cluster_version
+
+
+def kind_of(command: pb.KvCommand) -> CommandKind:
+    """Return the row of a command in the table of kinds."""
+    name = command.WhichOneof("command")
+    return KINDS[name] if name else UNKNOWN
 
 
 def is_bounded(wanted: pb.KvRange) -> bool:
@@ -191,23 +203,18 @@ def commands_in(command: pb.KvCommand) -> list[pb.KvCommand] | None:
 
 
 def needs_no_space(command: pb.KvCommand) -> bool:
-    """Return whether a command sets no key and grants no lease.
-
-    A deny does take some bytes, at most 10,000 times, but a stolen certificate cannot wait.
-    """
-    harmless = ("delete_range", "lease_revoke", "range", "compact", "deny")
+    """Return whether a command is accepted while the disks are full."""
     commands = commands_in(command)
-    return commands is not None and all(each.WhichOneof("command") in harmless for each in commands)
+    return commands is not None and not any(kind_of(each).needs_space for each in commands)
 
 
 def audit_name(command: pb.KvCommand) -> str:
     """Name the commands that delete many keys, forget changes, or deny clients; else empty."""
     if (commands := commands_in(command)) is None:
-        return "kv_txn"
+        return KINDS["txn"].audit_name
     for each in commands:
-        kind = each.WhichOneof("command")
-        if kind in ("compact", "deny"):
-            return f"kv_{kind}"
-        if kind == "delete_range" and (each.delete_range.prefix or each.delete_range.range_end):
-            return "kv_delete_range"
+        delete = each.delete_range
+        is_one_key = each.HasField("delete_range") and not (delete.prefix or delete.range_end)
+        if (name := kind_of(each).audit_name) and not is_one_key:
+            return name
     return ""

@@ -26,6 +26,7 @@ from raftd.state_machine.interface import (
 )
 from raftd.state_machine.kv import commands, work
 from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.paging import Pager
 from raftd.state_machine.kv.ranges import (
@@ -179,7 +180,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         current: bool,
     ) -> pb.KvResult:
         """Apply any command but a put without options; ``current``: not at cluster version 1."""
-        scope = parsed.scope if current else b""
+        scope, kind = parsed.scope if current else b"", known_at(context.settings.cluster_version, kind)
         result = pb.KvResult(succeeded=True)
         if kind == "delete_range" and _in_steps(parsed, context):
             self._delete_some(context, parsed.delete_range, meter, result)

@@ -14,6 +14,7 @@ from raftd.state_machine.history import History
 from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.kv import work
 from raftd.state_machine.kv.leased_keys import LeasedKeys
+from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.ranges import (
     SORT_KEYS,
     answer_too_large,
@@ -140,7 +141,7 @@ class Transaction:
 
     def run(self, command: pb.KvCommand, result: pb.KvResult) -> int:
         """Carry out a command in memory and fill in its result; return the keys deleted."""
-        kind = command.WhichOneof("command")
+        kind = known_at(self._context.settings.cluster_version, command.WhichOneof("command"))
         self._count_command()
         succeeded, deleted = True, 0
         if kind == "put":

@@ -18,6 +18,8 @@ import pytest
 from raftctl.ports import free_port
 from raftd import failpoints
 from raftwire import Client
+from raftd.transport.checksums import SEAL_BYTES, seal_frame
+from raftwire.frame import HEADER_BYTES
 from raftwire.peer import PeerFrame
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
@@ -159,12 +161,16 @@ def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> N
         joiner.wait_until_sent()
 
 
-@pytest.mark.parametrize("where", ["offer", "chunk", "checksum"])
+@pytest.mark.parametrize("where", ["offer", "chunk", "checksum", "link"])
 def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
+    """Damage from before the frame was sealed, and on the link."""
+
     def rule(attempt: int, frame: PeerFrame, payload: bytes) -> bytes:
         if attempt > 1:
             return payload
-        damaged = PeerFrame.FromString(payload)
+        if where == "link":
+            return payload[:-1] + bytes([payload[-1] ^ (frame.chunk.offset == 3 * CHUNK)])
+        damaged = PeerFrame.FromString(payload[SEAL_BYTES:])
         if where == "offer" and frame.HasField("offer"):
             damaged.offer.size += 1
         elif frame.HasField("chunk") and frame.chunk.offset == 3 * CHUNK:
@@ -174,7 +180,7 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
                 data = bytearray(frame.chunk.data)
                 data[CHUNK // 2] ^= 1
                 damaged.chunk.data = bytes(data)
-        return damaged.SerializeToString()
+        return seal_frame(damaged.SerializeToString())[HEADER_BYTES:]
 
     with alone[1].client(30.0) as client, joining(alone) as joiner:
         cluster, node, proxy = alone, joiner.node, joiner.proxy

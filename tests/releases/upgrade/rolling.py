@@ -45,7 +45,7 @@ def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, versi
 
             restart(1, TODAY, *hold)
             assert f"node 2 runs raftd {name}, node 3 runs raftd {name}" in version_line(cluster[1])
-            # From 0.2.0 on, a node is at its highest cluster version, so it only reports the difference.
+            # A later node is at its highest cluster version, so it only reports the difference.
             assert "upgrade the other members" in on(cluster[1], "doctor").out
             warning = "upgrade the other members" if earlier == SECOND else "[warn] versions"
             assert warning in on(cluster[2], "doctor").out

@@ -63,7 +63,7 @@ class SimulatedCluster:
         )
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(
-            outside=False,
+            outside=False, outvoted_at=0,
             quorum_linked=True,
             no_leader_error=lambda: no_leader,
             unknown_error=lambda: no_leader,
@@ -250,7 +250,7 @@ class Readers:
             failed=False,
             closing=False,
         )
-        view = SimpleNamespace(outside=False, quorum_linked=True)
+        view = SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True)
         self.reads = Reads(cast("NodeContext", engine), cast("ClusterView", view))
 
     def read_ready(self, request_id: int, index: int, query: Query | None) -> None:

@@ -154,7 +154,7 @@ def leader_of_three() -> tuple[MagicMock, Conditions]:
     node.cluster.sync.snapshot_failure.return_value = None
     node.call.side_effect = lambda action: action()
     quota = MagicMock(error=None)
-    return node, Conditions(cast(RaftLoop, node), quota, cast(Applier, applier), lambda: 5000)
+    return node, Conditions(cast(RaftLoop, node), quota, cast(Applier, applier), MagicMock(), lambda: 5000)
 
 
 @pytest.mark.parametrize(("reached", "hands_over"), [([1, 2], True), ([1], False), ([2], False)])
@@ -181,12 +181,7 @@ def test_a_leader_whose_disk_hangs_hands_over() -> None:
         node.flush_waits = True
         conditions.heard(2, Condition(now_ms=9000, refusal="its disk is full", advice="free some"))
         for peer_id in (3, 4):  # 4 is no member.
-            conditions.heard(peer_id, Condition(now_ms=5000, applied=7, digest=b"other"))
-        assert conditions.differing() == [3]
-        conditions.heard(3, Condition(now_ms=5000, applied=8, digest=b"same"))
-        assert conditions.differing() == [3]  # The entries are not the same.
-        conditions.heard(3, Condition(now_ms=5000, applied=7, digest=b"same"))
-        assert conditions.differing() == []
+            conditions.heard(peer_id, Condition(now_ms=5000))
         assert conditions.clocks() == {2: 4, 3: 0}
         echo_us = int((node.loop.time() - 2) * 1e6)  # It took a second each way.
         conditions.heard(2, Condition(now_ms=8000, refusal="its disk is full", echo_us=echo_us))

@@ -24,7 +24,8 @@ def refusal(files, free):
     node, replica = Mock(), Mock()
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
-    return Receiver(node, replica, files, Mock(), Mock())._admit(Mock(), OFFERED)
+    receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock())
+    return receiver._admit(Mock(repairs=False), OFFERED)
 
 
 def test_a_new_snapshot_needs_twice_its_size(tmp_path):
@@ -64,7 +65,8 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
 
     async def receive():
         threads = Threads()
-        await Receiver(node, Replica(store, applier), files, threads, Mock()).start(session)
+        parts = Replica(store, applier), files, Mock(outvoted=dict), AsyncMock(), threads
+        await Receiver(node, *parts, Mock()).start(session)
         await threads.close()
 
     asyncio.run(receive())

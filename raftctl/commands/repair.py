@@ -1,0 +1,63 @@
+"""``raftctl repair``: gives an outvoted member the majority's state."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from raftctl.command import command, option
+from raftctl.output import format_ids, format_ms
+from raftctl.progress_bar import Bars
+from raftctl.session import Session
+from raftwire import admin
+
+if TYPE_CHECKING:
+    from raftwire.proto.admin_pb2 import RepairReply
+
+_PLAN_TIMEOUT: Final = 30.0
+_REPAIR_TIMEOUT: Final = 3600.0
+
+
+@command("repair")
+def repair(
+    session: Session,
+    dry_run: bool = option("--dry-run", "Only show what would be done."),
+) -> None:
+    """Save the state of an outvoted node as a backup, and replace it by the majority's.
+
+    The node keeps its id, its log and its vote, and serves again when the command ends. The repair
+    goes on if the command is interrupted, and can be repeated. It is refused if no state has a
+    majority. Remove the cause first, or the node will go wrong again.
+    """
+    out = session.out
+    plan = session.call(admin.repair(dry_run=True, timeout=None), timeout=_PLAN_TIMEOUT)
+    if plan.unchanged:
+        out.result(plan, "nothing to do: this node is not outvoted, and no member contradicts it")
+        return
+    if dry_run:
+        out.result(plan, [*_steps(plan), "dry run: nothing was changed"])
+        return
+    for step in _steps(plan):
+        out.note(step)
+    if plan.source:
+        session.confirm("Replace this node's state?")
+    with Bars(out, "repair") as bars:
+        bars.update(0, 0, 0, "the node is being repaired")
+        done = session.call(admin.repair(timeout=None), timeout=_REPAIR_TIMEOUT)
+    human = [
+        f"repaired in {format_ms(done.took_ms)}: the node has the majority's state, and serves"
+    ]
+    if done.backup:
+        human.append(f"its former state is in {done.backup}; move that off the data's disk")
+    out.result(done, human)
+
+
+def _steps(plan: RepairReply) -> list[str]:
+    steps = [f"this node is outvoted: its data differed after entry {plan.outvoted_at}"]
+    if not plan.source:
+        return [*steps, "its state has been replaced: wait until it has caught up"]
+    return [
+        *steps,
+        f"1. save its state as {plan.backup}",
+        f"2. take the state of node {plan.source}, which nodes {format_ids(plan.majority)} have",
+        "3. apply the log from there, compare, and serve again",
+    ]

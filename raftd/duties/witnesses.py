@@ -1,0 +1,291 @@
+"""Compares this node's state with the other members', and finds out who is outvoted.
+
+The digest is a chain, so two members that agree at an index agree at all earlier ones, and two that
+differ will differ at all later ones. Therefore comparisons in pairs are enough:
+
+* A state is *confirmed* up to the highest index at which a majority of the voters is known to have
+  had its digest; see `raftd.consensus.majority` for who counts.
+* A member is *outvoted* if it differs from another at an index that is confirmed for that one.
+* Any other difference is a *dispute*: nobody is outvoted, and a person decides.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
+
+from raft import majority
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.majority import is_majority
+from raftd.state_machine.applier import Applier
+from raftd.state_machine.digests import checkpoint_before
+from raftd.storage.cluster_settings import STANDING_VERSION
+from raftd.storage.kvstore import Batch, StoreError
+from raftd.storage.standing import ANY_MEMBER, Standing, load_standing, put_standing, save_standing
+from raftwire.limits import MEMBERS_MAX
+from raftwire.proto.peer_pb2 import Condition, Testimony
+
+
+@dataclass(slots=True)
+class _Witness:
+    """Another member: what it has last reported, and how that compared with this node's state."""
+
+    applied: int = 0
+    testifies: bool = False  # False if it runs an earlier release, which reports one digest only.
+    sources: tuple[int, ...] = (ANY_MEMBER,)
+    confirmed: int = 0
+    outvoted_at: int = 0
+    agreed: int = 0  # The highest index at which its digest was this node's.
+    differs_at: int = 0  # The lowest index at which it has another digest; 0: none.
+    is_wrong: bool = False  # This node knows that a majority contradicts it.
+
+
+class Witnesses:
+    """The comparisons of this node's state with those of the other members.
+
+    Attributes:
+        standing: What is stored of them.
+        confirmed: The index up to which a majority is known to have this node's state.
+        send_reports: Sends each member a report with `testify`, at once.
+    """
+
+    def __init__(self, node: RaftLoop, applier: Applier) -> None:
+        self._node = node
+        self._applier, self._store = applier, applier.log_store
+        self.standing = load_standing(self._store)
+        if self._store.identity.format < STANDING_VERSION:
+            # With the number of this opening, which shows if an earlier release comes in between.
+            save_standing(self._store, self.standing)
+        self.confirmed = 0
+        self._witnesses = {k: _Witness(differs_at=at) for k, at in self.standing.disputes.items()}
+        self.send_reports: Callable[[], None] = lambda: None
+        self._asking = False
+        self._may_ask_at = 0.0
+        node.cluster.comparisons = self
+        node.set_outvoted(self.standing.outvoted_at)
+
+    # --- reports ------------------------------------------------------------------------------
+
+    def testify(self, peer_id: int) -> Testimony:
+        """Build this node's part of a report for a member."""
+        standing, theirs = self.standing, self._witnesses.get(peer_id, _Witness()).applied
+        testimony = Testimony(
+            sources=standing.sources,
+            confirmed=self.confirmed,
+            outvoted_at=standing.outvoted_at,
+            wants_reply=self._asking,
+        )
+        # The member cannot know this node's digests, if it lags, before it has applied as much.
+        for index in {theirs, checkpoint_before(theirs), checkpoint_before(self._applier.index)}:
+            if (digest := self._applier.digests.at(index)) is not None:
+                testimony.digests.add(index=index, digest=digest)
+        return testimony
+
+    def ask(self) -> None:
+        """Have all members report within a moment, instead of a second."""
+        now = self._node.loop.time()
+        if now >= self._may_ask_at:
+            self._may_ask_at, self._asking = now + self._node.config.heartbeat, True
+            self.send_reports()
+            self._asking = False
+
+    def heard(self, peer_id: int, report: Condition) -> None:
+        """Compare the digests in a member's report, and draw the conclusions."""
+        witness, testimony = self._witnesses.setdefault(peer_id, _Witness()), report.testimony
+        witness.applied, witness.testifies = report.applied, report.HasField("testimony")
+        witness.sources = (
+            (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
+        )
+        witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
+        digests = {one.index: one.digest for one in testimony.digests[:3]}
+        differed_at = witness.differs_at
+        self._compare(witness, digests | {report.applied: report.digest})
+        if witness.differs_at and not differed_at:
+            self._node.log.error("data differs", peer=peer_id, applied=witness.differs_at)
+        before = self.standing
+        self._confirm(witness)
+        self._judge(witness)
+        if self.standing is not before or (witness.differs_at and not differed_at):
+            self.ask()
+
+    def _compare(self, witness: _Witness, digests: Mapping[int, bytes]) -> None:
+        for index in sorted(filter(None, digests)):
+            own = self._applier.digests.at(index)
+            if own is None:
+                continue
+            if own != digests[index]:
+                witness.differs_at = min(witness.differs_at or index, index)
+                # It may have applied these entries again, after a restart.
+                witness.agreed = min(witness.agreed, index - 1)
+                return
+            witness.agreed = max(witness.agreed, index)
+            if index >= witness.differs_at:
+                witness.differs_at, witness.is_wrong = 0, False
+
+    # --- conclusions --------------------------------------------------------------------------
+
+    def _members(self) -> dict[int, _Witness]:
+        members = self._node.raft.prs.progress
+        for gone in self._witnesses.keys() - members.keys():
+            del self._witnesses[gone]
+        return self._witnesses
+
+    def _voter_sets(self) -> list[frozenset[int]]:
+        prs = self._node.raft.prs
+        halves = (prs.configuration, prs.next_configuration)
+        return [frozenset(half.voters) for half in halves if half is not None and half.voters]
+
+    def _confirm(self, reporter: _Witness) -> None:
+        """Raise `confirmed` after a report."""
+        if not reporter.differs_at or reporter.confirmed < reporter.differs_at:
+            self.confirmed = max(self.confirmed, min(reporter.agreed, reporter.confirmed))
+        counted = {k: one for k, one in self._members().items() if not one.outvoted_at}
+        voter_sets = self._voter_sets()
+        own = {} if self.standing.outvoted_at else {self._node.id: self.standing.sources}
+        # Other members' reports have been counted when they came.
+        for index in sorted({one.agreed for one in counted.values()}, reverse=True):
+            if index <= self.confirmed:
+                return
+            agreeing = {k: one.sources for k, one in counted.items() if one.agreed >= index}
+            if index <= reporter.agreed and is_majority(agreeing | own, voter_sets):
+                self.confirmed = index
+
+    def _judge(self, reporter: _Witness) -> None:
+        """Update the standing after a report."""
+        standing, witnesses = self.standing, self._members()
+        for one in witnesses.values():
+            one.is_wrong |= one.confirmed < one.differs_at <= self.confirmed
+        if self.confirmed < reporter.differs_at <= reporter.confirmed:
+            outvoted_at = standing.outvoted_at or reporter.differs_at
+            standing = replace(standing, outvoted_at=outvoted_at, repaired_at=0)
+        elif 0 < standing.repaired_at <= reporter.agreed and not reporter.outvoted_at:
+            standing = replace(standing, outvoted_at=0, repaired_at=0)
+        disputes = {
+            member: standing.disputes.get(member, one.differs_at)
+            for member, one in witnesses.items()
+            if one.differs_at and not (one.is_wrong or one.outvoted_at or standing.outvoted_at)
+        }
+        if disputes != standing.disputes:
+            standing = replace(standing, disputes=disputes)
+        if standing.sources and self._is_settled(standing):
+            standing = replace(standing, sources=())
+        if standing != self.standing:
+            self._change_to(standing)
+
+    def _is_settled(self, standing: Standing) -> bool:
+        """Return whether the state that this node has copied can no longer be contradicted."""
+        index, cluster = standing.copied_at, self._node.cluster
+        if self.confirmed >= index:
+            return True
+        voters = cluster.members.voter_ids()
+        # A learner that is down for good must not keep every copy in doubt.
+        others = {k for k in cluster.members.ids() if k in voters or cluster.reachable(k)}
+        witnesses = [self._witnesses.get(k, _Witness()) for k in others - {self._node.id}]
+        return not standing.disputes and all(one.agreed >= index for one in witnesses)
+
+    def _change_to(self, standing: Standing) -> None:
+        node, before, self.standing = self._node, self.standing, standing
+        if standing.outvoted_at != before.outvoted_at:
+            if standing.outvoted_at:
+                node.log.error("outvoted", applied=standing.outvoted_at, advice="raftctl repair")
+            else:
+                node.log.info("repaired", applied=self._applier.index)
+            node.set_outvoted(standing.outvoted_at)
+        try:
+            save_standing(self._store, standing)
+        except StoreError as error:
+            node.fail(error)
+
+    def copied(self, batch: Batch, index: int, sources: Collection[int], *, repair: bool) -> None:
+        """Note in ``batch``, which replaces the state by a snapshot, where that comes from."""
+        self.standing = Standing(
+            copied_at=index,
+            sources=tuple(sorted(set(sources))),
+            outvoted_at=self.standing.outvoted_at,
+            repaired_at=max(index, self._applier.index) if repair else self.standing.repaired_at,
+        )
+        put_standing(batch, self._store, self.standing)
+        self.confirmed = 0
+        for one in self._witnesses.values():
+            one.agreed, one.differs_at, one.is_wrong = 0, 0, False
+
+    # --- for health, snapshots and compaction -------------------------------------------------
+
+    def outvoted(self) -> dict[int, int]:
+        """Return the outvoted members, this node included, each with the index of a difference."""
+        found = {
+            member: one.outvoted_at or one.differs_at
+            for member, one in self._members().items()
+            if one.outvoted_at or one.is_wrong
+        }
+        own = self.standing.outvoted_at
+        return found | {self._node.id: own} if own else found
+
+    def differing(self) -> list[int]:
+        """Return the members that differ from this node without a majority on either side."""
+        return sorted(self.standing.disputes.keys() & self._members())
+
+    def sources_of(self, member: int) -> Collection[int]:
+        """Return the members that a member's state was copied from, as far as it is in doubt."""
+        if member == self._node.id:
+            return self.standing.sources
+        return self._witnesses.get(member, _Witness()).sources
+
+    def lineage(self) -> list[int]:
+        """Return the sources of a snapshot of this node's state."""
+        return sorted({self._node.id, *self.standing.sources})
+
+    def majority(self) -> list[int]:
+        """Return the connected members whose state outvotes this node's; none unless a majority."""
+        index, reachable = self.standing.outvoted_at, self._node.cluster.reachable
+        sound = {
+            member: one.sources
+            for member, one in self._members().items()
+            if reachable(member) and one.confirmed >= index and not one.outvoted_at
+        }
+        return sorted(sound) if is_majority(sound, self._voter_sets()) else []
+
+    def is_compared(self, index: int, but: int = 0) -> bool:
+        """Return whether the state at ``index`` was compared with all members that keep up.
+
+        If not, they are asked to report. ``but`` is a member that need not be waited for.
+        """
+        if self.confirmed >= index:
+            return True
+        facts = self._node.cluster.facts()
+        unable = {but, *facts.missing, *facts.lagging, *facts.outvoted}
+        if all(
+            one.agreed >= index or one.differs_at or not one.testifies or not one.applied
+            for member, one in self._members().items()
+            if member not in unable
+        ):
+            return True
+        self.ask()
+        return False
+
+    def may_send(self, index: int, to: int) -> bool:
+        """Return whether this node's state at ``index`` may replace that of member ``to``."""
+        if self.standing.outvoted_at or not self.is_compared(index, but=to):
+            return False
+        if self.confirmed >= index or not self.differing():
+            return True
+        # This may be the wrong side of the dispute. A new node loses nothing by taking it.
+        receiver = self._witnesses.get(to)
+        return (receiver is not None and not receiver.applied) or self._quorum_needs(to)
+
+    def _quorum_needs(self, member: int) -> bool:
+        facts = self._node.cluster.facts()
+        lagging = (k for k, lag in facts.lagging.items() if lag.blocks_commits)
+        unable = {member, *facts.missing, *lagging} - {self._node.id}
+        return any(
+            member in voters and len(voters - unable) < majority(len(voters))
+            for voters in facts.voter_sets
+        )
+
+    def log_needed_from(self) -> int:
+        """Return the first entry to keep because no snapshot may take its place; 0: none.
+
+        A voter that catches up by the log is a witness, and can end a dispute.
+        """
+        if not (self.standing.outvoted_at or self.standing.disputes):
+            return 0
+        others = self._node.cluster.members.voter_ids() - {self._node.id}
+        return min((self._witnesses.get(k, _Witness()).applied + 1 for k in others), default=0)

@@ -1,0 +1,126 @@
+"""Serves the requests that compare the members' data, and repair a member."""
+
+import os
+from collections.abc import Collection, Set
+from functools import partial
+
+from google.protobuf.message import Message
+
+from raftd.consensus.majority import Sources, independent, is_majority
+from raftd.membership.peer_requests import answers_of
+from raftd.service.handler import Caller, Handler, seconds_of
+from raftd.service.service import HandlerGroup
+from raftwire.admin import Request, error_from_message
+from raftwire.errors import AdminError, Code
+from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
+from raftwire.peer import ControlCommand
+from raftwire.proto import admin_pb2 as pb
+from raftwire.proto.peer_pb2 import VerifyAt
+
+
+class SoundnessService(HandlerGroup):
+    def handlers(self) -> dict[str, Handler]:
+        return {"verify": self._verify, "repair": self._repair}
+
+    async def _verify(self, caller: Caller, request: Request) -> Message:
+        node = self._node
+        if request.verify.index:
+            row = await self._own_row(request.verify.index, seconds_of(request))
+            return pb.VerifyReply(index=row.index, rows=[row])
+        deadline = node.loop.time() + seconds_of(request)
+        if self._view.outvoted_at:  # It can append nothing, and is handing over.
+            await node.until(lambda: not node.is_leader, node.loop.time() + seconds_of(request) / 2)
+        if not node.is_leader:
+            return await self._service.relay(caller, request)
+        # Every member records its hash at the same entry.
+        command = ControlCommand(verify_at=VerifyAt(nonce=os.urandom(8)))
+        applied = await node.proposals.control(command, seconds_of(request))
+        return await self._compare(caller, applied.entry_index, deadline)
+
+    async def _compare(self, caller: Caller, index: int, deadline: float) -> pb.VerifyReply:
+        seconds = max(0.1, deadline - self._node.loop.time())
+        query = Request(id=1, deadline_ms=int(seconds * 900), verify=pb.VerifyRequest(index=index))
+        peers = self._member.peer_ids()
+        answers = await answers_of(
+            {peer: self._service.ask(caller, peer, query, seconds) for peer in peers}
+        )
+        rows = [await self._own_row(index, seconds)]
+        for peer_id, answer in answers.items():
+            if answer.HasField("error"):
+                rows.append(pb.VerifyRow(id=peer_id, index=index, error=answer.error))
+            else:
+                rows.append(pb.VerifyRow(id=peer_id, index=index, hash=answer.verify.rows[0].hash))
+        facts, witnesses = self._view.facts(), self._member.witnesses
+        sources = {row.id: witnesses.sources_of(row.id) for row in rows}
+        return compare_hashes(index, rows, facts.voter_sets, sources, facts.outvoted)
+
+    async def _own_row(self, index: int, seconds: float) -> pb.VerifyRow:
+        """Return this node's hash as of the entry at ``index``, once it is applied."""
+        applier, node = self._member.applier, self._node
+        if not await node.until(lambda: applier.index >= index, node.loop.time() + seconds):
+            raise AdminError(
+                Code.TIMEOUT, f"node {node.id} has applied {applier.index} only, not {index}"
+            )
+        if applier.verified is None or applier.verified[1] != index:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"node {node.id} went past entry {index} without applying it: it took a snapshot,"
+                " was started again, or another comparison came in between; compare again",
+            )
+        return pb.VerifyRow(id=node.id, index=index, hash=applier.verified[2].hex())
+
+    async def _repair(self, caller: Caller, request: Request) -> Message:
+        wanted, snapshots, started = request.repair, self._member.snapshots, self._node.loop.time()
+        if caller.via:
+            await snapshots.send_for_repair(caller.via, wanted.send_from)
+            return pb.RepairReply()
+        if wanted.dry_run:
+            plan = await snapshots.repair.plan()
+        else:
+            plan = await snapshots.repair.run(partial(self._ask_for_state, caller))
+        reply = pb.RepairReply(unchanged=plan is None, dry_run=wanted.dry_run)
+        if plan is not None:
+            reply.outvoted_at, reply.source = plan.outvoted_at, plan.source
+            reply.majority.extend(plan.majority)
+            reply.backup = str(plan.backup or "")
+        reply.took_ms = int((self._node.loop.time() - started) * 1000)
+        return reply
+
+    async def _ask_for_state(self, caller: Caller, source: int, at_least: int) -> None:
+        request = Request(id=1, deadline_ms=REQUEST_TIMEOUT_MS_MAX, repair={"send_from": at_least})
+        response = await self._service.ask(caller, source, request, seconds_of(request))
+        if response.HasField("error"):
+            raise error_from_message(response.error)
+
+
+def compare_hashes(
+    index: int,
+    rows: list[pb.VerifyRow],
+    voter_sets: Collection[Set[int]],
+    sources: Sources,
+    outvoted: Collection[int] = (),
+) -> pb.VerifyReply:
+    """Compare the members' hashes, by the rule that outvotes a member.
+
+    Without a majority, the hash with the most witnesses counts as agreed; on a tie the first.
+
+    Args:
+        sources: For each member, those that its state was copied from.
+        outvoted: The members that are known to be outvoted.
+    """
+    groups: dict[str, dict[int, Collection[int]]] = {}
+    for row in rows:
+        if row.hash and row.id not in outvoted:
+            groups.setdefault(row.hash, {})[row.id] = sources[row.id]
+
+    def weight(found: str) -> tuple[bool, int, int]:
+        group = groups[found]
+        return is_majority(group, voter_sets), independent(group, group), len(group)
+
+    right = max(groups, key=weight, default="")
+    decided = bool(right) and is_majority(groups[right], voter_sets)
+    for row in rows:
+        row.agrees = bool(right) and row.hash == right
+        row.outvoted = row.id in outvoted or (decided and bool(row.hash) and not row.agrees)
+    ok = all(row.agrees and not row.outvoted for row in rows)
+    return pb.VerifyReply(ok=ok, index=index, rows=rows)

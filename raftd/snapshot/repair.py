@@ -1,0 +1,277 @@
+"""Repairs an outvoted member: saves its state, and takes the majority's.
+
+Only the state is replaced. The node keeps its log, its term and its vote, so it acknowledges and
+votes throughout. It takes a snapshot of an index that it has applied itself, and applies the
+entries after that index again. One batch makes the switch, so a crash leaves either state.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from raft.eraftpb import SnapshotMetadata
+from raftd.consensus.flush import Threads
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.persist import Replica
+from raftd.consensus.sync import REPORT_SECONDS
+from raftd.consensus.tolerance import DISPUTE_ADVICE, ids_in_prose
+from raftd.duties.witnesses import Witnesses
+from raftd.failpoints import hit
+from raftd.snapshot.files import SnapshotFile, SnapshotStore
+from raftd.snapshot.install import Stager
+from raftd.snapshot.make import SnapshotMaker
+from raftd.storage.data_dir import sync_dir
+from raftd.storage.kvstore import Batch
+from raftd.storage.log_store import LogStore
+from raftwire.errors import AdminError, Code
+
+SAVED_FOLDER: Final = "saved"
+"""In the data directory: the states that were replaced although they differed."""
+
+_ATTEMPTS: Final = 3
+"""A change of the members, or a broken connection, can spoil a transfer."""
+
+_PATIENCE_ELECTIONS: Final = 10
+"""Election timeouts without an applied entry after which a repair stops waiting for more."""
+
+AskForState = Callable[[int, int], Awaitable[None]]
+"""Has a member send a snapshot of at least an index; raises AdminError if it is not installed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A staged snapshot with its sources; a `raftd.consensus.persist.StagedSnapshot`."""
+
+    staged: Stager
+    sources: Collection[int]
+    witnesses: Witnesses
+
+    def install(self, batch: Batch, log_store: LogStore, metadata: SnapshotMetadata) -> None:
+        """Replace the state and the log of a member that lags."""
+        self.staged.install(batch, log_store, metadata)
+        self.witnesses.copied(batch, metadata.index, self.sources, repair=False)
+
+    def obstacle(self, node: RaftLoop, store: LogStore) -> str:
+        """Return why `repair` is not possible now; empty if it is."""
+        header = self.staged.header
+        if node.is_leader:
+            return "this node still leads"
+        if header.index > node.cluster.applied:
+            return f"this node has applied entry {node.cluster.applied} only, not {header.index}"
+        if header.index < max(store.first_index() - 1, node.raft.prs.config_index):
+            return "the members have changed, or the log was compacted, since the snapshot was made"
+        return "" if store.term(header.index) == header.term else "the snapshot is of another log"
+
+    def repair(self, node: RaftLoop, replica: Replica) -> None:
+        """Replace the state alone, and apply the entries after the snapshot again."""
+        index = self.staged.header.index
+
+        def switch(batch: Batch) -> None:
+            self.witnesses.copied(batch, index, self.sources, repair=True)
+            self.staged.replace_state(batch, replica.store)
+
+        node.apply_again_after(index, partial(replica.replace_state, switch))
+
+
+@dataclass(frozen=True, slots=True)
+class RepairPlan:
+    """What a repair does."""
+
+    outvoted_at: int
+    majority: list[int]
+    source: int  # 0 if the state has been replaced, and only has to catch up.
+    backup: Path | None
+
+
+def choose_source(node: RaftLoop, witnesses: Witnesses) -> tuple[list[int], int]:
+    """Return the majority that outvotes this node, and the member to take the state from."""
+    majority = witnesses.majority()
+    if not majority:
+        raise AdminError(
+            Code.NO_QUORUM,
+            f"node {node.id} is outvoted, but the members that it reaches now are not a majority"
+            " with one state; nothing was changed",
+            hint="start the other voters, and see `raftctl verify`; if they are lost, follow"
+            " raftctl-repair(1)",
+            retryable=False,
+        )
+    lagging = node.cluster.facts().lagging
+    # A follower, if there is one in sync: the leader has more to do.
+    return majority, min(majority, key=lambda k: (k in lagging, k == node.cluster.leader, k))
+
+
+class Repair:
+    """The repair of this node. It goes on if its client leaves."""
+
+    def __init__(
+        self,
+        node: RaftLoop,
+        replica: Replica,
+        witnesses: Witnesses,
+        files: SnapshotStore,
+        maker: SnapshotMaker,
+        threads: Threads,
+    ) -> None:
+        self._node, self._replica, self._store = node, replica, replica.store
+        self._witnesses = witnesses
+        self._files, self._maker, self._threads = files, maker, threads
+        self._task: asyncio.Task[RepairPlan] | None = None
+        self.awaits = 0  # The member whose snapshot is awaited; 0: none.
+        self.log_needed_from = 0  # The first entry that must be kept meanwhile; 0: none.
+
+    # --- the former state ---------------------------------------------------------------------
+
+    def _backup_path(self) -> Path:
+        """Return the file for the present state. A later one replaces only what it continues."""
+        standing = self._witnesses.standing
+        since = standing.outvoted_at or min(standing.disputes.values(), default=0)
+        folder = self._files.directory.with_name(SAVED_FOLDER)
+        return folder / f"differs-{since}-after-{standing.copied_at}.raftsnap"
+
+    async def save_if_different(self) -> None:
+        """Before the state is replaced, keep it as a backup if another member contradicts it."""
+        standing = self._witnesses.standing
+        if not (standing.outvoted_at or standing.disputes):
+            return
+        path, file = self._backup_path(), await self._maker.fresh()
+
+        def move() -> None:
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            file.path.replace(path)
+            sync_dir(path.parent)
+            sync_dir(path.parent.parent)
+
+        await self._threads.run(move)
+        hit("repair.saved")
+        self._node.log.warning("state saved", file=str(path), applied=file.header.index)
+
+    # --- the command --------------------------------------------------------------------------
+
+    async def plan(self) -> RepairPlan | None:
+        """Return what `run` would do; None if this node is sound. AdminError if it cannot."""
+        node, witnesses = self._node, self._witnesses
+        index = node.cluster.applied
+
+        def is_known() -> bool:
+            if witnesses.standing.outvoted_at:
+                return bool(witnesses.majority())
+            return witnesses.is_compared(index) and not witnesses.differing()
+
+        await node.until(is_known, node.loop.time() + REPORT_SECONDS)
+        standing = witnesses.standing
+        if standing.repaired_at:
+            return RepairPlan(standing.outvoted_at, witnesses.majority(), 0, None)
+        if standing.outvoted_at:
+            majority, source = choose_source(node, witnesses)
+            return RepairPlan(standing.outvoted_at, majority, source, self._backup_path())
+        if differing := witnesses.differing():
+            raise AdminError(
+                Code.PRECONDITION,
+                f"the data of node {ids_in_prose(differing)} differs from that of node {node.id},"
+                " but no state has a majority; nothing was changed",
+                hint=DISPUTE_ADVICE,
+            )
+        return None
+
+    async def run(self, ask: AskForState) -> RepairPlan | None:
+        """Repair this node, or wait for the repair that runs; None if it needs none."""
+        plan = None if self._task else await self.plan()
+        # Another request may have begun it meanwhile.
+        if self._task is None and plan is not None:
+            self._task = asyncio.create_task(self._run(plan, ask), name="repair")
+            self._task.add_done_callback(self._ended)
+        return None if self._task is None else await asyncio.shield(self._task)
+
+    def _ended(self, task: "asyncio.Task[RepairPlan]") -> None:
+        self._task = None
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._node.log.warning("not repaired", reason=str(error))
+
+    async def _run(self, plan: RepairPlan, ask: AskForState) -> RepairPlan:
+        node, witnesses = self._node, self._witnesses
+        if plan.source:
+            await self.save_if_different()
+            await self._take_state(plan.source, ask)
+        await self._while_applying(lambda: not witnesses.standing.repaired_at, witnesses.ask)
+        if witnesses.standing.repaired_at:
+            raise AdminError(
+                Code.TIMEOUT,
+                f"node {node.id} has the majority's state, but has not compared it with another"
+                " member yet",
+                hint="it serves again as soon as it has; `raftctl health` shows what is missing",
+                retryable=False,
+            )
+        if witnesses.standing.outvoted_at:
+            raise AdminError(
+                Code.OUTVOTED,
+                f"node {node.id} took the majority's state, but differs again after later entries",
+                hint="the cause is still there: compare its code, its Python and its hardware with"
+                " those of the others, correct that, and repeat the command",
+            )
+        return plan
+
+    async def _take_state(self, source: int, ask: AskForState) -> None:
+        try:
+            for attempts_left in reversed(range(_ATTEMPTS)):
+                self.awaits, self.log_needed_from = source, self._store.first_index()
+                at_least = max(self.log_needed_from - 1, self._node.raft.prs.config_index)
+                try:
+                    return await ask(source, at_least)
+                except AdminError as error:
+                    if self.awaits == 0:
+                        return None  # Only the answer was lost.
+                    if not (error.retryable and attempts_left):
+                        error.retryable = False
+                        raise
+                await asyncio.sleep(self._node.election_timeout)
+                _, source = choose_source(self._node, self._witnesses)
+        finally:
+            self.awaits = self.log_needed_from = 0
+
+    async def switch_to(self, copy: Copy, file: SnapshotFile) -> str:
+        """Replace the state by the awaited snapshot; return the reason if that is not possible."""
+        node = self._node
+        await self._while_applying(
+            lambda: not node.is_leader and node.cluster.applied >= file.header.index
+        )
+        if obstacle := copy.obstacle(node, self._store):
+            return obstacle
+        if not self._witnesses.standing.outvoted_at:
+            return "this node is not outvoted"
+        # No file of the former state may outlive it: it could be sent to another member.
+        self._maker.close()
+        for other in self._files.list():
+            if other.id != file.id:
+                self._files.remove(other)
+        sync_dir(self._files.directory)
+        hit("repair.switch")
+        copy.repair(node, self._replica)
+        hit("repair.switched")
+        self.awaits = 0
+        return ""
+
+    async def _while_applying(
+        self, done: Callable[[], bool], meanwhile: Callable[[], None] = lambda: None
+    ) -> None:
+        """Wait until ``done``, for as long as this node makes progress towards its commit index."""
+        node = self._node
+        patience = max(REPORT_SECONDS, _PATIENCE_ELECTIONS * node.election_timeout)
+
+        def is_done() -> bool:
+            meanwhile()
+            return done()
+
+        while True:
+            before, goal = node.cluster.applied, node.cluster.position().committed
+            if await node.until(is_done, node.loop.time() + patience):
+                return
+            if before >= goal or node.cluster.applied == before:
+                return
+
+    def close(self) -> None:
+        """Stop; the command can be repeated after the next start."""
+        if self._task is not None:
+            self._task.cancel()
