@@ -3,6 +3,7 @@
 import enum
 import inspect
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftd.state_machine.interface import (
@@ -14,7 +15,7 @@ from raftd.state_machine.interface import (
     Reader,
     StateMachine,
 )
-from raftd.state_machine.stack import run_deep
+from raftd.state_machine.stack import COUNTED_FRAMES_VERSION, run_deep
 from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.cluster_settings import REASON_CODES_VERSION
 from raftd.storage.kvstore import StoreError
@@ -142,7 +143,7 @@ class HostedMachine:
             context.undo()
             if isinstance(error, RecursionError) and not (deep or self.buffered):
                 self.machine.open(context)
-                return self.run(lambda *both: run_deep(lambda: step(*both)), command, deep=True)
+                return self.run(partial(_deeply, step), command, deep=True)
             self._on_failure(context.index, error)
             outcome = ApplyOutcome.REFUSED, _failed(error)
         if self.buffered:
@@ -160,6 +161,11 @@ class HostedMachine:
         if refusal.reason and self.context.settings.cluster_version >= REASON_CODES_VERSION:
             return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
         return text
+
+
+def _deeply(step: Step, context: ApplyContext, command: bytes) -> bytes:
+    counted = context.settings.cluster_version >= COUNTED_FRAMES_VERSION
+    return run_deep(partial(step, context, command), counted=counted)
 
 
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:

@@ -1,15 +1,33 @@
-"""Gives a command the same depth of stack on every member."""
+"""Gives a command the same depth of stack on every member.
+
+Each version of Python has its own idea of depth: 3.11 counts calls of built-in functions as frames,
+3.12 and 3.13 limit them separately, and 3.14 measures bytes. So from cluster version 4 on the
+interpreter's limits are moved out of the way, and the frames of Python functions are counted here.
+"""
 
 import contextvars
 import sys
 import threading
 from collections.abc import Callable
+from types import FrameType
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
 STACK_FRAMES: Final = 10_000
 """Stack frames for the second attempt at a command that raised RecursionError."""
+
+COUNTED_FRAMES_VERSION: Final = 4
+"""The cluster version from which the frames are counted alike on every version of Python."""
+
+_BUILT_IN_CALLS: Final = 8 * STACK_FRAMES
+"""Nested calls inside the interpreter beside those frames; one of ``sorted`` counts up to four."""
+
+_COUNTER_FRAMES: Final = 5
+"""Frames for the counter itself, so that it comes before the interpreter's limit."""
+
+_COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
+"""Only Python 3.11 gives them a frame."""
 
 _STACK_BYTES: Final = 256 * 1024 * 1024
 """Address space for these frames. One that is called through a built-in function, such as
@@ -20,38 +38,54 @@ _LOCK: Final = threading.Lock()
 
 
 class _DeepThread(threading.Thread):
-    def __init__(self, function: Callable[[], Any]) -> None:
+    def __init__(self, function: Callable[[], Any], counted: bool) -> None:
         super().__init__(name="raftd deep stack", daemon=True)
         self.result: Any = None
         self.error: BaseException | None = None
         self.ended = threading.Event()
         self._function = function
+        self._counted = counted
+        self._frames = 0
         self._variables = contextvars.copy_context()
 
     def run(self) -> None:
         more = _stack_depth() + STACK_FRAMES - sys.getrecursionlimit()
+        more += _COUNTER_FRAMES * self._counted
         _add_frames(more)
         try:
+            if self._counted:
+                _add_built_in_calls(_BUILT_IN_CALLS)
+                sys.setprofile(self._count)
             self.result = self._variables.run(self._function)
         except BaseException as error:
             self.error = error
         finally:
+            sys.setprofile(None)
             _add_frames(-more)
             self.ended.set()
 
+    def _count(self, frame: FrameType, event: str, _: object) -> None:
+        if event in ("call", "return") and frame.f_code.co_name not in _COMPREHENSIONS:
+            self._frames += 1 if event == "call" else -1
+            if self._frames > STACK_FRAMES:
+                raise RecursionError("maximum recursion depth exceeded")
 
-def run_deep(function: Callable[[], T]) -> T:
+
+def run_deep(function: Callable[[], T], *, counted: bool = True) -> T:
     """Call a function that ran out of stack again, with a fixed, large number of frames.
 
     How much stack was left depends on the caller, and its size on the host. So the function runs in
     a thread of its own while this one waits, and all members come to the same result.
+
+    Args:
+        counted: False leaves the limit to the interpreter, as below `COUNTED_FRAMES_VERSION`.
 
     Raises:
         OSError: The thread cannot be started.
     """
     if isinstance(threading.current_thread(), _DeepThread):
         return function()
-    thread = _DeepThread(function)
+    thread = _DeepThread(function, counted)
     with _LOCK:
         before = threading.stack_size(_STACK_BYTES)
         try:
@@ -76,13 +110,18 @@ def _add_frames(count: int) -> None:
         sys.setrecursionlimit(sys.getrecursionlimit() + count)
     else:
         # Python 3.11 aborts the process if the limit falls far below the depth of another thread,
-        # such as that of another node. These functions change only this thread's count.
-        from ctypes import pythonapi
+        # such as that of another node. Its one count covers both kinds of call.
+        _add_built_in_calls(count)
 
-        for _ in range(count):
-            pythonapi.Py_LeaveRecursiveCall()
-        for _ in range(-count):
-            pythonapi.Py_EnterRecursiveCall(b"")
+
+def _add_built_in_calls(count: int) -> None:
+    """Change this thread's limit on nested calls inside the interpreter; 3.14 has none."""
+    from ctypes import pythonapi
+
+    for _ in range(count):
+        pythonapi.Py_LeaveRecursiveCall()
+    for _ in range(-count):
+        pythonapi.Py_EnterRecursiveCall(b"")
 
 
 def _stack_depth() -> int:

@@ -3,9 +3,16 @@
 Each test has its own process, because the faults abort it.
 """
 
+import json
 import subprocess
 import sys
+from pathlib import Path
+from shutil import which
 
+import pytest
+
+import raftd.testing
+from raftd.state_machine import stack
 from tests.harness.processes import environment
 
 NEIGHBOURS = """
@@ -57,9 +64,50 @@ with raftd.testing.Cluster(Jobs, 1, fsync="unsafe-never") as cluster:
     print(cluster[1].plan(0))
 """
 
+DEPTHS = """
+import functools, json, runpy, sys
+run_deep = runpy.run_path(sys.argv[1])["run_deep"]
 
-def run(program):
-    command = [sys.executable, "-c", program]
+def plain(): levels.append(0), plain()
+@functools.cache
+def cached(): levels.append(0), cached()
+def by_key(_=0): levels.append(0), sorted([0], key=by_key)
+def mapped(_=0): levels.append(0), list(map(mapped, [0]))
+def comprehension(): levels.append(0), [comprehension() for _ in "a"]
+def generator(): levels.append(0), sum(generator() for _ in "a")
+class Constructor:
+    def __init__(self): levels.append(0), Constructor()
+def comparison():
+    one, other = [], []
+    one.append(one), other.append(other), one == other
+def caught():
+    try:
+        by_key()
+    except RecursionError:
+        levels.clear()
+        sorted([0], key=again)
+def again(_): sorted([0], key=again)
+
+found = []
+for way in plain, cached, by_key, mapped, comprehension, Constructor, generator, comparison, caught:
+    levels = []
+    try:
+        run_deep(way)
+    except RecursionError:
+        found.append(len(levels))
+print(json.dumps(found))
+"""
+
+
+def pythons():
+    """Return this interpreter, and the other supported ones that pyenv or the system has."""
+    found = [*Path.home().glob(".pyenv/versions/3.1[1-4].*/bin/python")]
+    found += [which(f"python3.{minor}", path="/usr/local/bin:/usr/bin") for minor in range(11, 15)]
+    return sorted({str(Path(each).resolve()) for each in (sys.executable, *found) if each})
+
+
+def run(program, *arguments, python=sys.executable):
+    command = [python, "-c", program, *arguments]
     return subprocess.check_output(command, env=environment(), text=True, timeout=200)
 
 
@@ -69,3 +117,52 @@ def test_the_end_of_a_second_attempt_takes_no_stack_from_other_nodes():
 
 def test_endless_recursion_through_a_built_in_function_is_refused():
     assert run(THROUGH_A_BUILT_IN).split() == ["REFUSED", "True", "0"]
+
+
+@pytest.mark.parametrize("python", pythons())
+def test_every_python_ends_a_recursion_at_the_same_depth(python):
+    frames = stack.STACK_FRAMES
+    assert json.loads(run(DEPTHS, stack.__file__, python=python)) == [
+        *[frames] * 6,
+        frames // 2,
+        0,
+        0,
+    ]
+
+
+def chain(length):
+    return 1 + max([length - 1], key=chain) if length else 0
+
+
+class Plan(raftd.Replicated):
+    @raftd.replicated
+    def schedule(self, length):
+        return chain(length)
+
+
+class Planner(raftd.StateMachine):
+    name = "planner"
+
+    def open(self, reader):
+        pass
+
+    def apply(self, context, command):
+        return b"%d" % chain(int(command))
+
+    def query(self, reader, request):
+        return b""
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_recursion_through_a_built_in_function_has_all_frames_from_version_4_on(start, version):
+    plans = start(Plan, 1, max_cluster_version=version)
+    planners = start(Planner, 1, max_cluster_version=version)
+    calls = plans[1].schedule, lambda n: int(planners.node(1).propose(b"%d" % n))
+    for call in calls:
+        for length in (9000, -1):
+            if length > 0 and (version == 4 or sys.version_info >= (3, 14)):
+                assert call(length) == length
+            else:
+                with pytest.raises(raftd.AdminError, match="RecursionError"):
+                    call(length)
+        assert call(3) == 3

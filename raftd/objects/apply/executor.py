@@ -285,4 +285,4 @@ def _deeply(function: Callable[[], T]) -> T:
         with using(features):
             return function()
 
-    return run_deep(run)
+    return run_deep(run, counted=features.counts_frames)

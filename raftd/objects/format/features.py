@@ -7,12 +7,13 @@ from dataclasses import dataclass, fields, replace
 from typing import Final, NoReturn
 
 from raftd.state_machine.interface import CannotApply
+from raftd.state_machine.stack import COUNTED_FRAMES_VERSION
 
 ROWS_VERSION: Final = 2
 """The cluster version that brings rows, nested objects, batches and initial values in the log."""
 
 TYPES_VERSION: Final = 3
-"""The cluster version that brings all of `Features`."""
+"""The cluster version that brings the `Features` of release 0.3.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +27,18 @@ class Features:
     records_shapes: bool  # See `raftd.objects.state.shapes`.
     compares_collections: bool  # Two replicated collections are equal if their items are.
     portable_digest: bool  # The digest leaves out what depends on the versions of Python and code.
+    counts_frames: bool  # The limit of the stack is the same on every version of Python.
 
 
 _NONE: Final = Features(*[False] * len(fields(Features)))
 _ALL: Final = Features(*[True] * len(fields(Features)))
+_TYPES: Final = replace(_ALL, counts_frames=False)
 
 
 def features_at(cluster_version: int) -> Features:
-    return _ALL if cluster_version >= TYPES_VERSION else _NONE
+    if cluster_version >= COUNTED_FRAMES_VERSION:
+        return _ALL
+    return _TYPES if cluster_version >= TYPES_VERSION else _NONE
 
 
 class _Applying(threading.local):
