@@ -180,7 +180,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         current: bool,
     ) -> pb.KvResult:
         """Apply any command but a put without options; ``current``: not at cluster version 1."""
-        scope, kind = parsed.scope if current else b"", known_at(context.settings.cluster_version, kind)
+        scope, kind = (
+            parsed.scope if current else b"",
+            known_at(context.settings.cluster_version, kind),
+        )
         result = pb.KvResult(succeeded=True)
         if kind == "delete_range" and _in_steps(parsed, context):
             self._delete_some(context, parsed.delete_range, meter, result)

@@ -13,8 +13,8 @@ from typing import Final, Protocol, TypeVar
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.kv import work
-from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.kinds import known_at
+from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.ranges import (
     SORT_KEYS,
     answer_too_large,

@@ -17,8 +17,8 @@ import pytest
 
 from raftctl.ports import free_port
 from raftd import failpoints
-from raftwire import Client
 from raftd.transport.checksums import SEAL_BYTES, seal_frame
+from raftwire import Client
 from raftwire.frame import HEADER_BYTES
 from raftwire.peer import PeerFrame
 from tests.harness.ctl import raftctl

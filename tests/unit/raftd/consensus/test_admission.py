@@ -63,7 +63,8 @@ class SimulatedCluster:
         )
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(
-            outside=False, outvoted_at=0,
+            outside=False,
+            outvoted_at=0,
             quorum_linked=True,
             no_leader_error=lambda: no_leader,
             unknown_error=lambda: no_leader,

@@ -45,7 +45,9 @@ class Leader:
             closing=False,
             owner=SimpleNamespace(frees_space=None),
         )
-        self.proposals = Proposals(context, SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True))
+        self.proposals = Proposals(
+            context, SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True)
+        )
 
     def propose(self, data, expect_index=0):
         client = CallbackClient(self.results.append)

@@ -154,7 +154,9 @@ def leader_of_three() -> tuple[MagicMock, Conditions]:
     node.cluster.sync.snapshot_failure.return_value = None
     node.call.side_effect = lambda action: action()
     quota = MagicMock(error=None)
-    return node, Conditions(cast(RaftLoop, node), quota, cast(Applier, applier), MagicMock(), lambda: 5000)
+    return node, Conditions(
+        cast(RaftLoop, node), quota, cast(Applier, applier), MagicMock(), lambda: 5000
+    )
 
 
 @pytest.mark.parametrize(("reached", "hands_over"), [([1, 2], True), ([1], False), ([2], False)])

@@ -491,7 +491,9 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
 
     async def watch() -> None:
         loop, changes = asyncio.get_running_loop(), asyncio.Queue[None]()
-        node = SimpleNamespace(changed=changes.get, cluster=SimpleNamespace(outside=False, outvoted_at=0))
+        node = SimpleNamespace(
+            changed=changes.get, cluster=SimpleNamespace(outside=False, outvoted_at=0)
+        )
         bell = WatchNotifier(
             cast("Any", SimpleNamespace(loop=loop, consensus=node, applier=bench.by))
         )

@@ -10,6 +10,8 @@ from raftwire.proto.kv_pb2 import KvCommand
 from tests.releases import FOURTH, RECORDED, SECOND, THIRD
 
 FIELDS = KvCommand.DESCRIPTOR.oneofs_by_name["command"].fields
+# Cluster version 1 ignores it on every release; tests/etcd/test_kv_version_1.py shows that.
+IGNORED = {"raftwire.kv.KvRange.exact_count"}
 
 
 def test_every_command_has_a_row():
@@ -40,7 +42,8 @@ def test_what_a_release_does_not_know_waits_for_a_later_cluster_version(release,
     known = json.loads((RECORDED / release / "surface" / "protobuf.json").read_text())
     assert "raftwire.kv.KvCommand 1" in known
     for field, command in commands_with_one_field():
-        if f"{field.containing_type.full_name} {field.number}" not in known:
+        new = f"{field.containing_type.full_name} {field.number}" not in known
+        if new and field.full_name not in IGNORED:
             inside = KvCommand(txn={"success": [command]})
             assert version_needed(inside.SerializeToString()) > version, field.full_name
 
