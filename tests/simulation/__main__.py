@@ -25,9 +25,9 @@ from tests.simulation.campaign import (
     run_some,
     take_apart,
 )
-from tests.simulation.coverage_counters import EXPECTED, EXPECTED_OF_OPERATOR, missing
+from tests.simulation.coverage_counters import EXPECTED, EXPECTED_OF_PROFILE, missing
 from tests.simulation.engine.run import run_seed
-from tests.simulation.engine.swarm import draw
+from tests.simulation.engine.swarm import PRESETS, draw
 from tests.simulation.recordings import REGRESSIONS, read
 
 _FOUND = Path(tempfile.gettempdir()) / "raft-simulation"
@@ -46,7 +46,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--every", type=int, help="report progress after so many seeds")
     parser.add_argument("--mode", choices=("core", "engine"), help="library alone, or daemon")
     parser.add_argument(
-        "--profile", choices=("operator",), help="only membership commands among handicaps"
+        "--profile", choices=PRESETS, help="the daemon with all mechanisms, or a preset of some"
     )
     parser.add_argument("--objects", action="store_true", help="host a replicated object too")
     parser.add_argument(
@@ -153,7 +153,7 @@ def _campaign(options: argparse.Namespace, fixed: dict[str, Any]) -> int:
     if options.counters:
         for name, count in sorted(total.counters.items()):
             print(f"  {name} {count}")
-    expected = EXPECTED_OF_OPERATOR if fixed.get("profile") else EXPECTED
+    expected = EXPECTED_OF_PROFILE.get(fixed.get("profile"), EXPECTED)
     absent = missing(total.counters, expected)
     print(f"{len(expected) - len(absent)} of {len(expected)} counters of coverage are not zero")
     if absent:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import combinations
 from typing import Any, Final
 
 from tests.simulation.engine.faults import POINTS
+from tests.simulation.engine.swarm import MECHANISMS
 
 _ROLES = ("Follower", "PreCandidate", "Candidate", "Leader")
 _ANYWHERE = (
@@ -98,6 +100,21 @@ EXPECTED_OF_OPERATOR: Final = frozenset(
     }
 )
 """The same for the profile ``operator``."""
+
+PAIRS: Final = frozenset(f"met_{a}+{b}" for a, b in combinations(sorted(MECHANISMS), 2))
+"""For each pair of mechanisms, how often one acted within two seconds of the other."""
+
+_OF_OPERATOR: Final = EXPECTED_OF_OPERATOR | {"aborted", "drill_after_done", "drill_of_abort"}
+_OF_SECTORS: Final = frozenset({"committed_entries_lost", "all_incomplete", "loss_proven"})
+_OF_WRONG: Final = frozenset({"contained", "repaired", "backup_refused", "frame_damaged"})
+
+EXPECTED_OF_PROFILE: Final = {
+    "combined": PAIRS | _OF_OPERATOR | _OF_SECTORS | _OF_WRONG | {"read_by_lease", "object_call"},
+    "operator": _OF_OPERATOR,
+    "lost-sectors": _OF_SECTORS,
+    "unequal-timeouts": frozenset({"read_by_lease"}),
+    "wrong-members": _OF_WRONG,
+}
 
 
 def missing(counters: Mapping[str, int], expected: frozenset[str] = EXPECTED) -> list[str]:

@@ -192,7 +192,7 @@ class DaemonNode(SimNode):
         self.store = LogStore.open(self.kv, node_id=self.id)
         self._positions = []
         clear_stage(self.kv, self.store.load_epoch())
-        machine, named = create(world.settings.machine), self.named_machines()
+        machine, named = self.default_machine(), self.named_machines()
         self.applier = Applier(self.store, machine, self._on_conf_entry, machines=named)
         self.applier.save_entries = world.settings.save_entries
         self.replica = Replica(self.store, self.applier)
@@ -208,8 +208,16 @@ class DaemonNode(SimNode):
         self.up = True
         self.paused = False
         world.checker.started(self, self.raw, self.applied)
-        world.checker.digest_is(self.id, self.applied, self.applier.digest)
+        self.check_digest()
         self.check_state()
+
+    def default_machine(self) -> Any:
+        """Return a new default state machine."""
+        return create(self.world.settings.machine)
+
+    def check_digest(self) -> None:
+        """Compare the digest of the applied entries with that of the other nodes."""
+        self.world.checker.digest_is(self.id, self.applier.index, self.applier.digest)
 
     def named_machines(self) -> dict[str, Any]:
         """Return new state machines, which the node hosts beside the default one."""
@@ -311,7 +319,7 @@ class DaemonNode(SimNode):
         self.applied = self.applier.index
         self._check_clock()
         self.conf_state = self.store.conf_state
-        checker.digest_is(self.id, self.applier.index, self.applier.digest)
+        self.check_digest()
         self.point("after_write")
         return results
 

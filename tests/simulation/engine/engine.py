@@ -8,7 +8,7 @@ transfers of leadership, and finding members at new addresses.
 
 from __future__ import annotations
 
-from asyncio import Future, Task, _set_running_loop, all_tasks
+from asyncio import Future, Task, _get_running_loop, _set_running_loop, all_tasks
 from collections import defaultdict
 from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
@@ -39,7 +39,7 @@ from raftd.transport.tls import PLAINTEXT
 from raftd.wiring import Environment, Wiring
 from raftwire import kv
 from raftwire.errors import AdminError, Code, Outcome
-from raftwire.peer import Hello, HelloReply, PeerFrame, check_hello
+from raftwire.peer import Hello, HelloReply, PeerFrame, check_hello, check_hello_reply, make_hello
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo
 from tests.harness.checkers import Violation
@@ -106,14 +106,15 @@ class TurnLoop:
         """Return False; futures call this."""
         return False
 
-    def create_task(self, work: Coroutine[Any, Any, Any]) -> Task[Any]:
+    def create_task(self, work: Coroutine[Any, Any, Any], **_: Any) -> Task[Any]:
         """Run a request, in this turn and later ones."""
         return Task(work, loop=cast("Any", self))
 
     def close(self) -> None:
         """Cancel all requests, as the end of the process does."""
-        for task in all_tasks(cast("Any", self)):
-            cast("Any", task.get_coro()).close()
+        with self.running():
+            for task in all_tasks(cast("Any", self)):
+                cast("Any", task.get_coro()).close()
         self.ready.clear()
         self.timers.clear()
 
@@ -124,11 +125,12 @@ class TurnLoop:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Let this be the event loop that runs."""
+        outer = _get_running_loop()
         _set_running_loop(cast("Any", self))
         try:
             yield
         finally:
-            _set_running_loop(None)
+            _set_running_loop(outer)
 
     def turn(self, now: float) -> None:
         """Run one iteration: the callbacks that are ready, and the timers that are due."""
@@ -274,6 +276,8 @@ class EngineNode(DaemonNode, Wiring):
     security: Any = SimpleNamespace(material=None)
     snapshots: Any = SimpleNamespace(transfers={})
     health = Member.health
+    why_not_serving = Member.why_not_serving
+    handler_groups: tuple[Any, ...] = (LogService, MembershipService, StatusService)
 
     @property
     def settled(self) -> bool:
@@ -326,6 +330,7 @@ class EngineNode(DaemonNode, Wiring):
             insecure_clients=True,
             admits_plaintext=lambda host: True,
         )
+        self.adjust(config)
         # At each start the wall clock is wrong by a different number of years.
         wrong = self.id * self.incarnation * YEAR_MS
         environment = Environment(
@@ -354,12 +359,12 @@ class EngineNode(DaemonNode, Wiring):
         self.service = Service(self, self._log)
         self.service.rounds = FreeRounds(self.loop)
         self.membership = Membership(self.consensus, self.planned, self.book, self._probe)
-        for handlers in (LogService, MembershipService, StatusService):
+        for handlers in self.handler_groups:
             handlers(self.service)
         self._note_rollback_campaigns()
         self.port = Backend(self.service, self.applier.machine)
         self.accepted = []
-        self.peers.attach(self.consensus, None, self.conditions, self.versions, self)
+        self.peers.attach(self.consensus, self.snapshots, self.conditions, self.versions, self)
         flusher = cast("Any", self.engine)._flusher
         flusher.begin = self._begin_flush
         if not self.inline_flush:
@@ -368,6 +373,9 @@ class EngineNode(DaemonNode, Wiring):
         self.start_parts()
         self.peers.listening()
         self._watch()
+
+    def adjust(self, config: Any) -> None:
+        """Change the settings of this start."""
 
     def _note_rollback_campaigns(self) -> None:
         """Tell the checker of the campaigns that an abort starts, which need C_old only."""
@@ -390,6 +398,9 @@ class EngineNode(DaemonNode, Wiring):
         peer = self.world.nodes[node_id]
         if not peer.up or peer.paused or node_id in self._cut_off:
             raise TimeoutError("timed out")
+        mine = self.peers.mine()
+        reply = check_hello(make_hello(mine, node_id, Hello.PROBE), peer.peers.mine())
+        check_hello_reply(reply, mine, node_id)
 
     def steady_clock(self) -> None:
         """Let the clock of this node have its normal speed."""
@@ -555,13 +566,17 @@ class EngineNode(DaemonNode, Wiring):
     def _after_turn(self) -> None:
         if (failure := self._dead or self.loop.failure) is not None:
             raise failure
-        if self.replica.staged is not None and not self.engine.has_work:
-            self.replica.staged = None
+        self.drop_unwanted_snapshot()
         if not self.engine.has_work and self.raw.has_ready():
             raise Violation("liveness", f"node {self.id} has a Ready and has scheduled no turn")
         refused = self.engine.counters.messages_refused
         if refused != self.refused_before:
             raise Violation("I14", f"node {self.id} refused a valid message or forwarded proposal")
+
+    def drop_unwanted_snapshot(self) -> None:
+        """Forget a staged snapshot that the core has ignored."""
+        if not self.engine.has_work:
+            self.replica.staged = None
 
     def pump(self) -> None:
         """Schedule a turn after an action."""

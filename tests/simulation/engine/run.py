@@ -557,9 +557,9 @@ def run_settings(seed: int, settings: Settings) -> Outcome:
     all in the youngest generation, which is faster to collect than all modules. Those that are
     still in use then need a full collection, which nothing else here would ever start.
     """
-    from tests.simulation.operating.scenario import OperatorRun  # It is a subclass of `Run`.
+    from tests.simulation.combined.run import CombinedRun  # It is a subclass of `Run`.
 
-    kind = OperatorRun if settings.profile == "operator" else Run
+    kind = CombinedRun if settings.profile else Run
     if settings.objects:
         from tests.simulation.objects import ObjectRun as kind  # noqa: N813
     enabled = gc.isenabled()

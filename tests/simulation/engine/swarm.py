@@ -21,7 +21,9 @@ class Settings:
     """The settings of a seed. Times are in simulated milliseconds."""
 
     profile: str = ""
-    """``operator``: see `tests.simulation.operating`; empty: all faults, then a calm phase."""
+    """A preset of `tests.simulation.combined`; empty: faults of messages, then a calm phase."""
+    mechanisms: tuple[str, ...] = ()
+    """Those that are switched on in a run with a profile."""
     objects: bool = False
     """Whether the nodes host a replicated object too; see `tests.simulation.objects`."""
     # The cluster.
@@ -209,7 +211,6 @@ def _draw_for_operator(rng: random.Random) -> Settings:
     """Return raftd's default timeouts, in few ticks, and a cluster of a usual size."""
     delay = rng.choice((0.2, 2.0, 20.0))
     return Settings(
-        profile="operator",
         mode="engine",
         voters=rng.choice((1, 2, 3, 3, 3, 3, 4, 5)),
         learners=rng.choice((0, 0, 0, 1)),
@@ -227,11 +228,54 @@ def _draw_for_operator(rng: random.Random) -> Settings:
     )
 
 
+MECHANISMS = (
+    "operator",
+    "handicaps",
+    "power_cuts",
+    "lost_sectors",
+    "read_leases",
+    "snapshots",
+    "restores",
+    "restarts",
+    "wrong_members",
+    "damaged_bytes",
+    "objects",
+    "old_version",
+    "one_voter",
+    "idle",
+)
+"""All that a run of `tests.simulation.combined` can switch on."""
+
+PRESETS = {
+    "combined": (),
+    "operator": ("operator", "handicaps"),
+    "lost-sectors": ("lost_sectors", "restarts"),
+    "unequal-timeouts": ("read_leases", "restarts"),
+    "wrong-members": ("wrong_members", "damaged_bytes", "snapshots", "restarts"),
+}
+"""The mechanisms of each profile; none: a random subset for each seed."""
+
+
+def _draw_combined(rng: random.Random, fixed: dict[str, Any]) -> Settings:
+    settings, share = _draw_for_operator(rng), rng.choice((0.25, 0.4, 0.7))
+    some = [name for name in MECHANISMS if rng.random() < share + 0.3 * (name == "operator")]
+    on = fixed.get("mechanisms") or PRESETS[fixed["profile"]] or tuple(some) or ("restarts",)
+    if "one_voter" in on:
+        settings.voters = 1
+    elif "operator" not in on:
+        settings.voters = max(settings.voters, 2)
+    if fixed["profile"] != "operator":
+        settings.holds_version = int("old_version" in on)
+    settings.mechanisms, settings.lease_reads = tuple(on), "read_leases" in on
+    settings.clients, settings.think_ms = rng.choice((1, 2)), rng.choice((60.0, 300.0))
+    return replace(settings, keys=2, **fixed)
+
+
 def draw(seed: int, steps: int = 2000, **fixed: Any) -> Settings:
     """Return the settings of `seed`; `fixed` ones replace them, ``more_faults`` are added."""
     rng = random.Random(f"swarm {seed}")
-    if fixed.get("profile") == "operator":
-        return replace(_draw_for_operator(rng), **fixed)
+    if fixed.get("profile"):
+        return _draw_combined(rng, fixed)
     chance = rng.random
     settings = Settings(steps=steps)
     s = settings

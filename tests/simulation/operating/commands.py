@@ -25,8 +25,8 @@ class Answer:
         return self.response is not None or self.error is not None
 
 
-def ask(world, node_id, seconds, **body):
-    """Send a request to a node, and return the `Answer` that it will fill in."""
+def ask(world, node_id, seconds, then=lambda answer: None, **body):
+    """Send a request to a node; return the `Answer` that it fills in before it calls ``then``."""
     answer = Answer()
 
     async def asking(service):
@@ -36,6 +36,7 @@ def ask(world, node_id, seconds, **body):
             answer.response = await caller.answer()
         except AdminError as error:
             answer.error = error
+        then(answer)
 
     world.perform(node_id, lambda node: node.run_task(asking(node.service)))
     return answer

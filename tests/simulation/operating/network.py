@@ -102,9 +102,14 @@ class HandicappedRun(Run):
 
     def _transmit(self, from_, to, size, arrive):
         """Call ``arrive`` when all that was sent on this link before has arrived, and this."""
-        link, nodes = (from_, to), self.world.nodes
-        if link in self.cut or not nodes[from_].outbound.connected(to):
+        if (from_, to) in self.cut or not self.world.nodes[from_].outbound.connected(to):
             return False
+        self.carry(from_, to, size, arrive)
+        return True
+
+    def carry(self, from_, to, size, arrive, lost=lambda: None):
+        """Carry bytes on any connection between two hosts; call ``lost`` if they do not arrive."""
+        link, nodes = (from_, to), self.world.nodes
         sending = size / self.rates[to] if to in self.rates else 0.0
         sent = self._busy_until[link] = max(self.now, self._busy_until.get(link, 0.0)) + sending
         incarnation = nodes[to].incarnation
@@ -115,9 +120,10 @@ class HandicappedRun(Run):
             elif link not in self.cut and nodes[to].incarnation == incarnation:
                 nodes[to].peers.heard[from_] = self.now / 1000
                 arrive()
+            else:
+                lost()
 
         self.at(sent - self.now + self.delay[0], CALL, arrived)
-        return True
 
     def _send(self, node, m):
         self.digest = (self.digest * 31 + m.msg_type * 7 + m.to) & 0xFFFFFFFF

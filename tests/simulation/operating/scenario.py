@@ -18,7 +18,6 @@ version 3 that includes a fault that the members' regular reports cannot have sh
 
 from __future__ import annotations
 
-import random
 from itertools import permutations
 
 from raft import majority
@@ -51,19 +50,7 @@ class OperatorRun(HandicappedRun):
         self._story = []
         self._writes = 0
         self._cut_at = self._filled_at = -2 * _NOTICE_MS
-        self._forced = False  # Whether a forced change may still be in progress.
-
-    def phases(self):
-        """Run the rounds."""
-        state = random.getstate()
-        random.seed(self.seed)  # The daemon draws the pauses between campaigns for a rollback.
-        try:
-            self.elect(1)
-            self.wait(self.between((0.0, 1500.0)))
-            for _ in range(self.rng.choice((1, 1, 2, 3))):
-                self._round()
-        finally:
-            random.setstate(state)
+        self.forced = False  # Whether a forced change may still be in progress.
 
     def elect(self, node_id):
         """Have a node of the new cluster campaign, and wait until the cluster serves."""
@@ -75,15 +62,15 @@ class OperatorRun(HandicappedRun):
     def _conf(self):
         return self.world.checker.conf
 
-    def _tell(self, words):
+    def tell(self, words):
         self._story.append(f"{self.now / 1000:.2f} s: {words}")
 
-    def _violation(self, check, text):
+    def violation(self, check, text):
         return Violation(check, "\n  ".join([text, *self._story]))
 
     # -- Rounds --------------------------------------------------------------------------------
 
-    def _round(self):
+    def careful_round(self):
         rng, world = self.rng, self.world
         first = len(world.nodes) + 1
         newcomers = list(range(first, first + rng.choice((0, 1, 1, 3, 3))))
@@ -106,9 +93,9 @@ class OperatorRun(HandicappedRun):
                 self._command(newcomers)
         self.wait(1000 * _COMMAND_SECONDS, answer.has_come)
         done = answer.response is not None
-        self._tell("done" if done else f"not done: {answer.error}")
+        self.tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
-        if not (disturbed or unreported or self._forced):
+        if not (disturbed or unreported or self.forced):
             changed = command.kind != Change.ABORT and self._conf.quorums() != before.quorums()
             # `begin` keeps the old voters, so it cannot give back a service that they had lost.
             if done and changed and (served or not self._conf.joint):
@@ -133,11 +120,11 @@ class OperatorRun(HandicappedRun):
                 # Hosts that were set up together lack the same rule of a firewall.
                 group = newcomers if len(newcomers) > 1 else rng.sample(ids, min(len(ids), 3))
                 links = set(permutations(group, 2))
-            self._tell(f"{kind} {sorted(links)}")
+            self.tell(f"{kind} {sorted(links)}")
             self._cut_at = self.now
             self.sever(links)
             return
-        self._tell(f"{kind} {node_id}")
+        self.tell(f"{kind} {node_id}")
         if kind == "fill":
             self._filled_at = self.now
         if kind == "backlog":
@@ -152,9 +139,9 @@ class OperatorRun(HandicappedRun):
         planned = leader is not None and leader.planned.request is not None
         addresses = world.nodes[1].where_all_are()
         command = draw_command(rng, self._conf, newcomers, addresses, planned=planned)
-        self._forced |= command.unsafe
+        self.forced |= command.unsafe
         node_id = rng.choice(self.responsive(self._conf.members()) or [0])
-        self._tell(
+        self.tell(
             f"at node {node_id}, with leader {leader and leader.id}: {change_in_words(command)}"
             f"{' --force' * command.unsafe}{' --wait' * command.wait}"
         )
@@ -164,11 +151,11 @@ class OperatorRun(HandicappedRun):
         """Stop the nodes that are not members, and sometimes repair the others."""
         members, leader = self._conf.members(), self.world.leader()
         if leader is not None and not self._conf.joint and leader.planned.request is None:
-            self._forced = False
+            self.forced = False
             for node_id in sorted(self.world.nodes.keys() - members):
                 self.kill(node_id)
         if self.rng.random() < 0.5:
-            self._tell("repair all")
+            self.tell("repair all")
             for node_id in sorted(members):
                 self.revive(node_id)
                 self.free_space(node_id)
@@ -193,7 +180,7 @@ class OperatorRun(HandicappedRun):
 
     def require_service(self, check, elections, when):
         if not self.serves(elections * self.election_ms):
-            raise self._violation(check, f"no write succeeds {when}")
+            raise self.violation(check, f"no write succeeds {when}")
 
     def _majority_full(self):
         return any(len(v - self.full) < majority(len(v)) for v in self._conf.quorums())
@@ -213,7 +200,7 @@ class OperatorRun(HandicappedRun):
         if self.rng.random() < 0.7:
             voters.sort(key=lambda voter: voter in handicapped)  # Losing the others hurts most.
         stopped = voters[:promised]
-        self._tell(f"kill {stopped}")
+        self.tell(f"kill {stopped}")
         for node_id in stopped:
             self.kill(node_id)
         self.world.checker.count("promise_checked")
@@ -238,7 +225,7 @@ class OperatorRun(HandicappedRun):
             if self.wait(_NOTICE_MS, self._is_stable) and self.serves(_NOTICE_MS):
                 return
             self.follow(*self.advice(), by_command=by_command())
-        raise self._violation("change_advice", "the advice does not lead to the end of the change")
+        raise self.violation("change_advice", "the advice does not lead to the end of the change")
 
     def _is_stable(self):
         leader = self.world.leader()
@@ -257,7 +244,7 @@ class OperatorRun(HandicappedRun):
         node_id = self.rng.choice(self._informed(members) or self.responsive(members))
         answer = self.request(node_id, 2.0, member_status=MemberStatusRequest())
         if answer.response is None:
-            raise self._violation("change_advice", f"member status fails: {answer.error}")
+            raise self.violation("change_advice", f"member status fails: {answer.error}")
         return node_id, answer.response.member_status.advice
 
     def _informed(self, members):
@@ -273,11 +260,11 @@ class OperatorRun(HandicappedRun):
 
     def follow(self, asked, text, *, by_command):
         """Do what the advice says. If it offers a choice, run a command or else repair nodes."""
-        self._tell(f"node {asked} advises: {text}")
+        self.tell(f"node {asked} advises: {text}")
         advice, world = read_advice(text), self.world
         for node_id in advice.start:
             if world.nodes[node_id].up and self._known_to_run(node_id, asked):
-                raise self._violation("change_advice", f"node {node_id} runs and is connected")
+                raise self.violation("change_advice", f"node {node_id} runs and is connected")
         if advice.commands and (by_command or not advice.repairs):
             self._run_advised(asked, self.rng.choice(advice.commands))
             return
@@ -309,10 +296,10 @@ class OperatorRun(HandicappedRun):
         command = Change(kind=kind.upper(), id=int(node_id or 0))
         before = self._conf
         error = self.request(asked, 20.0, member_change=command).error
-        self._tell(f"{words}: {error or 'done'}")
+        self.tell(f"{words}: {error or 'done'}")
         # The change may have gone on by itself since the advice was given.
         if error is not None and error.outcome is Outcome.NOT_APPLIED and self._conf == before:
-            raise self._violation("change_advice", "a command that was advised is refused")
+            raise self.violation("change_advice", "a command that was advised is refused")
 
     def _send(self, node, m):
         if any(entry.entry_type for entry in m.entries):
@@ -325,7 +312,7 @@ class OperatorRun(HandicappedRun):
             nodes = self.world.nodes
             have = [v for v in state.voters if nodes[v].disk.platter.last >= state.begin_index]
             if len(have) < majority(len(state.voters)):
-                raise self._violation(
+                raise self.violation(
                     "change_rollback",
                     f"node {raft.id} has appended Finalize, but of the new voters "
                     f"{sorted(state.voters)} only {have} have its Begin",

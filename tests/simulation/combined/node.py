@@ -1,0 +1,297 @@
+"""The daemon with its own snapshots, backups and repair, on a host that can fail in more ways."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from dataclasses import replace
+
+from raft.eraftpb import MsgSnapshot
+from raftd.consensus.flush import Threads
+from raftd.member import Member
+from raftd.service.handlers.maintenance import DataService
+from raftd.service.handlers.soundness import SoundnessService
+from raftd.snapshot.snapshots import Snapshots
+from raftd.state_machine.kv.machine import KvMachine
+from raftd.storage.bounds import SIDE_BOUNDS
+from raftd.storage.cluster_settings import ClusterSettings
+from raftd.storage.incomplete import SIDE_INCOMPLETE
+from raftwire import kv
+from raftwire.errors import Code, HelloRefused
+from raftwire.proto.kv_pb2 import KvCommand
+from tests.harness.cluster import World
+from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.transfers import SnapshotConnection
+from tests.simulation.engine.engine import EngineNode
+from tests.simulation.engine.node import SimCrash
+from tests.simulation.objects import ObjectNode, ObjectWorld
+
+ELECTION_TICKS = (4, 8, 16)
+"""The election timeouts of members with unequal ones."""
+
+_MARK = b"~"
+"""A wrong command also writes a key with this prefix, which follows the state wherever it goes."""
+_ENDS_KEPT = 3
+
+
+class _Threads(Threads):
+    """Calls that wait for the disk take a millisecond."""
+
+    def __init__(self):
+        pass
+
+    async def run(self, action):
+        await asyncio.sleep(0.001)
+        return action()
+
+
+class _FallibleKv(KvMachine):
+    def __init__(self, node):
+        super().__init__()
+        self._host = node
+
+    def apply(self, context, command):
+        node = self._host
+        if node.mistakes and (put := KvCommand.FromString(command).put).key:
+            node.mistakes -= 1
+            node.world.has_gone_wrong.add(node.id)
+            mark = _MARK + b"%012d-%d" % (context.index, node.id)
+            command = kv.txn([], [kv.put(put.key, b"wrong"), kv.put(mark, b"1")])
+        return super().apply(context, command)
+
+
+class FullNode(EngineNode):
+    """A node of a combined run.
+
+    Attributes:
+        mistakes: How many more puts it applies wrongly.
+        has_lost: Whether it has lost synced writes, and not made up for them.
+    """
+
+    handler_groups = (*EngineNode.handler_groups, DataService, SoundnessService)
+    peer_ids = Member.peer_ids
+
+    def __init__(self, world, node_id):
+        super().__init__(world, node_id)
+        if world.first_version:
+            self.first_settings = ClusterSettings(cluster_version=world.first_version)
+        self.boots_at = 0.0
+        self.mistakes = 0
+        self.has_lost = False
+        self._is_writing = False
+        self._ends = []
+        self._lost = []
+
+    # -- Start ---------------------------------------------------------------------------------
+
+    def start(self):
+        """Start; with read leases, with an election timeout and a read mode of its own."""
+        world, common = self.world, self.world.settings
+        if common.lease_reads:
+            ticks = world.rollout or ELECTION_TICKS[world.draw_timeout(0, len(ELECTION_TICKS))]
+            leases = world.draw_timeout(0, 8) > 0
+            world.settings = replace(common, election_tick=ticks, lease_reads=leases)
+        self._is_writing, self._ends = False, []
+        try:
+            super().start()
+        finally:
+            world.settings = common
+
+    def default_machine(self):
+        return _FallibleKv(self)
+
+    def adjust(self, config):
+        config.max_cluster_version = self.world.held_version
+        config.data_dir = str(self.world.folder / str(self.id))
+        (self.world.folder / str(self.id)).mkdir(exist_ok=True)
+        config.snapshot_keep, config.snapshot_bytes, config.snapshot_rate = 2, 0, 0
+        config.compact_trailing = 10
+
+    def _wire_storage(self):
+        replica = self.replica
+        replica.save = self._shadowed(replica.save)
+        replace_state = self._shadowed(replica.replace_state)
+
+        def go_back(switch):
+            replace_state(switch)
+            self.applied = self.world.checker.views[self.id].applied = self.applier.index
+            self.world.state_copied(self)
+
+        replica.replace_state = go_back
+        self.snapshots = Snapshots(self.consensus, replica, self.witnesses, self._dial, _Threads())
+        return self, (self.snapshots.consider,)
+
+    # -- Writes --------------------------------------------------------------------------------
+
+    def _shadowed(self, write):
+        """Return ``write`` for callers outside a Ready, whose writes the checks must see too."""
+
+        def shadowed(*arguments):
+            if self._is_writing:
+                write(*arguments)
+                return
+            before, self._is_writing = self.kv.sequence, True
+            write(*arguments)
+            self._is_writing = False
+            self._shadow(before, None)
+
+        return shadowed
+
+    def save(self):
+        self.replica.save()
+
+    def _persist_daemon(self, ready):
+        self._is_writing = True
+        results = super()._persist_daemon(ready)
+        self._is_writing = False
+        if ready.snapshot is not None:
+            self.world.state_copied(self)
+        return results
+
+    # -- Snapshots -----------------------------------------------------------------------------
+
+    def send(self, messages):
+        super().send([m for m in messages if m.msg_type != MsgSnapshot])
+        for m in messages:
+            if m.msg_type == MsgSnapshot:
+                self.world.checker.sent(self, m)
+                self.world.checker.count("snapshot_sent")
+                self.snapshots.send(m)
+
+    async def _dial(self, peer_id, on_frame):
+        peer = self.world.nodes[peer_id]
+        if not (self.outbound.reachable(peer_id) and peer.up):
+            raise ConnectionError("not connected")
+        self.world.sends_state(self, peer)
+        return SnapshotConnection(self, peer, on_frame)
+
+    def drop_unwanted_snapshot(self):
+        """The daemon's receiver does that."""
+
+    # -- A wrong state -------------------------------------------------------------------------
+
+    def wrong_since(self):
+        """Return the index of the first entry that its state has wrong; 0 if it is sound."""
+        if not self.world.has_gone_wrong:
+            return 0
+        found = kv.read_query(self.applier.query(kv.range_(_MARK, limit=1))).kvs
+        return int(found[0].key[len(_MARK) :].partition(b"-")[0]) if found else 0
+
+    def check_result(self, applied):
+        if not self.wrong_since():
+            super().check_result(applied)
+
+    def check_state(self):
+        if not self.wrong_since():
+            super().check_state()
+
+    def check_digest(self):
+        if self.wrong_since():
+            self.world.has_gone_wrong.add(self.id)
+        else:
+            super().check_digest()
+
+    # -- Lost sectors --------------------------------------------------------------------------
+
+    @property
+    def marked(self):
+        """Whether its store is marked as incomplete."""
+        return self.kv.side_read(SIDE_INCOMPLETE) is not None
+
+    def note_end(self):
+        """Remember the present end of the WAL; the sector after it may be lost later."""
+        self._ends = [*self._ends[1 - _ENDS_KEPT :], (self.kv.clone(), self.disk.view.copy())]
+
+    def lose_sector(self, rng):
+        """After a crash, lose all writes since a `note_end`, unless a start would notice that."""
+        platter = self.disk.platter
+        unnoticed = [
+            (store, state)
+            for store, state in self._ends
+            if store.position().sequence < self.kv.sequence
+            and store.side_read(SIDE_BOUNDS) == self.kv.side_read(SIDE_BOUNDS)
+            and (state.term, state.vote) == (platter.term, platter.vote)
+        ]
+        if not unnoticed:
+            return False
+        store, state = rng.choice(unnoticed)
+        self._ends, self.has_lost = [], True
+        self._lost.append(platter)
+        store._side = self.kv._side
+        vars(self.kv).update(vars(store.crash(store.unsynced)))
+        self.disk.platter, self.disk.view = state, state.copy()
+        if state.last < min(platter.last, self.world.checker.committed):
+            self.world.checker.count("committed_entries_lost")
+        return True
+
+    def has_durably(self, index, term):
+        """Return whether it has, or has lost, the entry: a leader may count either."""
+        return super().has_durably(index, term) or any(
+            index <= state.base or state.term_at(index) == term for state in self._lost
+        )
+
+    def failed(self, error):
+        """Stop; it is expected if the leader still counts the lost entries."""
+        if isinstance(error, HelloRefused) and error.code == Code.DATA_LOST and self.has_lost:
+            self.world.checker.count("loss_proven")
+            self.crash_keep = (KEEP_ALL, 0)
+            error = SimCrash()
+        super().failed(error)
+
+
+class FullWorld(World):
+    """A cluster of such nodes, which tells its run's mechanisms what they must check."""
+
+    node_class = FullNode
+
+    def __init__(self, settings, timeouts):
+        self.has_gone_wrong = set()
+        """The nodes whose state has ever been wrong."""
+        self.deleted = set()
+        """The nodes that the operator has switched off for good."""
+        self.rollout = timeouts.choice((0, *ELECTION_TICKS))
+        """The election timeout of the next starts; 0: each node draws its own."""
+        super().__init__(settings, timeouts)
+
+    def prepare(self, run, held_version, first_version):
+        """Set what the first start of the nodes needs; before ``__init__``."""
+        self.run, self.folder = run, run.folder
+        self.held_version, self.first_version = held_version, first_version
+
+    def _new_node(self, node_id):
+        self._make_node = self.node_class
+        return super()._new_node(node_id)
+
+    def start(self, node_id):
+        """Start a node, unless its host is still booting, or gone."""
+        if self.time >= self.nodes[node_id].boots_at and node_id not in self.deleted:
+            super().start(node_id)
+
+    def perform(self, node_id, action, pump=True):
+        """Perform an action as a callback of the node's event loop, which may start tasks."""
+        node = self.nodes.get(node_id)
+        with node.loop.running() if node is not None and node.up else nullcontext():
+            return super().perform(node_id, action, pump)
+
+    def completed(self, op, result, index, node):
+        """Answer a client; the answer of a wrong member only counts as given."""
+        if node.wrong_since():
+            self.run.containment.answers(node, "a client")
+        else:
+            super().completed(op, result, index, node)
+
+    def sends_state(self, sender, receiver):
+        self.run.containment.sends_state(sender, receiver)
+
+    def state_copied(self, node):
+        self.run.containment.state_copied(node)
+
+
+class _FullObjectNode(FullNode, ObjectNode):
+    pass
+
+
+class FullObjectWorld(ObjectWorld, FullWorld):
+    """The same with a replicated object."""
+
+    node_class = _FullObjectNode

@@ -1,0 +1,203 @@
+"""The operator's commands at any step, and what their answers promise. The checks, by their ids:
+
+``abort_final``
+    After ABORTED the voters are the old ones, and no step of that change is taken.
+``abort_refused``
+    An abort is refused only if the change has ended, or its Finalize is in some log. While a
+    majority of the old voters runs, one abort is enough.
+``done_final``
+    After DONE the removed nodes may be deleted at once. The others then survive the loss of a
+    minority and a power cut, and serve again by themselves.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from raft import majority
+from raftd.storage.entry_text import change_in_words
+from raftwire.errors import Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.checkers import FINALIZE, read_change
+from tests.simulation.combined.hosts import cut_power
+from tests.simulation.combined.mechanism import Mechanism
+from tests.simulation.operating.commands import draw_command
+
+_NODES_MAX = 9
+_TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
+
+
+class Operator(Mechanism):
+    """Changes the members, and aborts changes, whatever else happens."""
+
+    weight = 2.0
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._changes = 0  # The number of commands other than aborts.
+        self._unanswered = {}  # Their nodes and incarnations, by number.
+        self._aborted = None  # The number of configurations at the last ABORTED.
+
+    def _conf(self):
+        return self.world.checker.conf
+
+    def _plan(self):
+        """Return the planned change, as the node that has applied most knows it."""
+        return max(self.world.nodes.values(), key=lambda node: node.applier.index).planned.request
+
+    def is_in_force(self):
+        return self._conf().joint or self._plan() is not None
+
+    def strike(self):
+        run, rng, world, conf = self.run, self.rng, self.world, self._conf()
+        members = run.responsive(conf.members() & world.nodes.keys())
+        if not members:
+            return
+        if self.is_in_force() and rng.random() < 0.5:
+            command = Change(kind=Change.ABORT)
+        else:
+            newcomers, planned = self._newcomers(), self._plan() is not None
+            addresses = world.nodes[1].where_all_are()
+            command = draw_command(rng, conf, newcomers, addresses, planned=planned)
+        self._send(rng.choice(members), command)
+
+    def _newcomers(self):
+        world, wanted = self.world, self.rng.choice((0, 1, 1, 2, 3))
+        used = frozenset().union(*(conf.members() for conf in world.checker.confs))
+        spare = sorted(world.nodes.keys() - used - world.deleted)
+        while len(spare) < wanted and len(world.nodes) < _NODES_MAX:
+            spare.append(len(world.nodes) + 1)
+            world.ensure_node(spare[-1])
+        return spare[:wanted]
+
+    def _send(self, node_id, command):
+        flags = " --force" * command.unsafe + " --wait" * command.wait
+        self.run.tell(f"at node {node_id}: {change_in_words(command)}{flags}")
+        if command.kind != Change.ABORT:
+            self._changes += 1
+            self._aborted = None
+            self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
+            self.run.forced |= command.unsafe
+        then = partial(self._answered, command, self._changes, self._conf().voters)
+        self.run.ask(node_id, 6.0, then, member_change=command)
+
+    def _is_only_change(self, number):
+        """Return whether no other command than this one can begin or finish a change."""
+        nodes = self.world.nodes
+        return number == self._changes and not any(
+            other != number and nodes[node_id].up and nodes[node_id].incarnation == incarnation
+            for other, (node_id, incarnation) in self._unanswered.items()
+        )
+
+    def _answered(self, command, number, voters_before, answer):
+        run, error = self.run, answer.error
+        run.tell(f"{change_in_words(command)}: {error or 'done'}")
+        run.moment()
+        if command.kind != Change.ABORT:
+            self._unanswered.pop(number)
+        if not self._is_only_change(number):
+            return
+        if command.kind == Change.ABORT and error is None:
+            self._check_aborted(answer.response.member_change)
+        elif command.kind == Change.ABORT:
+            refused = error.code in _TOO_LATE and error.outcome is Outcome.NOT_APPLIED
+            if refused and not self._unanswered and self._can_be_aborted():
+                raise run.violation("abort_refused", "an abort is refused, but is not too late")
+        elif error is None and not self._conf().joint and self._conf().voters != voters_before:
+            reply = answer.response.member_change
+            if {*reply.after.voters} == self._conf().voters and self.rng.random() < 0.7:
+                run.end_storm_with(self._drill_after_done)
+
+    # -- Aborts --------------------------------------------------------------------------------
+
+    def _finalize_is_in_a_log(self):
+        begin = self._conf().begin
+        logs = (
+            node.raft.raft_log.all_entries() if node.up else node.disk.view.entries
+            for node in self.world.nodes.values()
+        )
+        changes = (entry for log in logs for entry in log if entry.entry_type)
+        return any(e.index > begin and read_change(e)[0] == FINALIZE for e in changes)
+
+    def _can_be_aborted(self):
+        conf = self._conf()
+        if conf.joint and conf.new_voters != conf.voters:
+            return not self._finalize_is_in_a_log()
+        # The newcomers of a change are added by a step that leaves the plan as it is.
+        plan, leader = self._plan(), self.world.leader()
+        known = leader is not None and leader.applier.index == self.world.checker.committed
+        return known and plan is not None and plan.kind != Change.FINALIZE and conf.joint
+
+    def _check_aborted(self, reply):
+        conf = self._conf()
+        if conf.joint or {*reply.after.voters} - conf.voters or self._plan() is not None:
+            told = f"aborted, with voters {reply.after.voters}; but now {conf}, {self._plan()}"
+            raise self.run.violation("abort_final", told)
+        self.world.checker.count("aborted")
+        self._aborted = conf
+
+    def at_moment(self):
+        before, conf = self._aborted, self._conf()
+        # Learners that an earlier `member add` has marked are still promoted.
+        if before and (conf.joint or not before.voters <= conf.voters <= before.voters | before.marked):
+            raise self.run.violation("abort_final", f"a step after the abort has led to {conf}")
+
+    def forget(self):
+        """Other commands follow, of which this knows nothing."""
+        self._changes += 1
+        self._aborted = None
+
+    def calm(self):
+        conf = self._conf()
+        if conf.joint and conf.new_voters - conf.voters and self.rng.random() < 0.6:
+            self._drill_of_abort()
+
+    def _undisturbed(self):
+        nodes = self.world.nodes.values()
+        return not self.world.has_gone_wrong and not any(node.has_lost for node in nodes)
+
+    def _drill_of_abort(self):
+        """The new voters die, and perhaps the power fails: one abort must lead back."""
+        run, world, conf = self.run, self.world, self._conf()
+        gone = conf.new_voters - conf.voters
+        for node_id in sorted(gone):
+            run.kill(node_id)
+        if self.rng.random() < 0.5:
+            self._cut_all(torn=True)
+        run.tell(f"nodes {sorted(gone)} stay down")
+        run.mend_all(but=gone)
+        run.wait(5000.0 + 2 * run.election_ms)
+        if self._conf() != conf or self._finalize_is_in_a_log() or not self._undisturbed():
+            return
+        node_id = self.rng.choice(sorted(conf.voters))
+        answer = run.request(node_id, 30 * run.election_ms / 1000, member_change={"kind": "ABORT"})
+        run.tell(f"abort at node {node_id}: {answer.error or 'done'}")
+        if answer.response is None and self._conf().joint and not self._finalize_is_in_a_log():
+            raise run.violation("abort_refused", "all old voters run, but the abort fails")
+        world.checker.count("drill_of_abort")
+
+    # -- Changes that are done -----------------------------------------------------------------
+
+    def _cut_all(self, *, torn):
+        self.run.tell(f"power cut of all{', torn' * torn}")
+        for node in self.world.nodes.values():
+            cut_power(self.run, node, torn=torn)
+
+    def _drill_after_done(self):
+        run, world, conf = self.run, self.world, self._conf()
+        if not self._undisturbed() or conf.marked or self._plan() is not None:
+            return
+        removed = frozenset().union(*(old.members() for old in world.checker.confs))
+        world.deleted |= removed - conf.members()
+        voters = sorted(conf.voters)
+        # A torn write is a failure too: the others then wait for every voter's report.
+        spare = 0 if any(world.nodes[i].marked for i in voters) else len(voters) - majority(len(voters))
+        lost = self.rng.sample(voters, self.rng.choice((0, spare, spare)))
+        run.tell(f"delete {sorted(removed - conf.members())}; {lost} stay down")
+        for node_id in (*sorted(world.deleted), *lost):
+            run.kill(node_id)
+        if self.rng.random() < 0.6:
+            self._cut_all(torn=not lost and self.rng.random() < 0.5)
+        run.mend_all(but={*lost, *conf.learners})
+        run.require_service("done_final", 20, "after the nodes that a change removed were deleted")
+        world.checker.count("drill_after_done")
