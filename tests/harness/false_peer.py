@@ -11,6 +11,7 @@ import threading
 import time
 from typing import Self
 
+from raftd.transport.checksums import is_sealed, seal_frame
 from raftwire.admin import Request, Response
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.peer import MAGIC, Hello, HelloReply, PeerFrame, Relay
@@ -137,15 +138,15 @@ class FalsePeer:
     def _hear(self, sock: socket.socket) -> None:
         try:
             frames = _frames(sock)
-            next(frames)
+            encode = seal_frame if is_sealed(next(frames)) else encode_frame
             reply = HelloReply(
                 ok=True,
-                protocol=3,
+                protocol=4,
                 cluster_id=self._cluster_id,
                 node_id=self.node_id,
                 incarnation=77,
             )
-            sock.sendall(encode_frame(reply.SerializeToString()))
+            sock.sendall(encode(reply.SerializeToString()))
             for frame in frames:
                 parsed = PeerFrame.FromString(frame)
                 if parsed.HasField("relay_reply"):

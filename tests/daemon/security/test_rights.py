@@ -142,6 +142,8 @@ TABLE = {
     "snapshot_list": (Request(snapshot_list={}), ADMIN),
     "snapshot_save": (Request(snapshot_save={}), ADMIN),
     "compact": (Request(compact={"keep": 100_000}), ADMIN),
+    "repair": (Request(repair={}), ADMIN),
+    "repair dry run": (Request(repair={"dry_run": True}), ADMIN),
 }
 
 
