@@ -149,6 +149,8 @@ class MembershipPart(LeaderPart[StorageT]):
             return
         if self.transfer.target not in prs.voter_ids():
             self.transfer = Transfer()
+        # Other voters have granted the read lease; the new ones may not keep their promise as long.
+        self.read_only.expire_lease()
         # The new quorum may commit at once, or confirm waiting reads.
         self.maybe_commit()
         # New members are probed with the next Ready: one may need a snapshot, which the application

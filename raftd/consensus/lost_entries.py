@@ -10,6 +10,10 @@ elect a candidate, itself included, only if
   candidate's. Then every entry that any of them still has is kept, so a cluster whose members
   are all incomplete after a power cut elects a leader.
 
+The only voter has no peer to ask, so it records when it lets others vote (`storage.growth`). The
+node also commits no entry on a heartbeat's word alone: it may have lost the entries that replaced
+that one.
+
 A loss that nothing reveals can still elect a leader without committed entries. A member that has
 them stops, instead of acknowledging that leader's log or answering reads by its indexes.
 """
@@ -17,10 +21,11 @@ them stops, instead of acknowledging that leader's log or answering reads by its
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from raft import Compacted
+from raft import Compacted, MessageRefused
 from raft.eraftpb import (
     Message,
     MsgAppend,
+    MsgHeartbeat,
     MsgReadIndexResp,
     MsgRequestPreVote,
     MsgRequestPreVoteResponse,
@@ -30,6 +35,7 @@ from raft.eraftpb import (
 )
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
+from raftd.storage.growth import Growth, load_growth, save_growth
 from raftd.storage.identity import IdentityError
 from raftd.storage.incomplete import SIDE_INCOMPLETE, load_incomplete, mark_incomplete
 from raftd.storage.kvstore import KeyValueStore
@@ -70,10 +76,17 @@ class LostEntries:
         # While this log is incomplete: where the peers' logs end, and the voters that they report.
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
+        # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
+        self._claimed = _Place(0, 0)
+        self._disproof = ""  # Why this log is known to differ from that leader's up to there.
+        self._growth: Growth | None = None
+        self._was_only_voter = False  # In the last configuration that `note_growth` has seen.
+        self._raft.may_lead_alone = self._may_lead_alone
 
     def load(self, kv: KeyValueStore) -> None:
         """Read whether the stored log is incomplete, before the node starts. Blocks."""
-        self._kv = kv
+        self._kv, self._growth = kv, load_growth(kv)
+        self._was_only_voter = self._raft.prs.configuration.voters == {self._context.id}
         term = load_incomplete(kv, self._raft.term)
         if term is not None:
             self._lost_term, self._enough = term, _Place(term + 1, 0)
@@ -100,6 +113,37 @@ class LostEntries:
         if self.settled_term != raft.term and raft.committed_in_own_term():
             self.settled_term = raft.term
 
+    def note_growth(self) -> None:
+        """Record the entry by which other nodes vote, if this one has voted alone. Blocks.
+
+        Call it before a Finalize is acknowledged, and before a configuration is used.
+        """
+        raft, own = self._raft, {self._context.id}
+        is_only_voter = raft.prs.configuration.voters == own
+        grows = (self._was_only_voter or is_only_voter) and raft.prs.voter_ids() != own
+        self._was_only_voter = is_only_voter
+        if not grows or self._lost_voters():
+            return
+        ends = [one.index for one in raft.membership_log if one.kind.name == "FINALIZE"]
+        index = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *ends)
+        growth = Growth(*self._place(index), sorted(raft.prs.voter_ids()))
+        if growth != self._growth:
+            self._growth = growth
+            save_growth(self._kv, growth)
+
+    def _lost_voters(self) -> list[int]:
+        """Return the voters of a recorded entry that this incomplete log does not reach."""
+        growth, log = self._growth, self._raft.raft_log
+        if self._enough is None or growth is None:
+            return []
+        is_lost = self._place(log.last_index()) < _Place(growth.term, growth.entry)
+        return growth.voters if is_lost else []
+
+    def voters_changed(self) -> None:
+        """This node has begun to count by other voters; incomplete peers go by its report."""
+        if self._cluster.incomplete and self._cluster.reports is not None:
+            self._cluster.reports.report_soon()
+
     # --- reports ------------------------------------------------------------------------------
 
     def report(self) -> LogReport:
@@ -108,7 +152,11 @@ class LostEntries:
         # Uncommitted entries of a node that cannot be elected must not block all candidates.
         electable = self._raft.promotable() and not self._cluster.outside
         end = self._place(log.last_index() if electable else log.committed)
+        ends = [one.index for one in self._raft.membership_log if one.kind.name == "ROLLBACK"]
+        rollback = self._place(ends[-1]) if ends else _Place(0, 0)
         return LogReport(
+            rollback_term=rollback.term,
+            rollback_index=rollback.number,
             term=end.term,
             index=end.number,
             voters=sorted(self._voters()),
@@ -120,6 +168,8 @@ class LostEntries:
         if self._has_space_for(peer_id):
             self._ends[peer_id] = _Place(report.term, report.index)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
+        if self._enough is not None and peer_id == self._raft.leader_id:
+            self._compare_with_claim(report.term, _Place(report.term, report.index))
         if report.incomplete and peer_id in self._raft.prs.progress:
             self._cluster.incomplete.add(peer_id)
         else:
@@ -136,8 +186,10 @@ class LostEntries:
         """Return the nodes whose acknowledgements can have committed entries of this log."""
         # Learners may be down for good. One that votes until the change is among the other ids.
         named = (change.ids - change.learners for change in self._raft.membership_log)
+        # In a rollback only the old voters decide: each quorum so far has had a majority of them.
         # An entry that ends a joint change names no node, which reads as 0.
-        return set(self._raft.prs.voter_ids()).union(*named) - {0}
+        voters = set(self._raft.prs.deciding_voters()).union(*named) - {0}
+        return voters.union(self._lost_voters()) if len(voters) == 1 else voters
 
     def _place(self, index: int) -> _Place:
         return _Place(self._raft.raft_log.term(index), index)
@@ -158,6 +210,9 @@ class LostEntries:
             return not is_current or self._admits_from_leader(message)
         if self._enough is None:
             return True
+        if kind == MsgHeartbeat:
+            self._withhold_commit(message)
+            return True
         own = self._place(raft.raft_log.last_index())
         if kind in _VOTES:
             return message.reject or self._may_lead(self._context.id, own, self._enough)
@@ -169,6 +224,40 @@ class LostEntries:
             # The core rejects a log that ends before its own, and the candidate learns from that.
             return end < own or self._may_lead(message.from_, end, self._enough)
         return True
+
+    def _withhold_commit(self, heartbeat: Message) -> None:
+        """Take the commit index out of a heartbeat, unless that entry is surely the leader's.
+
+        The leader sends the index alone, because this node has acknowledged that entry.
+        """
+        log, commit = self._raft.raft_log, heartbeat.commit
+        if heartbeat.term < self._raft.term or not log.committed < commit <= log.last_index():
+            return
+        if self._disproof and heartbeat.term == self._claimed.term:
+            raise MessageRefused(self._disproof, data_lost=True)
+        if log.term(commit) != heartbeat.term:
+            self._claimed, self._disproof = _Place(heartbeat.term, commit), ""
+            heartbeat.commit = log.committed
+
+    def _compare_with_claim(self, term: int, place: _Place) -> None:
+        """Note if the leader of ``term`` has another entry than one that it counts as stored here."""
+        log = self._raft.raft_log
+        is_claimed = term == self._claimed.term and place.number <= self._claimed.number
+        if (
+            is_claimed
+            and place.number > log.committed
+            and not log.match_term(place.number, place.term)
+        ):
+            self._disproof = (
+                f"it has entry {place.number} of term {place.term}, which this node once"
+                " acknowledged, but this log has an earlier one in its place"
+            )
+
+    def _may_lead_alone(self) -> bool:
+        if self._enough is None:
+            return True
+        own = self._place(self._raft.raft_log.last_index())
+        return self._may_lead(self._context.id, own, self._enough)
 
     def _may_lead(self, candidate: int, end: _Place, enough: _Place) -> bool:
         if end >= enough:
@@ -188,6 +277,8 @@ class LostEntries:
             # A deposed leader may send this too, so it proves nothing. But the core would
             # acknowledge it without comparing.
             return False
+        if self._enough is not None and message.msg_type == MsgAppend:
+            self._compare_with_claim(message.term, places[0])
         same_leader = message.term == self._lost_term and message.msg_type != MsgReadIndexResp
         if self._enough is not None and same_leader:
             # It continues after all that it counts as acknowledged by this node.

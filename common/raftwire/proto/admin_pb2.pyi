@@ -1049,7 +1049,7 @@ class MemberListReply(_message.Message):
     def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., outdated: _Optional[str] = ...) -> None: ...
 
 class MemberChangeRequest(_message.Message):
-    __slots__ = ("kind", "voters", "learners", "no_learners", "addrs", "successor", "auto_finalize", "expect_config", "dry_run", "unsafe", "campaign", "id", "addr", "new_id", "wait", "no_wait")
+    __slots__ = ("kind", "voters", "learners", "no_learners", "addrs", "successor", "auto_finalize", "expect_config", "dry_run", "unsafe", "campaign", "id", "addr", "new_id", "wait", "no_wait", "repeats_after")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[MemberChangeRequest.Kind]
@@ -1101,6 +1101,7 @@ class MemberChangeRequest(_message.Message):
     NEW_ID_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     NO_WAIT_FIELD_NUMBER: _ClassVar[int]
+    REPEATS_AFTER_FIELD_NUMBER: _ClassVar[int]
     kind: MemberChangeRequest.Kind
     voters: _containers.RepeatedScalarFieldContainer[int]
     learners: _containers.RepeatedScalarFieldContainer[int]
@@ -1117,7 +1118,8 @@ class MemberChangeRequest(_message.Message):
     new_id: int
     wait: bool
     no_wait: bool
-    def __init__(self, kind: _Optional[_Union[MemberChangeRequest.Kind, str]] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., no_learners: _Optional[bool] = ..., addrs: _Optional[_Mapping[int, str]] = ..., successor: _Optional[int] = ..., auto_finalize: _Optional[bool] = ..., expect_config: _Optional[int] = ..., dry_run: _Optional[bool] = ..., unsafe: _Optional[bool] = ..., campaign: _Optional[bool] = ..., id: _Optional[int] = ..., addr: _Optional[str] = ..., new_id: _Optional[int] = ..., wait: _Optional[bool] = ..., no_wait: _Optional[bool] = ...) -> None: ...
+    repeats_after: int
+    def __init__(self, kind: _Optional[_Union[MemberChangeRequest.Kind, str]] = ..., voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., no_learners: _Optional[bool] = ..., addrs: _Optional[_Mapping[int, str]] = ..., successor: _Optional[int] = ..., auto_finalize: _Optional[bool] = ..., expect_config: _Optional[int] = ..., dry_run: _Optional[bool] = ..., unsafe: _Optional[bool] = ..., campaign: _Optional[bool] = ..., id: _Optional[int] = ..., addr: _Optional[str] = ..., new_id: _Optional[int] = ..., wait: _Optional[bool] = ..., no_wait: _Optional[bool] = ..., repeats_after: _Optional[int] = ...) -> None: ...
 
 class Quorum(_message.Message):
     __slots__ = ("voters", "needed", "reachable", "tolerance", "in_sync")

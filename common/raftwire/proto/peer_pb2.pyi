@@ -321,16 +321,20 @@ class Support(_message.Message):
     def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ...) -> None: ...
 
 class LogReport(_message.Message):
-    __slots__ = ("term", "index", "voters", "incomplete")
+    __slots__ = ("term", "index", "voters", "incomplete", "rollback_term", "rollback_index")
     TERM_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
+    ROLLBACK_TERM_FIELD_NUMBER: _ClassVar[int]
+    ROLLBACK_INDEX_FIELD_NUMBER: _ClassVar[int]
     term: int
     index: int
     voters: _containers.RepeatedScalarFieldContainer[int]
     incomplete: bool
-    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., incomplete: _Optional[bool] = ...) -> None: ...
+    rollback_term: int
+    rollback_index: int
+    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., incomplete: _Optional[bool] = ..., rollback_term: _Optional[int] = ..., rollback_index: _Optional[int] = ...) -> None: ...
 
 class LeasePromise(_message.Message):
     __slots__ = ("timeout_us", "tick_us")

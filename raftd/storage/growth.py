@@ -1,0 +1,41 @@
+"""Records beside the database that a single voter has let other nodes vote.
+
+Every other voter can ask its peers whether it has lost entries. The only voter cannot, and the
+entries that made it one of several may be just those that it has lost.
+"""
+
+import json
+from typing import Final, NamedTuple
+
+from raftd.storage.kvstore import UNREADABLE, CorruptionError, KeyValueStore
+
+SIDE_GROWTH: Final = "growth"
+
+
+class Growth(NamedTuple):
+    """A membership entry that this node has stored, and the voters that it leads to."""
+
+    term: int
+    entry: int
+    voters: list[int]
+
+
+def load_growth(kv: KeyValueStore) -> Growth | None:
+    """Return the record; None if there is none. Blocks."""
+    data = kv.side_read(SIDE_GROWTH)
+    if data is None:
+        return None
+    try:
+        found = json.loads(data)
+        return Growth(int(found["term"]), int(found["entry"]), [*map(int, found["voters"])])
+    except UNREADABLE as error:
+        raise CorruptionError(
+            f"{SIDE_GROWTH}.json cannot be read ({error})",
+            "the other data is not affected; remove that file once another member leads, or if this"
+            " node is the only voter",
+        ) from error
+
+
+def save_growth(kv: KeyValueStore, growth: Growth) -> None:
+    """Replace the record durably. Blocks."""
+    kv.side_write(SIDE_GROWTH, json.dumps(growth._asdict()).encode() + b"\n")
