@@ -79,6 +79,9 @@ class Reports(Protocol):
     def unreached(self) -> dict[int, set[int]]:
         """Return for each member the others that it does not reach."""
 
+    def applied(self) -> dict[int, int]:
+        """Return the last entry that each other member has reported as applied."""
+
     def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
 
@@ -264,6 +267,8 @@ class ClusterView:
             self.reported_config = None
         if self.status is MemberStatus.REMOVED and not self.turned_away:
             self._warn_removed()
+        if self.reports is not None:
+            self.reports.report_soon()
 
     def _warn_removed(self) -> None:
         self._context.log.warning(REMOVED_EVENT, advice="stop this node; its data may be deleted")

@@ -256,6 +256,11 @@ class RaftLoop(NodeContext):
         stays = self.is_leader and not self.raft.lead_transferee
         if stays and (target := self.cluster.best_successor()):
             self.log.warning("handing leadership over", to=target, reason="it is outvoted")
+            self.hand_over(target)
+
+    def hand_over(self, target: int) -> None:
+        """Transfer the leadership, if this node still has it; for callbacks, which cannot raise."""
+        if self.is_leader:
             self._guard(lambda: self.raw.transfer_leader(target))
             self.schedule()
 
@@ -515,6 +520,8 @@ class RaftLoop(NodeContext):
 
     def _flush(self) -> None:
         """Make the writes durable: here while the disk is fast, otherwise in a thread."""
+        if self.raft.membership_log:
+            self.lost_entries.note_growth()
         mark = self._driver.begin_sync()
         if self.flush_times.mean < INLINE_SECONDS_MAX:
             started = self.clock()
@@ -575,6 +582,9 @@ class RaftLoop(NodeContext):
         if seen != self._conf_seen:
             if self._conf_seen is not None:  # The first call, at the start, is no change.
                 hit("change.seen")
+                # Before anybody hears of it: see `raftd.membership.spread`.
+                self._sync()
+                self.lost_entries.note_growth()
             self._conf_seen, self._config_index = seen, prs.config_index
             self.cluster.configuration_applied()
             self._update_membership()

@@ -161,6 +161,10 @@ class Conditions:
         }
         return found if self._own_refusal is None else found | {self._node.id: self._own_refusal}
 
+    def applied(self) -> dict[int, int]:
+        """Return the last entry that each other member has reported as applied."""
+        return {peer_id: report.condition.applied for peer_id, report in self._reports.items()}
+
     def clocks(self) -> dict[int, float]:
         """Return how many seconds each member's wall clock is ahead of this node's."""
         return {peer_id: report.ahead for peer_id, report in self._fresh_reports().items()}

@@ -11,6 +11,7 @@ differ will differ at all later ones. Therefore comparisons in pairs are enough:
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 
 from raft import majority
 from raftd.consensus.loop import RaftLoop
@@ -59,6 +60,7 @@ class Witnesses:
         self.send_reports: Callable[[], None] = lambda: None
         self._asking = False
         self._may_ask_at = 0.0
+        self._handed_over_in: Mapping[int, int] = {}
         node.cluster.comparisons = self
         node.set_outvoted(self.standing.outvoted_at)
 
@@ -269,7 +271,18 @@ class Witnesses:
             return True
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
         receiver = self._witnesses.get(to)
-        return (receiver is not None and not receiver.applied) or self._quorum_needs(to)
+        if (receiver is not None and not receiver.applied) or self._quorum_needs(to):
+            return True
+        self._let_opponent_lead()
+        return False
+
+    def _let_opponent_lead(self) -> None:
+        """Hand over, once in a dispute: the other side may have the log that a witness needs."""
+        node, disputes = self._node, self.standing.disputes
+        if disputes != self._handed_over_in and (target := node.cluster.best_successor(disputes)):
+            self._handed_over_in = disputes
+            node.log.warning("handing leadership over", to=target, reason="the data differs")
+            node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.
 
     def _quorum_needs(self, member: int) -> bool:
         facts = self._node.cluster.facts()

@@ -15,14 +15,16 @@ from raftd.consensus.health import can_roll_back
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import obstacles, own_problems, problems_in_words, repairs
+from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
-from raftd.membership.outcome import Outcomes
+from raftd.membership.outcome import Outcomes, superseded
 from raftd.membership.planned import PlannedChange
+from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
 from raftd.membership.reach import Explanation, Probe, Reachability, Unreachable, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
-from raftd.membership.rollback import win_for_rollback
 from raftd.membership.sightings import RECENT_MS
+from raftd.membership.spread import Spread
 from raftd.membership.status import phase_of
 from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
 from raftd.state_machine.applier import ApplyOutcome
@@ -78,7 +80,8 @@ class Membership:
         self._explain = explain
         self._reach = Reachability(node, book, probe)
         self._checking = asyncio.Lock()
-        self.outcomes = Outcomes(node, planned, book)
+        self.outcomes = Outcomes(node, planned, book, Spread(node, book, probe))
+        self.abort = Abort(node, planned, self.outcomes)
 
     @property
     def phase(self) -> str:
@@ -94,23 +97,23 @@ class Membership:
             AdminError: The change is not possible, as far as this node can tell.
         """
         if not (request.kind == Kind.ABORT and request.campaign):
-            self._require_leader()
+            require_leader(self._node)
         now = self._node.raft.prs.to_conf_state()
         joint = bool(now.voters_outgoing)
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
         facts, proposed = self._node.cluster.facts(), frozenset[int]()
         if request.kind == Kind.ABORT and self.planned.request and not joint:
-            _check_expected_config(request, now)
+            check_expected_config(request, now)
             reply = self.outcomes.with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
-            reply = self.outcomes.preview_end(request, self._require_joint(request))
+            reply = self.outcomes.preview_end(request, require_joint(request, now))
             proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
         elif _is_begun(request, now):
             reply = self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, now))
             )
         elif request.kind == Kind.SET_ADDR:
-            _check_expected_config(request, now)
+            check_expected_config(request, now)
             _require_member(request.id, now)
             reply = self.outcomes.with_current_state(MemberChangeReply())
         else:
@@ -136,25 +139,17 @@ class Membership:
     async def record(self, request: MemberChangeRequest, seconds: float) -> MemberChangeReply:
         """Validate a change and record it in the log, so that it survives this node's failure."""
         deadline = asyncio.get_running_loop().time() + seconds
-        await self._until_settled(deadline, request.kind in (Kind.ABORT, Kind.FINALIZE))
         if request.kind == Kind.ABORT:
-            return await self._abort(request, deadline)
+            return await self.abort.as_leader(request, deadline)
+        await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         async with self._checking:
-            self._require_leader()
+            require_leader(self._node)
             now = self._node.raft.prs.to_conf_state()
             if request.kind == Kind.SET_ADDR:
                 return await self._set_address(request, now, deadline)
             if request.kind == Kind.FINALIZE:
                 return await self._finalize(request, deadline)
             return await self._change(request, now, deadline)
-
-    def _require_leader(self) -> None:
-        node = self._node
-        if not node.is_leader:
-            raise AdminError(
-                Code.NOT_LEADER,
-                f"node {node.id} does not lead; the leader is {node.raft.leader_id or 'unknown'}",
-            )
 
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.
@@ -170,7 +165,7 @@ class Membership:
             ),
             min(deadline, now + _SETTLE_ELECTIONS * node.election_timeout),
         )
-        self._require_leader()
+        require_leader(self._node)
 
     async def _change(
         self, request: MemberChangeRequest, before: ConfState, deadline: float
@@ -182,6 +177,8 @@ class Membership:
             return self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, before))
             )
+        if self.planned.was_aborted(request):
+            raise superseded(before)
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             return await self._finalize(end, deadline)
@@ -199,6 +196,7 @@ class Membership:
             await self._replicate_address(node_id, address, deadline)
         plan = MemberChangeRequest()
         plan.CopyFrom(request)
+        plan.repeats_after = 0
         for node_id, address in addresses.items():
             plan.addrs[node_id] = address
         reply.index = await self.planned.record(plan, _seconds_left(deadline))
@@ -231,7 +229,7 @@ class Membership:
                 f"voters {ids_in_words(before.voters_outgoing)} to {ids_in_words(before.voters)}",
             )
         if not self._is_in_progress(request):
-            _check_expected_config(request, before)
+            check_expected_config(request, before)
         target = target_of(request, before)
         returning = sorted((target.ids - member_ids(before)) & {*before.removed})
         if returning:
@@ -297,7 +295,7 @@ class Membership:
         while node_id in own_problems(node.cluster.facts()) and node.loop.time() < give_up:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         facts = await self._roll_call(frozenset((node_id,)), deadline)
-        self._require_leader()
+        require_leader(self._node)
         problem, progress = own_problems(facts).get(node_id), node.raft.prs.get(node_id)
         if problem is not None and progress is not None:
             matched, last = progress.matched, node.raft.raft_log.last_index()
@@ -357,7 +355,7 @@ class Membership:
     async def _set_address(
         self, request: MemberChangeRequest, now: ConfState, deadline: float
     ) -> MemberChangeReply:
-        _check_expected_config(request, now)
+        check_expected_config(request, now)
         _require_member(request.id, now)
         try:
             await self._reach.check(request.id, request.addr)
@@ -378,7 +376,7 @@ class Membership:
     # --- ending a joint configuration -----------------------------------------------------------
 
     async def _finalize(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
-        before = self._require_joint(request)
+        before = require_joint(request, self._node.raft.prs.to_conf_state())
         voters = frozenset(before.voters)
         if not request.unsafe and not request.wait:
             facts = self._facts(voters, await self._reach.unreachable(voters, {}))
@@ -390,52 +388,6 @@ class Membership:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
             judge_outcome(reply, facts, voters)
         return reply
-
-    async def _abort(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
-        """Cancel the planned change, or roll back the joint configuration."""
-        node = self._node
-        if self.planned.request is not None and not node.raft.prs.is_in_membership_change():
-            _check_expected_config(request, node.raft.prs.to_conf_state())
-            if not self.planned.is_settled():
-                raise AdminError(
-                    Code.CONF_PENDING,
-                    "a step of the change may be in the log, and cannot be taken back until it is "
-                    "committed",
-                )
-            index = await self.planned.record(None, _seconds_left(deadline))
-            return self.outcomes.with_current_state(MemberChangeReply(index=index))
-        before = self._require_joint(request)
-        reply = self.outcomes.preview_end(request, before)
-        node.call(node.raw.propose_rollback)
-        await self.outcomes.until_ended(reply, deadline)
-        return reply
-
-    async def abort_by_force(self, deadline: float) -> MemberChangeReply:
-        """Campaign among the old voters alone, then roll back the joint configuration.
-
-        Raises:
-            ConfChangeError: This node may not campaign.
-            AdminError: It is not elected.
-        """
-        request = MemberChangeRequest(kind=Kind.ABORT)
-        before = self._require_joint(request)
-        reply = self.outcomes.preview_end(request, before)
-        await win_for_rollback(self._node, before.voters_outgoing, deadline)
-        await self.outcomes.until_ended(reply, deadline)
-        return reply
-
-    def _require_joint(self, request: MemberChangeRequest) -> ConfState:
-        before = self._node.raft.prs.to_conf_state()
-        if not before.voters_outgoing:
-            hint = None
-            if request.kind == Kind.ABORT and before.awaiting_promotion:
-                learner = min(before.awaiting_promotion)
-                hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
-            raise AdminError(
-                Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint
-            )
-        _check_expected_config(request, before)
-        return before
 
 
 def _judge(
@@ -462,14 +414,6 @@ def _is_begun(request: MemberChangeRequest, now: ConfState) -> bool:
     """Return whether a change is complete, or will complete without another request."""
     awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
     return awaited or reached(request, now)
-
-
-def _check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
-    if request.expect_config not in (0, now.config_index):
-        raise AdminError(
-            Code.PRECONDITION,
-            f"the configuration was made by entry {now.config_index}, not {request.expect_config}",
-        )
 
 
 def _require_member(node_id: int, now: ConfState) -> None:

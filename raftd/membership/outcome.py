@@ -15,6 +15,7 @@ from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preview import configuration_message, judge_outcome
+from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind, reached
 from raftd.storage.entry_text import ids_in_words
@@ -47,10 +48,13 @@ class _LastView:
 class Outcomes:
     """Completes the replies to membership requests."""
 
-    def __init__(self, node: RaftLoop, planned: PlannedChange, book: AddressBook) -> None:
+    def __init__(
+        self, node: RaftLoop, planned: PlannedChange, book: AddressBook, spread: Spread
+    ) -> None:
         self._node = node
         self._planned = planned
         self._book = book
+        self._spread = spread
 
     async def complete(
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
@@ -71,6 +75,41 @@ class Outcomes:
         # Otherwise the reply is about voters that nobody has waited for.
         if not request.unsafe and (request.wait or request.kind != Kind.ADD):
             self._judge_again(reply, recorded_at, view)
+        if request.kind not in (Kind.ABORT, Kind.SET_ADDR):
+            await self.until_final(reply, deadline)
+
+    async def until_final(self, reply: MemberChangeReply, deadline: float) -> None:
+        """Wait until the voters of ``reply`` no longer need the former ones, whatever fails."""
+        before, after = reply.before, reply.after
+        same = {*(before.voters_outgoing or before.voters)} == {*after.voters}
+        # A repeated command does not know the former voters.
+        if not after.voters_outgoing and (reply.unchanged or not same):
+            await self._spread.until_known(after.index, after.voters, deadline)
+
+    def require_rolled_back(self, joint: ConfState) -> None:
+        """Raise AdminError if the configuration ``joint`` was finalized, not rolled back."""
+        now = self._node.cluster.configuration()
+        voters = now.voters_outgoing or now.voters
+        learners = now.learners_outgoing if now.voters_outgoing else now.learners
+        if ({*voters}, {*learners}) != ({*joint.voters_outgoing}, {*joint.learners_outgoing}):
+            raise superseded(now)
+
+    async def aborted(
+        self, plan: MemberChangeRequest, before: ConfState, deadline: float
+    ) -> MemberChangeReply:
+        """Wait until ``plan`` is gone, and return the reply to an abort whose answer was lost."""
+        node = self._node
+        await self._until(
+            lambda: (
+                node.cluster.outside
+                or not (self._planned.is_recorded(plan) or node.raft.prs.is_in_membership_change())
+            ),
+            deadline,
+        )
+        now = node.cluster.configuration()
+        if reached(plan, now) or {*now.voters} != {*(before.voters_outgoing or before.voters)}:
+            raise superseded(now)
+        return self.with_current_state(MemberChangeReply())
 
     async def ended(
         self, request: MemberChangeRequest, before: ConfState, deadline: float
@@ -129,7 +168,7 @@ class Outcomes:
         """
         node, after = self._node, reply.after
         if node.cluster.status is not MemberStatus.REMOVED:
-            raise _superseded(now)
+            raise superseded(now)
         if node.id in (*after.voters, *after.learners, *after.learners_next):
             raise AdminError(
                 Code.NOT_MEMBER,
@@ -210,7 +249,8 @@ class Outcomes:
             reply.quorum_after.CopyFrom(again.quorum_after)
 
 
-def _superseded(now: ConfState) -> AdminError:
+def superseded(now: ConfState) -> AdminError:
+    """Return the error for a change that another request has ended."""
     return AdminError(
         Code.CANCELLED,
         f"the change was ended by another request: the voters are {ids_in_words(now.voters)} since "

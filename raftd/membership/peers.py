@@ -23,6 +23,7 @@ from raftd.membership.join import announce
 from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ
 from raftd.membership.peer_requests import Relays
 from raftd.membership.reach import Explanation
+from raftd.membership.rollback import StrandedRollback
 from raftd.membership.sessions import JoinSession, PeerSession, Protocol1Session, RelayedRequests
 from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
@@ -173,6 +174,7 @@ class Peers:
         if self._is_new:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
+        self.stranded_rollback = StrandedRollback(node)
         self.conditions = conditions
         conditions.send_reports = self._send_reports
         self.versions = versions

@@ -143,6 +143,10 @@ class PlannedChange:
             return None
         return MemberChangeRequest.FromString(plan.request)
 
+    def was_aborted(self, request: MemberChangeRequest) -> bool:
+        """Return whether a repeated request may be for a change that has been aborted since."""
+        return 0 < request.repeats_after < self._applier.aborted_at
+
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""
         planned = self.request
@@ -184,6 +188,15 @@ class PlannedChange:
             command.plan_change.request = request.SerializeToString(deterministic=True)
             command.plan_change.cluster_id = self._cluster_id
         return command
+
+    def roll_back(self) -> None:
+        """Append the Rollback of the joint configuration, which also ends the plan."""
+        node, context = self._node, self._context(MemberInfo(ends_plan=True))
+        node.call(lambda: node.raw.propose_rollback(context))
+
+    def forget_force(self) -> None:
+        """A change is being aborted: its --force must not hold for a later one."""
+        self._forced = frozenset()
 
     def _clear_plan(self, reason: str) -> None:
         """Clear the plan, because it is already complete or, for ``reason``, impossible."""

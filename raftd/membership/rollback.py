@@ -1,34 +1,39 @@
 """Rolls a joint configuration back when it has no leader: a campaign among the old voters alone."""
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Collection
+from functools import partial
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
 from raftd.consensus.loop import RaftLoop
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code
+from raftwire.proto.peer_pb2 import LogReport
 
 _CAMPAIGN_ELECTIONS: Final = 6
 """How many election timeouts a node campaigns for a rollback."""
 
 
 async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
-    """Campaign until a rollback is in this node's log; AdminError if it is not elected."""
-    loop, prs = asyncio.get_running_loop(), node.raft.prs
+    """Campaign until there is a leader, or the change has ended; AdminError if there is none."""
+    loop, raft = asyncio.get_running_loop(), node.raft
     give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
 
     def decided() -> bool:
-        in_log = any(change.kind.name == "ROLLBACK" for change in node.raft.membership_log)
-        return in_log or not prs.is_in_membership_change()
+        return bool(node.cluster.leader) or not raft.prs.is_in_membership_change()
 
     while not decided():
+        # With a Rollback in its log, a node campaigns among the old voters by itself.
+        waits = raft.ticks < raft.lease_granted_until or any(
+            change.kind.name == "ROLLBACK" for change in raft.membership_log
+        )
         try:
-            if node.is_leader:
-                node.call(node.raw.propose_rollback)
-            else:
+            if not waits:
                 node.call(node.raw.campaign_for_rollback)
+                node.lost_entries.voters_changed()
         except ConfChangeError as error:
             if error.reason is not ConfChangeReason.UNAPPLIED:
                 raise
@@ -36,6 +41,39 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
         patience = min(give_up, loop.time() + random.uniform(0.5, 1.0) * node.election_timeout)  # noqa: S311
         if not await node.until(decided, patience) and loop.time() >= give_up:
             raise _not_elected(node, old)
+
+
+class StrandedRollback:
+    """Finishes an abort whose entry only new voters hold.
+
+    Those count by the old voters alone, so they cannot be elected, and their longer logs refuse
+    every old voter that still needs their votes.
+    """
+
+    def __init__(self, node: RaftLoop) -> None:
+        self._node = node
+        self._next_at = 0.0
+
+    def heard(self, report: LogReport) -> None:
+        """Campaign for the rollback soon, if a member's report shows that only that can help."""
+        node, now = self._node, self._node.loop.time()
+        if report.rollback_index and now >= self._next_at:
+            self._next_at = now + node.election_timeout
+            # The old voters all get this report at the same moment.
+            pause = random.uniform(0.0, 0.5) * node.election_timeout  # noqa: S311
+            node.loop.call_at(
+                now + pause, partial(self._campaign, report.rollback_term, report.rollback_index)
+            )
+
+    def _campaign(self, term: int, index: int) -> None:
+        node, log = self._node, self._node.raft.raft_log
+        leaderless = node.loop.time() > node.leader_heard + 2 * node.election_timeout
+        # Otherwise a later leader has decided against that entry.
+        is_newest = (term, index) > (log.last_term(), log.last_index())
+        if leaderless and is_newest and not node.cluster.leader:
+            with contextlib.suppress(ConfChangeError, AdminError):
+                node.call(node.raw.campaign_for_rollback)
+                node.lost_entries.voters_changed()
 
 
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:

@@ -9,10 +9,18 @@ from raftd.consensus.loop import RaftLoop
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import MemberVersion, Versions
 from raftd.membership.peer_requests import Relays
+from raftd.membership.rollback import StrandedRollback
 from raftd.transport.inbound import Connection, Session
 from raftd.transport.links import LinkState, Outbound
 from raftwire.peer import Hello, PeerFrame, Relay
-from raftwire.proto.peer_pb2 import Announce, ForwardRefused, LeasePromise, RelayReply, Support
+from raftwire.proto.peer_pb2 import (
+    Announce,
+    ForwardRefused,
+    LeasePromise,
+    LogReport,
+    RelayReply,
+    Support,
+)
 
 
 class RelayedRequests(Protocol):
@@ -34,6 +42,7 @@ class FrameReceiver(Protocol):
     relays: Relays
     conditions: Conditions
     versions: Versions
+    stranded_rollback: StrandedRollback
     heard: dict[int, float]
     vetted: dict[int, int]
     connections: dict[int, Connection]
@@ -74,7 +83,7 @@ class PeerSession(Session):
             "announce": self._announce,
             "condition": partial(peers.conditions.heard, peer_id),
             "support": self._support,
-            "log_report": partial(peers.node.lost_entries.heard, peer_id),
+            "log_report": self._log_report,
             "lease_promise": self._lease_promise,
         }
 
@@ -113,6 +122,11 @@ class PeerSession(Session):
     def _support(self, support: Support) -> None:
         if self._peer_id in self._peers.connections:
             self._peers.versions.heard(self._peer_id, support)
+
+    def _log_report(self, report: LogReport) -> None:
+        self._peers.node.lost_entries.heard(self._peer_id, report)
+        if self._peer_id in self._peers.node.raft.prs.progress:
+            self._peers.stranded_rollback.heard(report)
 
     def _lease_promise(self, promise: LeasePromise) -> None:
         if self._peer_id in self._peers.connections:

@@ -47,6 +47,12 @@ def apply_conf(
         addresses.update(info.addrs)
         if info.ends_plan and conf_state.config_index == entry.index:
             _plan_change(state, batch, "")
+    before = state.log_store.conf_state
+    if before.voters_outgoing and (conf_state.voters, conf_state.learners) == (
+        before.voters_outgoing,
+        before.learners_outgoing,
+    ):
+        state.aborted_at = entry.index
     members = eraftpb.member_ids(conf_state)
     state.set_addresses(
         batch, {node: address for node, address in addresses.items() if node in members}
@@ -101,6 +107,8 @@ def apply_control(
         state.lease_deadlines.apply(command.lease_deadlines)
     elif which == "plan_change":
         _plan_change(state, batch, command.plan_change.SerializeToString().hex())
+        if not state.settings.planned_change:
+            state.aborted_at = index
     elif which == "make_room":
         state.run_hooks("make_room")
     elif which == "verify_at":

@@ -65,6 +65,7 @@ class ReplicatedState:
         self.clock = ClusterClock(log_store.kv)
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
+        self.aborted_at = 0  # The last entry since the start that has given up a membership change.
         self.reload()
 
     def _host(self, name: str, machine: StateMachine) -> HostedMachine:

@@ -1,6 +1,7 @@
 """Serves requests that change the membership, or the leader."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from google.protobuf.message import Message
@@ -16,6 +17,9 @@ from raftd.service.service import HandlerGroup
 from raftwire.admin import Request, error_from_message
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto import admin_pb2 as pb
+
+_Kind: Final = pb.MemberChangeRequest
+_Attempt = Callable[[Caller, Request, float], Awaitable[pb.MemberChangeReply]]
 
 _LEADER_GONE: Final = (
     Code.NOT_LEADER,
@@ -57,19 +61,13 @@ class MembershipService(HandlerGroup):
             )
         if change.dry_run:
             return await self._dry_run(caller, request)
-        try:
-            if abort and change.campaign and not node.is_leader and not node.cluster.leader:
-                reply = await self._member.membership.abort_by_force(end)
-            else:
-                reply = await self._record(caller, request, end)
-        except AdminError as error:
-            stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
-            joint = self._view.members.to_conf_state().voters_outgoing
-            if request.no_forward or not (abort and stuck and joint):
-                raise
-            reply = await self._abort_without_leader(caller, change, end, error)
-        if not (change.no_wait or reply.unchanged):
-            await self._member.membership.outcomes.complete(change, reply, end)
+        outcomes = self._member.membership.outcomes
+        attempt = self._abort if abort else self._record
+        reply = await self._until_answered(attempt, caller, request, end)
+        if not change.no_wait and reply.unchanged:
+            await outcomes.until_final(reply, end)
+        elif not change.no_wait:
+            await outcomes.complete(change, reply, end)
         reply.took_ms = int((node.loop.time() - started) * 1000)
         return reply
 
@@ -87,41 +85,68 @@ class MembershipService(HandlerGroup):
             return self._member.membership.describe(change)
         return await self._service.relay(caller, request)
 
-    async def _record(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
-        """Have the leader check and record a change; ask the next one if it dies meanwhile.
+    async def _until_answered(
+        self, attempt: _Attempt, caller: Caller, request: Request, end: float
+    ) -> pb.MemberChangeReply:
+        """Repeat a request at the next leader, if the leader dies meanwhile.
 
         To ask again is safe: a leader that finds the same change recorded continues it.
         """
-        node, lost = self._node, False
-        before = self._view.members.to_conf_state()
+        node, membership, lost = self._node, self._member.membership, False
+        change, before = request.member_change, self._view.members.to_conf_state()
+        plan, applied = membership.planned.request, self._view.applied
         while True:
             left = end - node.loop.time()
             try:
-                if node.is_leader:
-                    reply = await self._member.membership.record(request.member_change, left)
-                    if reply.unchanged:
-                        await self._confirm_leadership(end - node.loop.time())
-                    return reply
-                asked = Request()
-                asked.CopyFrom(request)
-                asked.deadline_ms = max(1, int(left * 1000))
-                asked.member_change.no_wait = True
-                response = await self._service.relay(caller, asked)
-                if not response.HasField("error"):
-                    return response.member_change
-                raise error_from_message(response.error)
+                return await attempt(caller, request, end)
             except AdminError as error:
-                if lost and error.code == Code.NOT_JOINT and before.voters_outgoing:
-                    outcomes = self._member.membership.outcomes
-                    return await outcomes.ended(request.member_change, before, end)
+                if lost and error.code == Code.NOT_JOINT:
+                    if change.kind == _Kind.ABORT and plan and plan.kind != _Kind.FINALIZE:
+                        return await membership.outcomes.aborted(plan, before, end)
+                    if before.voters_outgoing:
+                        return await membership.outcomes.ended(change, before, end)
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
                     if lost:
                         error.outcome = Outcome.UNKNOWN
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
+            if lost:
+                change.repeats_after = max(1, applied)
             # Wait for the next leader.
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
+
+    async def _record(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
+        """Have the leader check and record a change."""
+        node = self._node
+        left = end - node.loop.time()
+        if node.is_leader:
+            reply = await self._member.membership.record(request.member_change, left)
+            if reply.unchanged:
+                await self._confirm_leadership(end - node.loop.time())
+            return reply
+        asked = Request()
+        asked.CopyFrom(request)
+        asked.deadline_ms = max(1, int(left * 1000))
+        asked.member_change.no_wait = True
+        response = await self._service.relay(caller, asked)
+        if response.HasField("error"):
+            raise error_from_message(response.error)
+        return response.member_change
+
+    async def _abort(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
+        """Have the leader abort a change; without one, a voter of the old configuration."""
+        node, change = self._node, request.member_change
+        try:
+            if change.campaign and not node.is_leader and not node.cluster.leader:
+                return await self._member.membership.abort.by_force(end)
+            return await self._record(caller, request, end)
+        except AdminError as error:
+            stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
+            joint = self._view.members.to_conf_state().voters_outgoing
+            if request.no_forward or not (stuck and joint):
+                raise
+            return await self._abort_without_leader(caller, change, end, error)
 
     async def _confirm_leadership(self, seconds: float) -> None:
         """Raise AdminError unless a majority confirms that this node still leads.
@@ -158,7 +183,7 @@ class MembershipService(HandlerGroup):
             request.deadline_ms = max(1, int(left * 1000))
             try:
                 if peer_id == node.id:
-                    reply = await self._member.membership.abort_by_force(end)
+                    reply = await self._member.membership.abort.by_force(end)
                 else:
                     response = await self._service.ask(caller, peer_id, request, left)
                     if response.HasField("error"):
@@ -167,6 +192,8 @@ class MembershipService(HandlerGroup):
             except Error as error:
                 failure = error_of(error)
             except AdminError as error:
+                if error.outcome is Outcome.UNKNOWN:
+                    raise  # It may have been elected, so the request begins anew.
                 failure = error
             else:
                 reply.warnings.append(

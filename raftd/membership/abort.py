@@ -1,0 +1,115 @@
+"""Aborts a membership change, at whichever step it is.
+
+An abort succeeds only when both the plan and the joint configuration are gone, so no step of the
+change can follow the answer.
+"""
+
+from typing import Final
+
+from raft.eraftpb import ConfState
+from raftd.consensus.loop import RaftLoop
+from raftd.membership.outcome import Outcomes
+from raftd.membership.planned import PlannedChange
+from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
+from raftd.membership.rollback import win_for_rollback
+from raftd.membership.target import Kind
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
+
+_REPEAT: Final = "see `raftctl member status`, and repeat the command if the change is still there"
+
+
+class Abort:
+    """Serves requests to abort a change."""
+
+    def __init__(self, node: RaftLoop, planned: PlannedChange, outcomes: Outcomes) -> None:
+        self._node = node
+        self._planned = planned
+        self._outcomes = outcomes
+
+    async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
+        """Roll back the joint configuration, and cancel the planned change."""
+        node = self._node
+        # From the first moment: the wait for a Begin must not end with its Finalize.
+        with self._planned.holding():
+            settled = await node.until(
+                lambda: not node.is_leader or self._planned.is_settled(), deadline
+            )
+            require_leader(node)
+            if not settled:
+                raise AdminError(
+                    Code.CONF_PENDING,
+                    "a step of the change may be in the log, and cannot be taken back until it is "
+                    "committed",
+                )
+            before = node.raft.prs.to_conf_state()
+            if before.voters_outgoing or self._planned.request is None:
+                reply = self._outcomes.preview_end(request, require_joint(request, before))
+            else:
+                check_expected_config(request, before)
+                reply = MemberChangeReply()
+            return await self._finish(before, reply, deadline)
+
+    async def by_force(self, deadline: float) -> MemberChangeReply:
+        """Campaign among the old voters alone, then go on as leader.
+
+        Raises:
+            ConfChangeError: This node may not campaign.
+            AdminError: It is not elected.
+        """
+        node, request = self._node, MemberChangeRequest(kind=Kind.ABORT)
+        before = require_joint(request, node.raft.prs.to_conf_state())
+        reply = self._outcomes.preview_end(request, before)
+        with self._planned.holding():
+            await win_for_rollback(node, before.voters_outgoing, deadline)
+            if not node.is_leader:
+                raise self._leadership_lost()
+            return await self._finish(before, reply, deadline)
+
+    async def _finish(
+        self, before: ConfState, reply: MemberChangeReply, deadline: float
+    ) -> MemberChangeReply:
+        node, planned = self._node, self._planned
+        planned.forget_force()
+        if before.voters_outgoing:
+            await self._leave_joint(before, deadline)
+        if planned.request is not None:
+            if not node.is_leader:
+                raise self._leadership_lost()
+            reply.index = await planned.record(None, deadline - node.loop.time())
+        return self._outcomes.with_current_state(reply)
+
+    async def _leave_joint(self, before: ConfState, deadline: float) -> None:
+        """Return when the old voters decide alone again."""
+        node, prs, term = self._node, self._node.raft.prs, self._node.leading_term
+
+        def has_ended() -> bool:
+            return prs.config_index > before.config_index
+
+        ending = {change.kind.name for change in node.raft.membership_log}
+        # The step that adds a plan's newcomers as learners may end either way.
+        plan = self._planned.request
+        only_prepares = plan is not None and plan.kind != Kind.FINALIZE
+        if not (has_ended() or "ROLLBACK" in ending or (only_prepares and "FINALIZE" in ending)):
+            self._planned.roll_back()
+        await node.until(lambda: has_ended() or node.leading_term != term, deadline)
+        if has_ended():
+            if not only_prepares:
+                self._outcomes.require_rolled_back(before)
+        elif node.leading_term != term:
+            raise self._leadership_lost()
+        else:
+            raise AdminError(
+                Code.TIMEOUT_UNKNOWN,
+                "the abort is in the leader's log, but no majority of the old voters has stored it",
+                hint=_REPEAT,
+                outcome=Outcome.UNKNOWN,
+            )
+
+    def _leadership_lost(self) -> AdminError:
+        return AdminError(
+            Code.LEADERSHIP_LOST_UNKNOWN,
+            f"node {self._node.id} does not lead any more, and the abort is not complete",
+            hint=_REPEAT,
+            outcome=Outcome.UNKNOWN,
+        )

@@ -1,0 +1,37 @@
+"""The conditions that several membership requests share; each raises AdminError."""
+
+from raft.eraftpb import ConfState
+from raftd.consensus.loop import RaftLoop
+from raftd.membership.target import Kind
+from raftwire.errors import AdminError, Code
+from raftwire.proto.admin_pb2 import MemberChangeRequest
+
+
+def require_leader(node: RaftLoop) -> None:
+    """Require that this node leads."""
+    if not node.is_leader:
+        raise AdminError(
+            Code.NOT_LEADER,
+            f"node {node.id} does not lead; the leader is {node.raft.leader_id or 'unknown'}",
+        )
+
+
+def check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
+    """Require the configuration that the request names, if it names one."""
+    if request.expect_config not in (0, now.config_index):
+        raise AdminError(
+            Code.PRECONDITION,
+            f"the configuration was made by entry {now.config_index}, not {request.expect_config}",
+        )
+
+
+def require_joint(request: MemberChangeRequest, now: ConfState) -> ConfState:
+    """Require that ``now`` is joint and expected, and return it."""
+    if not now.voters_outgoing:
+        hint = None
+        if request.kind == Kind.ABORT and now.awaiting_promotion:
+            learner = min(now.awaiting_promotion)
+            hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
+        raise AdminError(Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint)
+    check_expected_config(request, now)
+    return now

@@ -1,0 +1,77 @@
+"""Waits until a majority of the new voters knows that a change is committed.
+
+A voter that has stored the last entry of a change, but not its commit, still needs the votes of the
+old voters. So those may be switched off only when every majority of the new ones contains a member
+that knows. A member syncs its disk when it applies a configuration, before it reports that.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Collection
+
+from raft import majority
+from raftd.consensus.loop import RaftLoop
+from raftd.membership.addresses import AddressBook
+from raftd.membership.reach import Probe
+from raftd.membership.roll_call import POLL_SECONDS
+from raftd.storage.entry_text import ids_in_words
+from raftwire.errors import AdminError, Code, Outcome, RemoteError
+from raftwire.peer import RefusedByPeer
+
+
+class Spread:
+    """Finds out which members have applied a configuration."""
+
+    def __init__(self, node: RaftLoop, book: AddressBook, probe: Probe) -> None:
+        self._node = node
+        self._book = book
+        self._probe = probe
+
+    async def until_known(self, index: int, voters: Collection[int], deadline: float) -> None:
+        """Wait until a majority of ``voters`` has applied entry ``index``; or raise AdminError."""
+        node, known = self._node, set[int]()
+        asking: dict[int, asyncio.Task[None]] = {}
+
+        def is_known() -> bool:
+            reports = node.cluster.reports
+            applied = {} if reports is None else reports.applied()
+            applied[node.id] = node.cluster.applied
+            # A removed node may not have the entry, and then does not know its index.
+            if not node.cluster.outside:
+                known.update(voter for voter in voters if applied.get(voter, 0) >= index)
+            elif not asking:
+                for voter, address in sorted(self._book.of(voters).items()):
+                    asking[voter] = asyncio.create_task(self._ask(voter, address, known))
+            return len(known) >= majority(len(voters))
+
+        try:
+            if not await node.until(is_known, deadline):
+                raise _not_known(voters, known)
+        finally:
+            for task in asking.values():
+                task.cancel()
+
+    async def _ask(self, voter: int, address: str, known: set[int]) -> None:
+        """Connect to a voter until it refuses this node as a removed one."""
+        pause = POLL_SECONDS
+        while voter not in known:
+            with contextlib.suppress(OSError, RemoteError):
+                try:
+                    await self._probe(voter, address)
+                except RefusedByPeer as refusal:
+                    if refusal.code == Code.REMOVED_MEMBER:
+                        known.add(voter)
+                        self._node.wake()
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, self._node.election_timeout)
+
+
+def _not_known(voters: Collection[int], known: Collection[int]) -> AdminError:
+    return AdminError(
+        Code.TIMEOUT_UNKNOWN,
+        f"the change is committed, but node {ids_in_words({*voters} - {*known})} of the new voters "
+        "may not know that yet, and may still need the old ones",
+        hint="keep the old voters running until `raftctl member list` shows the new voters on a "
+        "majority of them",
+        outcome=Outcome.UNKNOWN,
+    )
