@@ -141,7 +141,6 @@ $(eval $(call long,bench,tests.bench,measure throughput and latency$(comma) besi
 $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(comma)000 keys and no TLS,--quick))
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
-$(eval $(call long,sim-weak,tests.simulation.weak_members,simulate disks that lose synced sectors$(comma) and unequal timeouts: SEEDS=n))
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))

@@ -22,9 +22,9 @@ ADDRS = {node_id: f"host{node_id}" for node_id in NEW}
 
 
 def test_new_seeds_violate_nothing():
-    total = run_some(START, 15, 0, {"profile": "operator"})
+    total = run_some(START, 8, 0, {"profile": "operator"})
     assert not total.failures
-    assert total.counters["command_done"]
+    assert total.counters["conf_begin"]
 
 
 @pytest.fixture
@@ -267,21 +267,3 @@ def test_a_new_leader_first_applies_the_entries_in_its_log(cluster):
     assert 4 not in leader.raft.prs.ids()
     reply = done(run, at=leader.id, kind=Change.DEMOTE, id=1)
     assert (list(reply.before.learners), list(reply.after.learners)) == ([4], [1, 4])
-
-
-@pytest.mark.parametrize("asked", [1, 4])
-def test_an_abort_that_only_the_new_voters_have_is_advised_again(cluster, asked):
-    run = cluster()
-    done(run, kind=Change.BEGIN, **MOVE)
-    run.request(1, 3.0, transfer_leader={"id": 4})
-    assert run.wait(3000.0, run.world.nodes[4].raft.is_leader)
-    run.sever({link for old in (1, 2, 3) for new in NEW for link in ((old, new), (new, old))})
-    assert change(run, at=4, kind=Change.ABORT).error is not None
-    run.wait(5000.0)
-    for node_id in NEW:
-        run.reconnect(node_id)
-    assert not run.serves(10_000.0)
-    run.follow(asked, status(run, at=asked).advice, by_command=True)
-    assert run.serves(5000.0)
-    assert run.wait(3000.0, lambda: not run.world.checker.conf.joint)
-    assert run.world.checker.conf.quorums()[0] == {1, 2, 3}

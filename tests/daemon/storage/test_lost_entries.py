@@ -1,6 +1,6 @@
 """Acknowledged entries that one disk loses in a power cut do not vanish from the cluster.
 
-`tests.simulation.engine.lost_sectors` searches the orders of events; these are real WAL files.
+`tests.simulation.combined` searches the orders of events; these are real WAL files.
 """
 
 import os

@@ -105,13 +105,22 @@ class LostSectors(_Outages):
         for node in self.victims():
             cut_power(self.run, node, rng.choice((KEEP_NONE, KEEP_ALL, 1)), torn=True)
             others = sum(other.has_lost for other in nodes if other is not node)
-            lost = others < self._tolerated() and node.lose_sector(rng)
-            self.run.tell(f"power cut at {node.id}, torn{f', back to {node.disk.view.last}' * lost}")
+            lost = others < self._tolerated() and self._has_copy(node) and node.lose_sector(rng)
+            self.run.tell(
+                f"power cut at {node.id}, torn{f', back to {node.disk.view.last}' * lost}"
+            )
             if lost:
                 self.run.containment.forget(node)
             self.start_later(node, _REBOOT_MS)
         if all(node.marked for node in nodes):
             self.world.checker.count("all_incomplete")
+
+    def _has_copy(self, node):
+        """Return whether another voter has all that is committed: an only voter commits alone."""
+        checker, nodes = self.world.checker, self.world.nodes
+        last = checker.committed, checker.golden_term[checker.committed]
+        others = frozenset().union(*checker.conf.quorums()) - {node.id}
+        return any(nodes[other].disk.has_durably(*last) for other in others)
 
     def _tolerated(self):
         return min(majority(len(voters)) for voters in self.world.checker.conf.quorums()) - 1

@@ -166,13 +166,15 @@ class FullNode(EngineNode):
         return SnapshotConnection(self, peer, on_frame)
 
     def drop_unwanted_snapshot(self):
-        """The daemon's receiver does that."""
+        """The daemon's receiver does that. One that the core has taken is stored in this step."""
+        if self.raft.raft_log.unstable.snapshot is not None:
+            self.engine.take_turn()
 
     # -- A wrong state -------------------------------------------------------------------------
 
     def wrong_since(self):
-        """Return the index of the first entry that its state has wrong; 0 if it is sound."""
-        if not self.world.has_gone_wrong:
+        """Return the index of the first entry that its state has wrong; 0 if none, or if it is down."""
+        if not (self.world.has_gone_wrong and self.kv is self.store.kv):
             return 0
         found = kv.read_query(self.applier.query(kv.range_(_MARK, limit=1))).kvs
         return int(found[0].key[len(_MARK) :].partition(b"-")[0]) if found else 0

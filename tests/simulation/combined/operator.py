@@ -30,13 +30,14 @@ _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOI
 class Operator(Mechanism):
     """Changes the members, and aborts changes, whatever else happens."""
 
-    weight = 2.0
+    weight = 3.0
 
     def __init__(self, run):
         super().__init__(run)
         self._changes = 0  # The number of commands other than aborts.
         self._unanswered = {}  # Their nodes and incarnations, by number.
-        self._aborted = None  # The number of configurations at the last ABORTED.
+        self._overlaps = False  # Whether the last of them came during another change.
+        self._aborted = None  # The configuration at the last ABORTED.
 
     def _conf(self):
         return self.world.checker.conf
@@ -61,6 +62,9 @@ class Operator(Mechanism):
             command = draw_command(rng, conf, newcomers, addresses, planned=planned)
         self._send(rng.choice(members), command)
 
+    def before_storm(self):
+        self.later(self.run.between((0.0, 500.0)), self.strike)
+
     def _newcomers(self):
         world, wanted = self.world, self.rng.choice((0, 1, 1, 2, 3))
         used = frozenset().union(*(conf.members() for conf in world.checker.confs))
@@ -75,6 +79,7 @@ class Operator(Mechanism):
         self.run.tell(f"at node {node_id}: {change_in_words(command)}{flags}")
         if command.kind != Change.ABORT:
             self._changes += 1
+            self._overlaps = self.is_in_force() or not self._is_only_change(self._changes)
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
@@ -97,6 +102,8 @@ class Operator(Mechanism):
             self._unanswered.pop(number)
         if not self._is_only_change(number):
             return
+        if command.kind == Change.ABORT and self._overlaps and number in self._unanswered:
+            return  # It may have met the other change, and this one may follow.
         if command.kind == Change.ABORT and error is None:
             self._check_aborted(answer.response.member_change)
         elif command.kind == Change.ABORT:
@@ -139,7 +146,9 @@ class Operator(Mechanism):
     def at_moment(self):
         before, conf = self._aborted, self._conf()
         # Learners that an earlier `member add` has marked are still promoted.
-        if before and (conf.joint or not before.voters <= conf.voters <= before.voters | before.marked):
+        if before and (
+            conf.joint or not before.voters <= conf.voters <= before.voters | before.marked
+        ):
             raise self.run.violation("abort_final", f"a step after the abort has led to {conf}")
 
     def forget(self):
@@ -191,7 +200,9 @@ class Operator(Mechanism):
         world.deleted |= removed - conf.members()
         voters = sorted(conf.voters)
         # A torn write is a failure too: the others then wait for every voter's report.
-        spare = 0 if any(world.nodes[i].marked for i in voters) else len(voters) - majority(len(voters))
+        spare = (
+            0 if any(world.nodes[i].marked for i in voters) else len(voters) - majority(len(voters))
+        )
         lost = self.rng.sample(voters, self.rng.choice((0, spare, spare)))
         run.tell(f"delete {sorted(removed - conf.members())}; {lost} stay down")
         for node_id in (*sorted(world.deleted), *lost):

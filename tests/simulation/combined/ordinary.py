@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
+from raftwire import kv
 from tests.harness.cluster import Op
 from tests.harness.restoring import restored
-from raftwire import kv
 from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.combined.node import ELECTION_TICKS
 from tests.simulation.objects import ObjectNode

@@ -51,10 +51,10 @@ _CLASSES = {
 
 _MEETING_MS = 2000.0
 """Two mechanisms meet if one strikes within this time after the other has acted."""
-_AIMED_MAX = 8
+_AIMED_MAX = 10
 """Strikes at moments in one storm: each may cause further moments."""
 _ELECTIONS_MAX = 20
-_MEMORY = "/dev/shm"  # noqa: S108  (a private folder is made in it)
+_MEMORY = "/dev/shm"
 
 
 class CombinedRun(OperatorRun):
@@ -93,13 +93,19 @@ class CombinedRun(OperatorRun):
 
     def run(self):
         with ExitStack() as stack:
-            stack.callback(shutil.rmtree, self.folder)
+            stack.callback(self.close)
             # The daemon draws the pauses between campaigns for a rollback.
             stack.callback(random.setstate, random.getstate())
             random.seed(self.seed)
             stack.enter_context(patch("raftd.snapshot.make.now_ms", lambda: int(self.now)))
             stack.enter_context(patch.object(logging.getLogger("raftd"), "disabled", new=True))
             return super().run()
+
+    def close(self):
+        """End the nodes' tasks, and delete their files."""
+        for node in self.world.nodes.values():
+            node.loop.close()
+        shutil.rmtree(self.folder)
 
     def phases(self):
         """Run the rounds."""
@@ -148,7 +154,7 @@ class CombinedRun(OperatorRun):
             mechanism.before_storm()
         length = self.rng.choice((2000.0, 5000.0, 10_000.0))
         self._aims = _AIMED_MAX
-        for _ in range(self.rng.choice((2, 4, 8))):
+        for _ in range(self.rng.choice((3, 6, 12))):
             self._strike_in(self.between((0.0, 0.8 * length)))
         self.wait(length, lambda: self._after_storm)
         self.storm = None
@@ -186,7 +192,7 @@ class CombinedRun(OperatorRun):
     def moment(self):
         """Let the mechanisms see a moment, and perhaps aim a strike at it."""
         self.at(0.0, CALL, self._show_moment)
-        if self.storm is not None and self._aims and self.rng.random() < 0.15:
+        if self.storm is not None and self._aims and self.rng.random() < 0.25:
             self._aims -= 1
             self.world.checker.count("aimed")
             self._strike_in(self.rng.choice((0.0, 0.0, self.delay[0], 30.0)) * self.rng.random())
@@ -263,3 +269,9 @@ class CombinedRun(OperatorRun):
                 return
             m = frame.messages[0]
         super()._send(node, m)
+
+    def _send_frame(self, from_, to, data):
+        damaged = self._damage is not None and self._damage.damages()
+        if damaged and (frame := self._damage.received(data)) is not None:
+            data = frame.SerializeToString()  # One that is noticed is sent again, in its order.
+        super()._send_frame(from_, to, data)

@@ -44,6 +44,8 @@ class Containment:
         self._copied = {}  # Members whose state is a copy that not all others have agreed with.
         self._in_step_since = 0.0
         self._incarnations = {}
+        self._present = set()  # The members that ran undisturbed at the last look.
+        self._unlinked_at = {}  # For a wrong member: when its witnesses last lacked a link.
 
     def begin(self):
         self._run.at(_LOOK_MS, CALL, self.begin)
@@ -120,7 +122,7 @@ class Containment:
 
     def _linked_since(self, node_id, witnesses):
         """Return whether the witnesses have also reached each other for the last five seconds."""
-        links = self.__dict__.setdefault("_unlinked_at", {})
+        links = self._unlinked_at
         near = {voter for wrong, voter in self._since if wrong == node_id}
         if not self._linked(near):
             links[node_id] = self._run.now
@@ -181,6 +183,7 @@ class WrongMembers(Mechanism):
     def _go_wrong(self):
         node, nodes = self.some_node(), self.world.nodes.values()
         wrong = {other.id for other in nodes if other.mistakes or other.wrong_since()}
+        wrong |= {other.id for other in nodes if not other.up} & self.world.has_gone_wrong
         if node is None:
             return
         voters = self.world.checker.conf.quorums()

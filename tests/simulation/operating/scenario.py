@@ -310,7 +310,8 @@ class OperatorRun(HandicappedRun):
         state = raft.prs.to_conf_state()
         if state.voters_outgoing and any(c.kind.name == "FINALIZE" for c in raft.membership_log):
             nodes = self.world.nodes
-            have = [v for v in state.voters if nodes[v].disk.platter.last >= state.begin_index]
+            begin = state.begin_index, self.world.checker.golden_term[state.begin_index]
+            have = [v for v in state.voters if nodes[v].has_durably(*begin)]
             if len(have) < majority(len(state.voters)):
                 raise self.violation(
                     "change_rollback",

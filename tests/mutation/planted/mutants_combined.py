@@ -1,0 +1,130 @@
+"""Planted bugs that need two mechanisms at one moment: the faults of release 0.3.0."""
+
+from tests.mutation.planted.mutants import plant
+
+_ABORT = "raftd.membership.abort:Abort"
+_LOST = "raftd.consensus.lost_entries:LostEntries"
+_WITNESSES = "raftd.duties.witnesses:Witnesses"
+
+
+def _with(*mechanisms):
+    return {"profile": "combined", "mechanisms": mechanisms}
+
+
+plant(
+    "combined-wrong-member-serves",
+    "a member that knows that it is outvoted goes on answering",
+    "contained",
+    (
+        "raftd.consensus.loop:RaftLoop.set_outvoted",
+        "outvoted_at = index",
+        "outvoted_at = index = 0",
+    ),
+    needs={"profile": "wrong-members"},
+)
+plant(
+    "combined-wrong-state-spreads",
+    "a leader whose data differs sends its snapshot",
+    "spread contained",
+    (f"{_WITNESSES}.may_send", "if self.confirmed >= index or not self.differing():", "if True:"),
+    needs={"profile": "wrong-members"},
+)
+plant(
+    "combined-copy-is-a-witness",
+    "a state that was copied from a wrong member helps to outvote the sound one",
+    "sound",
+    ("raftd.consensus.majority:independent", "{member, *agreeing[member]}", "{member}"),
+    needs={"profile": "wrong-members"},
+)
+plant(
+    "combined-no-checksum",
+    "a damaged frame is taken as it is",
+    "I3 I5 I14 I8 I9",
+    ("raftd.transport.checksums:SealedDecoder.feed", "if not is_intact(frame):", "if False:"),
+    needs={"profile": "wrong-members"},
+)
+plant(
+    "combined-abort-keeps-the-plan",
+    "an abort rolls back the step that adds learners, and the change goes on",
+    "abort_final",
+    ("raftd.membership.planned:PlannedChange.roll_back", "ends_plan=True", ""),
+    (f"{_ABORT}._finish", "if planned.request is not None:", "if not before.voters_outgoing:"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-abort-refused-early",
+    "an abort is refused while the step that adds learners is being finalized",
+    "abort_refused",
+    (f"{_ABORT}._leave_joint", ' or (only_prepares and "FINALIZE" in ending)', ""),
+    needs=_with("operator"),
+)
+plant(
+    "combined-rollback-stranded",
+    "a Rollback that only new voters hold leaves the cluster without a leader",
+    "liveness",
+    ("raftd.membership.rollback:StrandedRollback.heard", "if report.rollback_index", "if False"),
+    needs=_with("operator", "handicaps", "power_cuts"),
+)
+plant(
+    "combined-done-too-early",
+    "a change is reported done before the new voters know that it is committed",
+    "done_final",
+    ("raftd.membership.outcome:Outcomes.until_final", "if not after.voters_outgoing", "if False"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-done-not-synced",
+    "a power cut takes the commit of a change from the new voters",
+    "done_final",
+    ("raftd.consensus.loop:RaftLoop._note_conf_state", "self._sync()", "pass"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-lost-growth",
+    "the former only voter loses the change that added the others, and leads alone",
+    "I4 I1 I5",
+    (f"{_LOST}._may_lead_alone", "if self._enough is None:", "if True:"),
+    needs=_with("operator", "lost_sectors", "one_voter"),
+)
+plant(
+    "combined-lost-overwrite",
+    "a heartbeat commits entries whose replacement the node has lost",
+    "I5",
+    (f"{_LOST}._withhold_commit", "if log.term(commit) != heartbeat.term:", "if False:"),
+    needs=_with("lost_sectors", "handicaps"),
+)
+plant(
+    "combined-abort-waits-for-new-voters",
+    "incomplete old voters refuse a campaign for the rollback while the new ones are down",
+    "abort_refused",
+    (f"{_LOST}._voters", "prs.deciding_voters()", "prs.voter_ids()"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-lease-of-former-voters",
+    "a read lease outlives the configuration that granted it",
+    "I11",
+    ("raft.core:Raft._configuration_changed", "self.read_only.expire_lease()", "pass"),
+    needs=_with("operator", "read_leases"),
+)
+plant(
+    "combined-dropped-tail-forgotten",
+    "a node drops the end of its WAL, and votes as if it had lost nothing",
+    "I4",
+    (f"{_LOST}.admits", "if self._enough is None:", "if kind != MsgHeartbeat:"),
+    needs={"profile": "lost-sectors"},
+)
+plant(
+    "combined-lease-by-own-timeout",
+    "a read lease lasts for the leader's timeout, whatever the followers have promised",
+    "I11",
+    ("raftd.consensus.read_lease:ReadLease._limit", "if peer_id == self._node.id:", "if True:"),
+    needs={"profile": "unequal-timeouts"},
+)
+plant(
+    "combined-promise-forgotten",
+    "a follower forgets its promise when it restarts with a shorter timeout",
+    "I11",
+    ("raftd.consensus.read_lease:ReadLease._stored_us", "0 if data is None", "0 if True"),
+    needs={"profile": "unequal-timeouts"},
+)

@@ -1,0 +1,251 @@
+"""New seeds of the combined generator, and the cases in which two mechanisms have failed together."""
+
+from __future__ import annotations
+
+import datetime
+import os
+
+import pytest
+
+from raftwire.errors import Code
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.cluster import Op
+from tests.harness.disk import KEEP_ALL
+from tests.mutation.planted.all_mutants import MUTANTS
+from tests.mutation.planted.hunting import hunt
+from tests.simulation.campaign import run_some
+from tests.simulation.combined.hosts import cut_power
+from tests.simulation.combined.run import CombinedRun
+from tests.simulation.engine.swarm import MECHANISMS, draw
+from tests.simulation.operating.commands import ask
+
+START = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
+OLD, NEW = (1, 2, 3), (4, 5, 6)
+MOVE = {"voters": NEW, "addrs": {node_id: f"host{node_id}" for node_id in NEW}}
+REPLACE = {"kind": Change.REPLACE, "id": 3, "new_id": 4, "addr": "host4"}
+
+
+def test_new_seeds_violate_nothing():
+    total = run_some(START, 8, 0, {"profile": "combined"})
+    assert not total.failures
+    assert total.committed > 10 * total.seeds
+
+
+def test_a_seed_with_everything_is_repeated_exactly():
+    first, second = (
+        run_some(START, 1, 0, {"profile": "combined", "mechanisms": MECHANISMS}) for _ in range(2)
+    )
+    assert not first.failures
+    assert (first.digests, first.counters) == (second.digests, second.counters)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith("combined-")])
+def test_the_generator_finds_a_planted_bug(name):
+    assert hunt(name, 0, 2000).check in MUTANTS[name].caught_by
+
+
+@pytest.fixture
+def cluster():
+    """Return a function that starts some voters, led by node 1, and nodes up to 6 beside them."""
+    runs = []
+
+    def start(voters=3, delay_ms=2.0, mechanisms=("restarts",), **settings):
+        fixed = {"voters": voters, "learners": 0, "delay_ms": (delay_ms, delay_ms)}
+        run = CombinedRun(
+            0, draw(0, profile="combined", mechanisms=mechanisms, **fixed, **settings)
+        )
+        runs.append(run)
+        run.containment.begin()
+        run.elect(1)
+        for node_id in range(voters + 1, 7):
+            run.world.ensure_node(node_id)
+        run.wait(1500.0)
+        return run
+
+    yield start
+    for run in runs:
+        run.close()
+
+
+def change(run, at, seconds=10.0, **request):
+    return run.request(at, seconds, member_change=Change(**request))
+
+
+def done(run, at, **request):
+    answer = change(run, at, **request)
+    assert answer.error is None
+    return answer.response.member_change
+
+
+def apart(some, others):
+    return {link for one in some for other in others for link in ((one, other), (other, one))}
+
+
+def heal(run):
+    for node_id in run.world.nodes:
+        run.reconnect(node_id)
+
+
+# -- Aborted is final ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+@pytest.mark.parametrize("after_ms", range(30, 330, 30))
+def test_an_abort_at_any_step_is_final_or_too_late(cluster, asked, after_ms):
+    run = cluster(delay_ms=10.0)
+    ask(run.world, 1, 10.0, member_change=Change(**REPLACE))
+    run.wait(after_ms)
+    had_voted = 4 in frozenset().union(*run.world.checker.conf.quorums())
+    answer = change(run, asked, kind=Change.ABORT)
+    run.wait(3000.0)
+    assert run.world.checker.conf.voters == ({1, 2, 4} if answer.error else {1, 2, 3})
+    assert answer.error is None or had_voted
+
+
+def test_a_member_that_lost_the_answer_does_not_repeat_an_aborted_change(cluster):
+    run = cluster()
+    run.fill(4)
+    answer = ask(run.world, 2, 30.0, member_change=Change(**REPLACE))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].planned.request is not None)
+    run.freeze(2)
+    done(run, 1, kind=Change.ABORT)
+    run.kill(1)
+    run.free_space(4)
+    run.paused[2].clear()  # The answer was lost with the connection.
+    run.links_change()
+    run.revive(2)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error.code == Code.CANCELLED
+    run.wait(3000.0)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+
+
+def test_an_abort_that_only_the_new_voters_hold_is_finished_without_the_operator(cluster):
+    run = cluster()
+    done(run, 2, kind=Change.BEGIN, **MOVE)
+    run.request(1, 3.0, transfer_leader={"id": 4})
+    assert run.wait(3000.0, run.world.nodes[4].raft.is_leader)
+    run.sever(apart(OLD, NEW))
+    assert change(run, 4, 3.0, kind=Change.ABORT).error is not None
+    run.wait(5000.0)
+    heal(run)
+    assert run.serves(6000.0)
+    assert run.wait(3000.0, lambda: not run.world.checker.conf.joint)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+
+
+@pytest.mark.parametrize("voters", [1, 2, 3])
+def test_old_voters_with_torn_writes_abort_without_the_new_ones(cluster, voters):
+    run = cluster(voters)
+    done(run, 1, kind=Change.BEGIN, **MOVE)
+    for node in run.world.nodes.values():
+        cut_power(run, node, torn=True)
+    run.mend_all(but=NEW)
+    run.wait(3000.0)
+    assert list(done(run, 1, kind=Change.ABORT).after.voters) == [*range(1, voters + 1)]
+    assert run.serves(3000.0)
+
+
+def test_the_force_of_an_aborted_change_does_not_hold_for_the_next(cluster):
+    run = cluster()
+    run.freeze(3)
+    assert change(run, 1, 0.5, kind=Change.DEMOTE, id=2, unsafe=True).error is not None
+    done(run, 1, kind=Change.ABORT)
+    assert not run.world.nodes[1].planned._forced
+
+
+# -- Done is final ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+@pytest.mark.parametrize("lost", [(), (4,), (5,), (6,)])
+def test_the_old_nodes_may_be_deleted_as_soon_as_a_change_is_done(cluster, asked, lost):
+    run = cluster()
+    done(run, asked, kind=Change.CHANGE, **MOVE)
+    for node in run.world.nodes.values():
+        cut_power(run, node)
+    run.mend_all(but={*OLD, *lost})
+    assert run.serves(10_000.0)
+
+
+# -- Lost sectors ----------------------------------------------------------------------------------
+
+
+def lose_sector(run, node_id):
+    node = run.world.nodes[node_id]
+    cut_power(run, node, KEEP_ALL, torn=True)
+    assert node.lose_sector(run.rng)
+    run.wait(500.0)
+
+
+def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth(cluster):
+    run = cluster(1)
+    run.world.nodes[1].note_end()
+    done(run, 1, kind=Change.CHANGE, voters=OLD, addrs={2: "host2", 3: "host3"})
+    lose_sector(run, 1)
+    assert run.serves(10_000.0)
+    run.sever(apart([1], [2, 3]))
+    run.world.start(1)
+    assert not run.wait(10_000.0, run.world.nodes[1].raft.is_leader)
+    heal(run)
+    assert run.wait(20_000.0, lambda: not run.world.nodes[1].marked)
+
+
+def test_the_only_voter_starts_after_a_torn_write_without_its_learner(cluster):
+    run = cluster(1)
+    done(run, 1, kind=Change.ADD, id=2, addr="host2", wait=True)
+    done(run, 1, kind=Change.DEMOTE, id=2)
+    for node in run.world.nodes.values():
+        cut_power(run, node, torn=True)
+    run.mend_all(but={2})
+    assert run.serves(5000.0)
+
+
+@pytest.mark.parametrize("idle", [True, False])
+def test_a_former_leader_never_applies_entries_whose_replacement_it_has_lost(cluster, idle):
+    run = cluster()
+    world, first = run.world, run.world.nodes[1]
+    run.sever(apart([1], [2, 3]))
+    for number in range(20):
+        key = b"ghost%d" % number
+        world.invoke(Op(key, "put", key, b"v", b"", 0, world.encode_op("put", key, b"v", b"")), 1)
+    assert run.wait(10_000.0, lambda: world.leader() not in (None, first))
+    heal(run)
+    assert run.wait(5000.0, lambda: first.durable_vote()[0] == world.leader().raft.term)
+    first.note_end()
+    assert run.wait(5000.0, lambda: first.applied == world.checker.committed)
+    run.wait(500.0)
+    lose_sector(run, 1)
+    world.start(1)
+    assert idle or run.serves(1000.0)
+    assert run.wait(5000.0, lambda: not first.up)
+    assert world.checker.counters["loss_proven"] == 1
+
+
+# -- Read leases -----------------------------------------------------------------------------------
+
+
+def test_a_read_lease_ends_with_the_voters_that_granted_it(cluster):
+    run = cluster(mechanisms=("read_leases",))
+    reads = run.world.nodes[1].raft.read_only
+    before = reads._lease_from
+    done(run, 1, kind=Change.CHANGE, voters=(1, 4, 5), addrs={4: "host4", 5: "host5"})
+    assert reads._lease_from > before
+
+
+# -- Wrong members ---------------------------------------------------------------------------------
+
+
+def test_a_leader_in_a_dispute_lets_the_member_lead_that_can_bring_up_a_witness(cluster):
+    run = cluster()
+    nodes = run.world.nodes
+    run.kill(3)
+    nodes[1].mistakes = 1
+    run.serves(1000.0)
+    assert run.wait(5000.0, nodes[1].witnesses.differing)
+    run.world.operate(1, "compact", 0)
+    run.world.start(3)
+    assert run.wait(15_000.0, lambda: nodes[1].consensus.cluster.outvoted_at)
+    assert not nodes[3].wrong_since()
