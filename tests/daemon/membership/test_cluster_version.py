@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import AdminError
 from raftwire.errors import Code
 from tests.harness.processes import DEADLINE, Cluster, wait_for
@@ -31,7 +32,7 @@ def test_a_new_cluster_raises_its_version_before_the_first_proposal():
             assert [entry.description for entry in client.log_read(types=["control"])] == [
                 "set_version 4"
             ]
-        assert data_format(cluster[1]) == 3
+        assert data_format(cluster[1]) == CLUSTER_VERSION_MAX
 
 
 def test_one_member_holds_the_version_back_also_while_it_is_down():
@@ -52,7 +53,7 @@ def test_one_member_holds_the_version_back_also_while_it_is_down():
             cluster.start(3)
             assert client.kv.put("a", "1").revision == 2
         cluster.catch_up()
-        assert [data_format(node) for node in cluster.nodes.values()] == [3, 3, 3]
+        assert [data_format(node) for node in cluster.nodes.values()] == [CLUSTER_VERSION_MAX] * 3
         agree(cluster)
 
 
@@ -90,7 +91,7 @@ def test_log_and_kv_share_a_cluster_through_a_crash_and_a_snapshot():
             assert client.kv.get("k").value == b"v"
             assert client.kv.put("k", "v", idempotency_key="once").revision == 2
             assert [entry.data for entry in client.log_read(types=["normal"])] == [b"for the log"]
-        assert data_format(newcomer) == 3
+        assert data_format(newcomer) == CLUSTER_VERSION_MAX
         agree(cluster)
 
 
