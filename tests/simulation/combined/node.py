@@ -28,6 +28,7 @@ from tests.simulation.objects import ObjectNode, ObjectWorld
 
 ELECTION_TICKS = (4, 8, 16)
 """The election timeouts of members with unequal ones."""
+ROLLOUTS = (0, 0, 0, 0, *ELECTION_TICKS)
 
 _MARK = b"~"
 """A wrong command also writes a key with this prefix, which follows the state wherever it goes."""
@@ -251,7 +252,7 @@ class FullWorld(World):
         """The nodes whose state has ever been wrong."""
         self.deleted = set()
         """The nodes that the operator has switched off for good."""
-        self.rollout = timeouts.choice((0, *ELECTION_TICKS))
+        self.rollout = timeouts.choice(ROLLOUTS)
         """The election timeout of the next starts; 0: each node draws its own."""
         super().__init__(settings, timeouts)
 

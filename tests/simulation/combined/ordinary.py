@@ -9,7 +9,7 @@ from raftwire import kv
 from tests.harness.cluster import Op
 from tests.harness.restoring import restored
 from tests.simulation.combined.mechanism import Mechanism
-from tests.simulation.combined.node import ELECTION_TICKS
+from tests.simulation.combined.node import ROLLOUTS
 from tests.simulation.objects import ObjectNode
 
 
@@ -40,7 +40,7 @@ class ReadLeases(Mechanism):
 
     def strike(self):
         run, world, leader = self.run, self.world, self.world.leader()
-        world.rollout = self.rng.choice((0, *ELECTION_TICKS))
+        world.rollout = self.rng.choice(ROLLOUTS)
         if leader is None or leader.id in run.paused:
             return
         others, restarts = sorted(world.nodes.keys() - {leader.id}), self.rng.random() < 0.4
@@ -61,22 +61,32 @@ class ReadLeases(Mechanism):
 class Snapshots(Mechanism):
     """Logs are compacted, often while a member is away, so that it needs a snapshot."""
 
+    def before_storm(self):
+        if self.rng.random() < 0.5:
+            self._keep_away(self.run.between((3000.0, 15_000.0)))
+
     def strike(self):
-        node = self.some_node()
-        if node is not None and self.rng.random() < 0.6:
-            self.run.tell(f"kill {node.id}")
-            self.run.kill(node.id)
-            away = self.run.between((300.0, 3000.0))
-            self.later(away, self._compact)
-            self.later(away + 1.0, partial(self.world.start, node.id))
+        if self.rng.random() < 0.6:
+            self._keep_away(self.run.between((300.0, 3000.0)))
         else:
             self._compact()
+
+    def calm(self):
+        if self.rng.random() < 0.5:
+            self._compact()
+
+    def _keep_away(self, milliseconds):
+        if (node := self.some_node()) is not None:
+            self.run.tell(f"kill {node.id}")
+            self.run.kill(node.id)
+            self.later(milliseconds, self._compact)
+            self.later(milliseconds + 1.0, partial(self.world.start, node.id))
 
     def _compact(self):
         self.run.tell("compact")
         for node in self.running():
             # The daemon keeps what a dispute needs, but only up to a limit.
-            if not node.snapshots.wanted_from() or self.rng.random() < 0.2:
+            if not node.snapshots.wanted_from() or self.rng.random() < 0.5:
                 self.world.operate(node.id, "compact", 0)
 
 

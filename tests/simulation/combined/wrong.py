@@ -158,7 +158,7 @@ class WrongMembers(Mechanism):
         return any(node.wrong_since() for node in self.running())
 
     def before_storm(self):
-        if self.rng.random() < 0.5:
+        if self.rng.random() < 0.7:
             self._go_wrong()
             self.run.wait(self.rng.choice((500.0, 2000.0, 7000.0)))
 

@@ -251,7 +251,7 @@ PRESETS = {
     "operator": ("operator", "handicaps"),
     "lost-sectors": ("lost_sectors", "restarts"),
     "unequal-timeouts": ("read_leases", "restarts"),
-    "wrong-members": ("wrong_members", "damaged_bytes", "snapshots", "restarts"),
+    "wrong-members": ("snapshots", "restarts", "wrong_members", "damaged_bytes"),
 }
 """The mechanisms of each profile; none: a random subset for each seed."""
 
