@@ -8,6 +8,7 @@ call and return its result. The daemon uses ``parse_request``, ``error_response`
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from functools import cache
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -122,6 +123,12 @@ def new_key() -> str:
     return token_hex(16)
 
 
+@cache
+def _enum_value(enum: Any, name: str) -> Any:
+    """Return the number of a value; protobuf's pure Python back end takes no name in a field."""
+    return enum.Value(name.upper())
+
+
 def _read(_reply: type[T], timeout: float | None, **body: Any) -> Call[T]:
     """Return a call that changes nothing; ``body`` is the request's only field."""
     return Call(Request(**body), next(iter(body)), repeatable=True, timeout=timeout)
@@ -174,8 +181,9 @@ def propose(
         key = one_key(key, idempotency_key)
     request = propose_request(data, key, state_machine)
     if expect_index or noop or wait != "applied":
-        body: Any = request.propose
-        body.expect_index, body.noop, body.wait = expect_index, noop, f"WAIT_{wait.upper()}"
+        body = request.propose
+        body.expect_index, body.noop = expect_index, noop
+        body.wait = _enum_value(pb.ProposeRequest.Wait, f"WAIT_{wait}")
     return Call(request, "propose", True, bool(key), timeout)
 
 
@@ -219,10 +227,11 @@ def query_request(
 ) -> Request:
     """Return the request of ``query``."""
     request = Request()
-    body: Any = request.query
+    body = request.query
     body.data = data
     if consistency != "linearizable":
-        body.consistency, body.max_stale_ms = consistency.upper(), max_stale_ms
+        body.consistency = _enum_value(pb.QueryRequest.Consistency, consistency)
+        body.max_stale_ms = max_stale_ms
     if state_machine:
         request.state_machine = state_machine
     return request

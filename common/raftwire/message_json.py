@@ -10,6 +10,8 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from raftwire.encoding import is_repeated
+
 
 def to_dict(message: Message, *, drop: frozenset[str] = frozenset()) -> dict[str, Any]:
     """Return a message as plain data.
@@ -27,7 +29,7 @@ def to_dict(message: Message, *, drop: frozenset[str] = frozenset()) -> dict[str
         if field.name in drop:
             continue
         value = getattr(message, field.name)
-        if field.is_repeated:
+        if is_repeated(field):
             # Asking the field whether it is a map would load the descriptors of descriptors.
             if isinstance(value, Mapping):
                 assert field.message_type is not None

@@ -14,6 +14,7 @@ import pytest
 from google.protobuf.message import Message
 
 from raftctl.cli import cli
+from raftwire.encoding import is_repeated
 from raftwire.errors import ExitCode
 from raftwire.proto.admin_pb2 import LogEntry, LogReadReply, ProposeReply, Request, Response
 from raftwire.proto.kv_pb2 import KvCommand, KvQueryResult, KvResult, KvWatchEvents
@@ -186,7 +187,7 @@ def fill(message: Message, depth: int = 0) -> Message:
             texts = key.type == field.TYPE_STRING, item.type == field.TYPE_STRING
             value[HOSTILE if texts[0] else 3] = HOSTILE if texts[1] else 3
         elif field.message_type is not None:
-            fill(value.add() if field.is_repeated else value, depth + 1)
+            fill(value.add() if is_repeated(field) else value, depth + 1)
         else:
             one = {
                 field.CPPTYPE_STRING: HOSTILE
@@ -195,7 +196,7 @@ def fill(message: Message, depth: int = 0) -> Message:
                 field.CPPTYPE_BOOL: True,
                 field.CPPTYPE_ENUM: 1,
             }.get(field.cpp_type, 3)
-            if field.is_repeated:
+            if is_repeated(field):
                 value.append(one)
             else:
                 setattr(message, field.name, one)

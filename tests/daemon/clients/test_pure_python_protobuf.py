@@ -1,0 +1,27 @@
+"""protobuf's back end in Python, which a program with old generated code must select."""
+
+import subprocess
+import sys
+
+from tests.harness.processes import environment
+
+PROGRAM = """
+import sys, raftwire
+from google.protobuf.internal import api_implementation
+assert api_implementation.Type() == "python"
+with raftwire.Client(sys.argv[1], timeout=30) as client, client.lock("pure") as lock:
+    client.kv.put("pure-key", "v", fence=lock)
+    assert client.kv.get("pure-key", consistency="stale").value == b"v"
+    assert client.kv.get("pure-key", consistency="lease").value == b"v"
+    assert client.propose(b"x", wait="committed", state_machine="log").index
+    client.wait("leader")
+"""
+
+
+def test_locks_stale_reads_and_raftctl(single):
+    variables = environment() | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
+    for arguments in (
+        ["-c", PROGRAM, single],
+        ["-m", "raftctl", "-s", single, "lock", "pure", "--", "true"],
+    ):
+        subprocess.run([sys.executable, *arguments], env=variables, check=True)
