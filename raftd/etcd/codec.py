@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from raftd.etcd import errors
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
+from raftwire.encoding import is_repeated
 from raftwire.limits import KIB
 
 ITEMS_MAX: Final = 10_000
@@ -108,7 +109,7 @@ def _fields_of(descriptor: Descriptor) -> dict[str, _Field]:
         if field.enum_type is not None:
             read = _enum_reader([value.name for value in field.enum_type.values])
         oneof = field.containing_oneof.name if field.containing_oneof is not None else ""
-        known = field.name, read, field.is_repeated, oneof
+        known = field.name, read, is_repeated(field), oneof
         fields[field.name] = fields[field.json_name] = known
     return fields
 
@@ -233,7 +234,7 @@ def _writer_of(field: FieldDescriptor) -> tuple[bytes, Callable[[Any], bytes], b
     elif field.enum_type is not None:
         words = {value.number: b'"%b"' % value.name.encode() for value in field.enum_type.values}
         write = words.__getitem__
-    return b'"%b":' % field.name.encode(), write, field.is_repeated
+    return b'"%b":' % field.name.encode(), write, is_repeated(field)
 
 
 _WRITERS: Final[dict[int, Callable[[Any], bytes]]] = {
