@@ -14,7 +14,6 @@ VENV := .venv
 BIN := $(VENV)/bin
 comma := ,
 STAMP := $(VENV)/.ready
-PROTOS := $(wildcard common/*/proto/*.proto)
 # uv resolves the lock file and is needed for nothing else.
 UV := $(or $(wildcard $(BIN)/uv),uv)
 
@@ -26,12 +25,12 @@ make test      all checks that a change must pass (12 min)
 make coverage  run the library's tests with coverage; less than 95 % fails
 make lint      format, lint and types only
 make format    format the code
-make proto     regenerate the code of the .proto files
+make proto     regenerate the code of the .proto files (needs Python 3.11 or 3.12)
 make manual    regenerate the manual pages, completions and schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
 make html      write the manual as web pages: dist/html/index.html
 make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
-make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14 (30 min)
+make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14 (1 h)
 make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
@@ -62,6 +61,11 @@ lock:
 	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	  --no-emit-find-links --no-header --quiet tests/patroni/requirements.txt \
 	  -o tests/patroni/requirements.lock
+	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+	  --no-emit-find-links --no-header --quiet -c requirements.lock tests/hosts/requirements.txt \
+	  -o tests/hosts/requirements.lock
+	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+	  --no-emit-find-links --no-header --quiet --no-deps tests/repo/protoc.txt -o tests/repo/protoc.lock
 
 # ---- use -----------------------------------------------------------------------------------------
 
@@ -176,12 +180,27 @@ patroni: setup
 	@$(BIN)/python -m tests.patroni $(VENV)/patroni/bin/patroni
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') run Patroni with two PostgreSQL servers on three raftd, and kill them (2 min)
 
+# Apart from .venv's own packages, because uWSGI needs a C compiler and the others are large.
+HOSTS := $(abspath $(VENV))/hosts
+$(HOSTS)/.ready: tests/hosts/requirements.lock | setup
+	@rm -rf $(HOSTS)
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes --target $(HOSTS) -r $<
+	@touch $@
+
+.PHONY: hosts
+hosts: $(HOSTS)/.ready
+	@PYTHONPATH=$(HOSTS) PATH=$(HOSTS)/bin:$$PATH $(BIN)/python -m pytest -q --timeout 900 tests/hosts/{table,recipes}.py $(ARGS)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make hosts') run clients and nodes under gunicorn, uWSGI, uvicorn, Celery and a notebook (needs cc; 10 min)
+
 # ---- generated and built -------------------------------------------------------------------------
 
 .PHONY: proto
 proto: setup
-	cd common && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. $(PROTOS:common/%=%)
-	$(BIN)/python -m tests.etcd.generate
+	@test -x $(VENV)/protoc/bin/python || { \
+	  $(PYTHON) -c 'import sys; sys.exit(sys.version_info >= (3, 13) and "this compiler needs Python 3.11 or 3.12: set PYTHON=")' && \
+	  $(PYTHON) -m venv $(VENV)/protoc; }
+	@$(VENV)/protoc/bin/pip install -qq --disable-pip-version-check --require-hashes --no-deps -r tests/repo/protoc.lock
+	$(BIN)/python -m tests.repo.protos $(VENV)/protoc/bin/python
 
 .PHONY: manual
 manual: setup

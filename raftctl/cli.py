@@ -153,7 +153,7 @@ def _run(args: list[str], settings: Settings) -> int:
             return cli.invoke(ctx) or ExitCode.OK
     except click.exceptions.Exit as stop:
         return stop.exit_code
-    except click.exceptions.NoArgsIsHelpError as error:
+    except getattr(click.exceptions, "NoArgsIsHelpError", ()) as error:  # From click 8.2 on.
         error.show(sys.stderr)
         return ExitCode.USAGE
     except (KeyboardInterrupt, EOFError, click.Abort):

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from importlib import import_module
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -55,7 +56,17 @@ class Settings:
         return default if self.timeout is None else self.timeout
 
 
-class Parsed(click.ParamType[T]):
+if TYPE_CHECKING:
+    _ParamType = click.ParamType
+else:
+
+    class _ParamType(click.ParamType):
+        """Takes a type argument, as click's own class does from version 8.4 on."""
+
+        __class_getitem__ = classmethod(GenericAlias)
+
+
+class Parsed(_ParamType[T]):
     """An argument type defined by a parser, whose ValueError describes the accepted forms.
 
     ``complete`` is the ``module:function`` that returns the shell completions.

@@ -11,7 +11,6 @@ import grpc
 import pytest
 
 from raftwire import AdminError, Code
-from tests.etcd import generate
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.servers import b64, running_raftd
 from tests.harness.ctl import raftctl
@@ -281,8 +280,3 @@ def test_watches_end_on_a_removed_member_without_a_leader_and_at_a_stop():
 def test_the_daemon_does_not_load_http_2_before_it_is_used():
     program = "import sys, raftd.daemon; sys.exit('ngh2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
-
-
-def test_the_generated_code_is_up_to_date():
-    for path, text in generate.generated().items():
-        assert path.read_text() == text, "run `make proto`"

@@ -44,6 +44,12 @@ def _exact(digits: str) -> int:
     return int(digits)
 
 
+def unparsed(context: click.Context) -> list[str]:
+    """Return the arguments that a group leaves to its command."""
+    known = vars(context)  # click 8.2 has renamed it.
+    return [*known.get("_protected_args", known.get("protected_args")), *context.args]
+
+
 def what(args: Sequence[str]) -> tuple[str, str]:
     """Return the command's path, ``log show``, and the output format, parsed by click."""
     settings = Settings()
@@ -51,7 +57,7 @@ def what(args: Sequence[str]) -> tuple[str, str]:
     context = cli.make_context("raftctl", list(args), obj=settings, resilient_parsing=True)
     names: list[str] = []
     while isinstance(command, Group):
-        rest = [*context._protected_args, *context.args]
+        rest = unparsed(context)
         if not rest or (found := command.get_command(context, rest[0])) is None:
             # There is no such command. raftctl guesses the format in the same way.
             return " ".join(names), _format_of(args)

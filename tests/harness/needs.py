@@ -21,6 +21,7 @@ PACKAGES: Final = {
     "etcdctl": "etcd-client",
     "fish": "fish",
     "mandoc": "mandoc",
+    "node": "nodejs",
     "promtool": "prometheus",
     "strace": "strace",
     "systemd-analyze": "systemd",

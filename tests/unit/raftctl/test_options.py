@@ -7,6 +7,7 @@ import pytest
 
 from raftctl.cli import cli
 from raftctl.options import ADDRESSES, INTERVAL, NODE_IDS, Settings
+from tests.harness.answers import unparsed
 
 
 @pytest.mark.parametrize(("text", "ids"), [("1,2,3", (1, 2, 3)), ("7", (7,)), ("", ()), ("-", ())])
@@ -37,7 +38,7 @@ def parsed(*args: str, **environment: str) -> Settings:
             patch.setenv(name, value)
         ctx = cli.make_context("raftctl", list(args), obj=settings)
         with ctx:
-            _, command, rest = cli.resolve_command(ctx, [*ctx._protected_args, *ctx.args])
+            _, command, rest = cli.resolve_command(ctx, unparsed(ctx))
             assert command is not None
             command.make_context("command", rest, parent=ctx)
     return settings
