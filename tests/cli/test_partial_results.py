@@ -69,10 +69,10 @@ def test_a_lease_that_expires_during_its_revocation_is_revoked(node, details):
 @pytest.fixture
 def lock_lost_after_a_batch(node):
     too_large = refused("too many", reason="too_many_keys")
-    batch = applied(parts=[KvResult(succeeded=True, deleted=10_000)])
+    batch = applied(parts=[KvResult(succeeded=True, parts=[KvResult(deleted=10_000)])])
     lost = Response(propose=ProposeReply(result=KvResult(revision=4).SerializeToString()))
     node.answer("propose", in_turn(too_large, batch, lost))
-    node.answer("query", page(count=10_000, more=True, next=b"k/9"))
+    node.answer("query", page(kvs=[{"key": b"k/1"}], more=True, next=b"k/9"))
 
 
 @pytest.mark.usefixtures("lock_lost_after_a_batch")

@@ -217,11 +217,12 @@ def test_a_delete_of_any_size(cluster):
         def fail_midway(deleted):
             client.close()
 
-        with pytest.raises(AdminError, match="1000 keys were deleted before") as caught:
+        with pytest.raises(AdminError, match="10000 keys were deleted before") as caught:
             client.kv.delete("big/", prefix=True, progress=fail_midway)
-        assert (caught.value.outcome, caught.value.details["deleted"]) == (Outcome.UNKNOWN, "1000")
-        assert client.kv.count("big/") == count - 1000
-        client.kv.txn(success=[kv.put(b"big/x%d" % n, "") for n in range(600)])
+        assert (caught.value.outcome, caught.value.details["deleted"]) == (Outcome.UNKNOWN, "10000")
+        assert client.kv.count("big/") == count - 10_000
+        for start in range(0, 9600, 600):
+            client.kv.txn(success=[kv.put(b"big/x%d" % n, "") for n in range(start, start + 600)])
 
         result = client.kv.delete_range("big/", progress=seen.append, idempotency_key="once")
         assert result.deleted == seen[-1] == count - 400
