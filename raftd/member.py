@@ -5,6 +5,7 @@ process: no signals, exception handler, logging, environment, umask or working d
 """
 
 import asyncio
+import math
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -38,6 +39,9 @@ from raftd.transport.tls import Security
 from raftd.wiring import Environment, Wiring
 
 _DRAIN_SECONDS_MAX: Final = 2.0
+
+_SAVE_IDLE_SECONDS: Final = 2.0
+"""A member that is killed later than this after an entry has it at its start, without a leader."""
 
 
 class FrontEnd(RequestServer, Protocol):
@@ -82,6 +86,7 @@ class Member(Wiring):
         self.started = loop.time()
         self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
+        self._resting_index, self._rests_since = 0, math.inf
         clear_stage(store.kv, store.load_epoch())
         raw = RawNode(core_config(config, store), store, log.bind(part="raft"), _RANDOM)
         self.applier = Applier(
@@ -152,6 +157,16 @@ class Member(Wiring):
             lambda: len(node.proposals) == 0, min(deadline, self.loop.time() + _DRAIN_SECONDS_MAX)
         )
 
+    def ticked(self) -> None:
+        """Also save the state once it has rested, because only the next entry would do that."""
+        super().ticked()
+        now = self.loop.time()
+        if self.applier.index != self._resting_index:
+            self._resting_index, self._rests_since = self.applier.index, now
+        elif now - self._rests_since >= _SAVE_IDLE_SECONDS and self.quota.error is None:
+            self._rests_since = math.inf
+            self.save_state()
+
     def save_state(self) -> None:
         """Store the effects of the applied entries, so that no start applies them again."""
         try:
@@ -165,8 +180,10 @@ class Member(Wiring):
         self._first_start.close()
         self.stop_parts()
 
-    async def close(self, clean: bool) -> None:
+    async def close(self, clean: bool, *, leave_data_open: bool = False) -> None:
         """Close all connections and the data, after `stop`; ``clean``: the node has not failed.
+
+        With ``leave_data_open`` the end of the process closes the data, as a kill does.
 
         Raises:
             StoreError: The last write failed. Nothing acknowledged is lost.
@@ -180,7 +197,8 @@ class Member(Wiring):
                 if clean:
                     self._writer.save()  # The next start has nothing to apply again.
             finally:
-                self.store.close()
+                if not leave_data_open:
+                    self.store.close()
         except Exception as error:
             if clean:
                 raise
