@@ -90,7 +90,10 @@ class Session:
             options |= self._certificates()
         if self.settings.endpoints:
             options.setdefault("discover", self.settings.command in _ANY_MEMBER)
-        return Client(endpoints, **options)
+        client = Client(endpoints, **options)
+        # At a terminal, a missing socket is more often a mistake than a restart.
+        client.waits_for_restarts = self.settings.timeout is not None
+        return client
 
     def _certificates(self) -> dict[str, str | None]:
         settings = self.settings

@@ -74,15 +74,17 @@ _MODULES = {
 }
 
 
-def __getattr__(name: str) -> Any:
-    """Load a public name from the module that defines it, once."""
-    if name not in __all__:
-        raise AttributeError(f"module 'raftwire' has no attribute {name!r}")
-    from importlib import import_module
+if not TYPE_CHECKING:  # A type checker would accept any name.
 
-    value = getattr(import_module(_MODULES.get(name, "raftwire.errors")), name)
-    globals()[name] = value
-    return value
+    def __getattr__(name: str) -> Any:
+        """Load a public name from the module that defines it, once."""
+        if name not in __all__:
+            raise AttributeError(f"module 'raftwire' has no attribute {name!r}")
+        from importlib import import_module
+
+        value = getattr(import_module(_MODULES.get(name, "raftwire.errors")), name)
+        globals()[name] = value
+        return value
 
 
 def __dir__() -> list[str]:

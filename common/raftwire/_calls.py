@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from raftwire._admin_codec import error_from_response
-from raftwire.errors import MessageError
+from raftwire.errors import AdminError, MessageError
 from raftwire.proto.admin_pb2 import Request, Response
 
 R = TypeVar("R")
@@ -77,7 +77,7 @@ class Stream(ABC, Generic[T]):
     """
 
     #: Each request has one response, and another request fetches the next page. Otherwise one
-    #: request has many responses.
+    #: request has many responses. A stream may begin with pages, and then clear this.
     paged = False
     #: When a connection ends, another one continues after the last response.
     resumable = True
@@ -97,6 +97,10 @@ class Stream(ABC, Generic[T]):
     def starter(self) -> Aggregate[None] | None:
         """Return a request that fixes the position; None unless the stream begins "now"."""
         return None
+
+    def recovers(self, error: AdminError) -> bool:
+        """Return whether the stream continues after an error, with another ``call``."""
+        return False
 
 
 class Aggregate(Stream[Any], Generic[T]):

@@ -123,6 +123,18 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
         return await self.call(holder(name, timeout))
 
+    async def contenders(self, name: str, *, timeout: float | None = None) -> list[KeyValue]:
+        """Return a lock's holder and its waiters; see ``raftwire.Client.contenders``."""
+        from raftwire._locks._queue import Contenders
+
+        return await self.call(Contenders(name, timeout))
+
+    def observe(self, name: str, *, timeout: float | None = None) -> AsyncItems[KeyValue | None]:
+        """Yield a lock's holder now and after each change; see ``raftwire.Client.observe``."""
+        from raftwire._locks._queue import Leaders
+
+        return self.read(Leaders(name, timeout))
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -300,11 +312,21 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             waits.detach()
 
     async def _items(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
-        if stream.paged:
-            while not stream.done:
+        while not stream.done:
+            try:
+                if not stream.paged:
+                    async with aclosing(self._responses(stream, waits)) as items:
+                        async for item in items:
+                            yield item
+                    return
                 for item in stream.take(await self._call(stream.call, waits, None)):
                     yield item
-            return
+            except AdminError as error:
+                if not stream.recovers(error):
+                    raise
+
+    async def _responses(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
+        """Yield the items of a request with many responses, over as many connections as needed."""
         reading, scope = self._stream_attempts(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
@@ -454,4 +476,5 @@ async def _sleep(seconds: float, waits: Waits) -> None:
     await wait_on(asyncio.get_running_loop().create_future(), seconds, waits)
 
 
-__getattr__ = module_getattr(__name__)
+if not TYPE_CHECKING:  # A type checker would accept any name.
+    __getattr__ = module_getattr(__name__)

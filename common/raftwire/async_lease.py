@@ -8,6 +8,7 @@ from typing import Self
 from raftwire._locks._async_keeper import AsyncioClient, AsyncKeeper
 from raftwire._locks._lease import Tenure
 from raftwire._locks._lease_base import BaseLease
+from raftwire._locks._statement import at_end, watched
 
 __all__ = ["AsyncLease"]
 
@@ -50,12 +51,15 @@ class AsyncLease(BaseLease[AsyncKeeper]):
         return self._keeper is not None and bool(self._keeper.reason)
 
     async def __aenter__(self) -> Self:
-        await self.grant()
+        keeper = self._new_keeper()
+        keeper.statement = at_end(self, keeper.unless_exited(keeper.abandon))
+        await self._grant(keeper)
         # Apart from the latest grant, which `on_lost` may have replaced by the end of the block.
-        self._block_keeper = self._granted()
-        self._block_keeper.enter_block()
+        self._block_keeper = keeper
+        keeper.enter_block()
         return self
 
+    @watched
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """Revoke the lease.
 
@@ -70,15 +74,25 @@ class AsyncLease(BaseLease[AsyncKeeper]):
 
     async def grant(self) -> Self:
         """Create the lease and start renewing it; see ``raftwire.Lease.grant``."""
-        client, tenure = self._client, Tenure(self.ttl)
-        self._begin_grant()
+        return await self._grant(self._new_keeper())
+
+    def _new_keeper(self) -> AsyncKeeper:
+        return AsyncKeeper(self._client, Tenure(self.ttl), "lease", self._on_lost)
+
+    async def _grant(self, keeper: AsyncKeeper) -> Self:
+        client = self._client
         try:
-            await client._perform(tenure.grant(self._timeout), client._pool().waits)
-            self._keeper = AsyncKeeper(client, tenure, "lease", self._on_lost)
-            self._keeper.start()
-        finally:
-            self._granting = False
-        return self
+            self._begin_grant(keeper)
+            await client._perform(keeper.tenure.grant(self._timeout), client._pool().waits)
+            self._keeper = keeper
+            keeper.start()
+            self._granting = None
+            return self
+        except BaseException as interrupt:
+            keeper.abandoned = True
+            keeper.abandon()
+            await keeper.withdrawn(interrupt)
+            raise
 
     async def revoke(self) -> None:
         """End the lease and delete its keys; see ``raftwire.Lease.revoke``."""
@@ -87,7 +101,16 @@ class AsyncLease(BaseLease[AsyncKeeper]):
             raise self._loss(keeper)
 
     async def _revoke(self) -> AsyncKeeper:
-        keeper = self._granted()
-        if keeper.end():
-            await keeper.release()
-        return keeper
+        keeper = self._keeper
+        try:
+            keeper = self._granted()
+            keeper.statement = None
+            if keeper.end():
+                await keeper.release()
+            return keeper
+        except BaseException as interrupt:
+            if keeper is not None:
+                keeper.abandoned = True
+                keeper.abandon()
+                await keeper.withdrawn(interrupt)
+            raise

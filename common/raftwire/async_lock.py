@@ -9,6 +9,7 @@ from typing import Self, cast
 
 from raftwire._locks._async_keeper import AsyncioClient, AsyncKeeper
 from raftwire._locks._lock_base import BaseLock, Turn
+from raftwire._locks._statement import at_end, watched
 from raftwire._transport._link import call_in
 from raftwire.errors import LockLost
 from raftwire.kv_methods import AsyncKv
@@ -64,22 +65,44 @@ class AsyncLock(BaseLock[AsyncKeeper]):
             AdminError: As ``acquire``.
         """
         self._check_not_reentered()
-        if (turn := await self._acquire(self._wait_seconds(True, None))) is None:
-            raise self._busy()
-        self._blocks.append(turn)
-        turn.keeper.enter_block()
-        return self
+        turn = self._new_turn(self._wait_seconds(True, None))
+        keeper = turn.keeper
+        try:
+            ended = keeper.unless_exited(partial(self._abandon_block, turn))
+            keeper.statement = at_end(self, ended)
+            if await self._acquire(turn):
+                self._blocks.append(turn)
+                keeper.enter_block()
+                return self
+            keeper.statement = None
+        except BaseException as interrupt:
+            keeper.abandoned = True
+            self._abandon_block(turn)
+            await keeper.withdrawn(interrupt)
+            raise
+        raise self._busy()
 
+    @watched
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """Release the lock.
 
         Raises:
             LockLost: The lock was lost, and the block raised no exception of its own.
         """
-        if (turn := self._end_block(asyncio.current_task())) is None:
-            return
-        reports = turn.keeper.leave_block(error)
-        await self._release(turn)
+        turn = None
+        try:
+            if (turn := self._block_of(asyncio.current_task())) is None:
+                return
+            turn.keeper.statement = None
+            self._end_block(turn)
+            reports = turn.keeper.leave_block(error)
+            await self._release(turn)
+        except BaseException as interrupt:
+            if turn := turn or self._block_of(asyncio.current_task()):
+                turn.keeper.abandoned = True
+                self._abandon_block(turn)
+                await turn.keeper.withdrawn(interrupt)
+            raise
         if turn.keeper.reason and reports:
             raise LockLost(self.name, turn.keeper.reason) from error
 
@@ -92,53 +115,83 @@ class AsyncLock(BaseLock[AsyncKeeper]):
         seconds = self._wait_seconds(blocking, timeout)
         if seconds is None:
             self._check_not_reentered()
-        return await self._acquire(seconds) is not None
+        turn = self._new_turn(seconds)
+        try:
+            return await self._acquire(turn)
+        except BaseException as interrupt:
+            turn.keeper.abandoned = True
+            self._abandon(turn)
+            await turn.keeper.withdrawn(interrupt)
+            raise
+
+    async def proclaim(
+        self,
+        value: bytes | str,
+        *,
+        timeout: float | None = None,  # noqa: ASYNC109  (it travels to the node)
+    ) -> None:
+        """Change the value that other clients see; see ``raftwire.Lock.proclaim``."""
+        client = self._client
+        await client._perform(self._held_claim().proclaim(value, timeout), client._pool().waits)
 
     def _check_not_reentered(self) -> None:
         block = self._open_block()
         if block is not None and block.owner is asyncio.current_task():
             raise self._reentered()
 
-    async def _acquire(self, seconds: float | None) -> Turn[AsyncKeeper] | None:
-        client, pool = self._client, self._client._pool()
-        claim = self._new_claim(client.timeout)
-        keeper = AsyncKeeper(client, claim, f"lock {self.name}", self._on_lost)
-        turn = Turn(asyncio.current_task(), seconds, claim, keeper, partial(call_in, pool.loop))
-        turn.waits.attach(pool.waits)
-        try:
-            if await client._perform(self._wait_for(turn), turn.queued):
-                self._keeper = keeper
-                if await client._perform(turn.acquire(reached=client.last is not None), turn.waits):
-                    self._held = turn
-                    keeper.start()
-                    return turn
-        except GeneratorExit:
-            self._give_up(turn)  # The event loop is gone; the lease will expire.
-            raise
-        except BaseException:
-            await self._withdraw(turn)
-            raise
-        finally:
-            turn.waits.detach()
-        await self._withdraw(turn)
-        return None
+    def _new_turn(self, seconds: float | None) -> Turn[AsyncKeeper]:
+        claim = self._new_claim(self._client.timeout)
+        keeper = AsyncKeeper(self._client, claim, f"lock {self.name}", self._on_lost)
+        run = partial(call_in, asyncio.get_running_loop())
+        return Turn(asyncio.current_task(), seconds, claim, keeper, run)
 
-    async def _withdraw(self, turn: Turn[AsyncKeeper]) -> None:
-        try:
-            await turn.keeper.finish(turn.claim.withdraw())
-        finally:
-            self._give_up(turn)
+    async def _acquire(self, turn: Turn[AsyncKeeper]) -> bool:
+        """Wait for the lock; after any exception the caller must call `_abandon`."""
+        client = self._client
+        turn.waits.attach(client._pool().waits)
+        if await client._perform(self._wait_for(turn), turn.queued):
+            self._keeper = turn.keeper
+            if await client._perform(turn.acquire(reached=client.last is not None), turn.waits):
+                turn.waits.detach()
+                self._held = turn
+                turn.keeper.start()
+                return True
+        turn.waits.detach()
+        await turn.keeper.finish(turn.claim.withdraw())
+        self._give_up(turn)
+        return False
+
+    def _abandon(self, turn: Turn[AsyncKeeper]) -> None:
+        """End a turn at whatever point of acquiring or releasing it has stopped."""
+        turn.waits.detach()
+        self._end_hold(turn)
+        turn.keeper.abandon()
+        self._give_up(turn)
+
+    def _abandon_block(self, turn: Turn[AsyncKeeper]) -> None:
+        turn.keeper.abandoned, turn.keeper.statement = True, None
+        self._end_block(turn)
+        self._abandon(turn)
 
     async def release(self) -> None:
         """Release the lock; see ``raftwire.Lock.release``."""
-        turn = self._to_release(asyncio.current_task())
-        await self._release(turn)
+        turn = self._held
+        try:
+            if may_release := self._may_release(turn, asyncio.current_task()):
+                assert turn is not None
+                await self._release(turn)
+        except BaseException as interrupt:
+            if self._may_release(turn, asyncio.current_task()):
+                turn.keeper.abandoned = True
+                self._abandon(turn)
+                await turn.keeper.withdrawn(interrupt)
+            raise
+        if turn is None or not may_release:
+            raise self._not_releasable(turn, asyncio.current_task())
         if turn.keeper.reason:
             raise LockLost(self.name, turn.keeper.reason)
 
     async def _release(self, turn: Turn[AsyncKeeper]) -> None:
         if self._end_hold(turn):
-            try:
-                await turn.keeper.release()
-            finally:
-                self._leave(turn)
+            await turn.keeper.release()
+            self._leave(turn)

@@ -50,8 +50,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             ``https://a:2379``. Any member will do. When one does not answer, the next is tried.
         timeout: The default timeout of a request, seconds.
         no_forward: Have followers refuse with NOT_LEADER instead of forwarding to the leader.
-        retries: Retry until the timeout if a node has no leader or is overloaded. After a lost
-            response, retry reads, and proposals with an idempotency key.
+        retries: Retry until the timeout if no node runs, or it has no leader or is overloaded.
+            After a lost response, retry reads, and proposals with an idempotency key.
         cacert: The file of the CA that signed the nodes' certificates; None: the system's CAs.
         cert, key: The files of this client's certificate and private key. All three files are read
             again when they change.
@@ -64,6 +64,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         sockets: The given endpoints.
         last: The last response, with the fields node, leader, term, cluster_id and as_of_ms.
         kv: The commands of the key-value state machine.
+        waits_for_restarts: Set it to False to get CONNECT at once while no node listens. Writes
+            with an idempotency key still wait.
 
     Raises:
         LocalError: A URL is malformed, or a certificate file cannot be used.
@@ -125,6 +127,27 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         from raftwire._locks._claim import holder
 
         return self.call(holder(name, timeout))
+
+    def contenders(self, name: str, *, timeout: float | None = None) -> list[KeyValue]:
+        """Return the pairs of a lock's holder and its waiters, in the order of the queue."""
+        from raftwire._locks._queue import Contenders
+
+        return self.call(Contenders(name, timeout))
+
+    def observe(self, name: str, *, timeout: float | None = None) -> Items[KeyValue | None]:
+        """Yield the ``holder`` of a lock now, and whenever it or its value changes.
+
+        It yields None while the lock is free, and outlasts restarts as ``kv.watch`` does. If the
+        history no longer has the changes that it has missed, it continues with the present holder.
+
+        Args:
+            name: The name of the lock or election.
+            timeout: Seconds to wait for each item; None: the client's timeout for the first, and
+                then no limit.
+        """
+        from raftwire._locks._queue import Leaders
+
+        return self.read(Leaders(name, timeout))
 
     def __enter__(self) -> Self:
         return self
@@ -359,10 +382,18 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             waits.detach()
 
     def _items(self, stream: Stream[T], waits: Waits) -> Generator[T]:
-        if stream.paged:
-            while not stream.done:
+        while not stream.done:
+            try:
+                if not stream.paged:
+                    yield from self._responses(stream, waits)
+                    return
                 yield from stream.take(self._call(stream.call, waits, None))
-            return
+            except AdminError as error:
+                if not stream.recovers(error):
+                    raise
+
+    def _responses(self, stream: Stream[T], waits: Waits) -> Generator[T]:
+        """Yield the items of a request with many responses, over as many connections as needed."""
         reading, scope = self._stream_attempts(stream), scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
@@ -441,4 +472,5 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         yield from pipeline.run(items, inflight, wait, state_machine)
 
 
-__getattr__ = module_getattr(__name__)
+if not TYPE_CHECKING:  # A type checker would accept any name.
+    __getattr__ = module_getattr(__name__)

@@ -52,14 +52,20 @@ class Fence(NamedTuple):
     token: int
 
     @property
-    def compare(self) -> list[KvCompare]:
-        """Comparisons for a transaction that are true as long as the lock is held."""
+    def lease(self) -> int:
+        """The id of the holder's lease."""
         lease = self.key.rpartition(b"/")[2]
         if self.token < 1 or not lease or lease.strip(b"0123456789abcdef") or len(lease) > 16:
             raise LocalError(f"{self.key!r} and {self.token} are not the key and token of a lock")
+        return int(lease, 16)
+
+    @property
+    def compare(self) -> list[KvCompare]:
+        """Comparisons for a transaction that are true as long as the lock is held."""
+        lease = self.lease
         return [
             KvCompare(key=self.key, create_revision=self.token),
-            KvCompare(key=self.key, lease=int(lease, 16)),
+            KvCompare(key=self.key, lease=lease),
         ]
 
 
@@ -170,7 +176,15 @@ def txn(
 
 
 def fenced(command: bytes, fence: Fence) -> bytes:
-    """Run a command only if a lock is still held; pass the result to ``unfenced``."""
+    """Run a command only if a lock is still held; pass the result to ``unfenced``.
+
+    A put of the holder's own key without a lease keeps the key's lease, and so the lock.
+    """
+    if fence.key in command:
+        parsed = KvCommand.FromString(command)
+        if parsed.put.key == fence.key and not (parsed.put.lease or parsed.put.ignore_lease):
+            parsed.put.lease = fence.lease
+            command = parsed.SerializeToString()
     return txn(fence.compare, [command])
 
 

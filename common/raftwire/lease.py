@@ -9,6 +9,7 @@ from typing import Self
 from raftwire._locks._keeper import BlockingClient, Keeper
 from raftwire._locks._lease import Tenure
 from raftwire._locks._lease_base import BaseLease
+from raftwire._locks._statement import at_end, watched
 
 __all__ = ["Lease"]
 
@@ -49,8 +50,11 @@ class Lease(BaseLease[Keeper]):
         self._on_lost = on_lost
 
     def __enter__(self) -> Self:
-        return self.grant()
+        keeper = self._new_keeper()
+        keeper.statement = at_end(self, keeper.abandon)
+        return self._grant(keeper)
 
+    @watched
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """Revoke the lease.
 
@@ -69,17 +73,25 @@ class Lease(BaseLease[Keeper]):
         Raises:
             AdminError: The cluster refused the lease, or did not answer in time.
         """
-        client, tenure = self._client, Tenure(self.ttl)
-        keeper = Keeper(client, tenure, "lease", self.lost, self._on_lost)
-        self._begin_grant()
+        return self._grant(self._new_keeper())
+
+    def _new_keeper(self) -> Keeper:
+        return Keeper(self._client, Tenure(self.ttl), "lease", self.lost, self._on_lost)
+
+    def _grant(self, keeper: Keeper) -> Self:
+        client = self._client
         try:
-            client._perform(tenure.grant(self._timeout), client._waits)
-            self.lost.clear()
+            self._begin_grant(keeper)
+            client._perform(keeper.tenure.grant(self._timeout), client._waits)
+            keeper.clear_loss()
             self._keeper = keeper
             keeper.start()
-        finally:
-            self._granting = False
-        return self
+            self._granting = None
+            return self
+        except BaseException:
+            keeper.abandoned = True
+            keeper.abandon()
+            raise
 
     def revoke(self) -> None:
         """End the lease and delete its keys. If the cluster does not answer, the lease expires.
@@ -92,8 +104,16 @@ class Lease(BaseLease[Keeper]):
             raise self._loss(keeper)
 
     def _revoke(self) -> Keeper:
-        keeper = self._granted()
-        if keeper.end():
-            keeper.release()
-            keeper.join()
-        return keeper
+        keeper = self._keeper
+        try:
+            keeper = self._granted()
+            keeper.statement = None
+            if keeper.end():
+                keeper.release()
+                keeper.join()
+            return keeper
+        except BaseException:
+            if keeper is not None:
+                keeper.abandoned = True
+                keeper.abandon()
+            raise

@@ -12,6 +12,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable
+from functools import partial
 from operator import call
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Self
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Self
 from raftwire._locks._keeper import BlockingClient, Keeper
 from raftwire._locks._lease import RENEWALS, LeaseClock
 from raftwire._locks._lock_base import BaseLock, Turn
+from raftwire._locks._statement import at_end, watched
 from raftwire.errors import LockLost
 
 if TYPE_CHECKING:
@@ -44,6 +46,9 @@ class Lock(BaseLock[Keeper]):
 
     Threads may share the object as they would a ``threading.Lock``: one holds it, and the others
     wait in the order of their calls. It is not reentrant.
+
+    An exception from a signal handler, such as ``KeyboardInterrupt``, that arrives while the lock
+    is acquired or released leaves it free.
 
     Args:
         client: The ``Client`` whose connections are used. ``Client.lock`` passes itself.
@@ -81,21 +86,39 @@ class Lock(BaseLock[Keeper]):
             AdminError: As ``acquire``.
         """
         self._check_not_reentered()
-        if (turn := self._acquire(self._wait_seconds(True, None))) is None:
-            raise self._busy()
-        self._block_frame = sys._getframe(1)
-        self._blocks.append(turn)
-        return self
+        turn = self._new_turn(self._wait_seconds(True, None))
+        try:
+            turn.keeper.statement = at_end(self, partial(self._abandon_block, turn))
+            if self._acquire(turn):
+                self._block_frame = sys._getframe(1)
+                self._blocks.append(turn)
+                return self
+            turn.keeper.statement = None
+        except BaseException:
+            turn.keeper.abandoned = True
+            self._abandon_block(turn)
+            raise
+        raise self._busy()
 
+    @watched
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """Release the lock.
 
         Raises:
             LockLost: The lock was lost, and the block raised no exception of its own.
         """
-        if (turn := self._end_block(threading.current_thread())) is None:
-            return
-        self._release(turn)
+        turn = None
+        try:
+            if (turn := self._block_of(threading.current_thread())) is None:
+                return
+            turn.keeper.statement = None
+            self._end_block(turn)
+            self._release(turn)
+        except BaseException:
+            if turn := turn or self._block_of(threading.current_thread()):
+                turn.keeper.abandoned = True
+                self._abandon_block(turn)
+            raise
         if turn.keeper.reason and error is None:
             raise LockLost(self.name, turn.keeper.reason)
 
@@ -117,7 +140,22 @@ class Lock(BaseLock[Keeper]):
         seconds = self._wait_seconds(blocking, timeout)
         if seconds is None:
             self._check_not_reentered()
-        return self._acquire(seconds) is not None
+        turn = self._new_turn(seconds)
+        try:
+            return self._acquire(turn)
+        except BaseException:
+            turn.keeper.abandoned = True
+            self._abandon(turn)
+            raise
+
+    def proclaim(self, value: bytes | str, *, timeout: float | None = None) -> None:
+        """Change the value that other clients see, until the release. The token stays the same.
+
+        Raises:
+            LockLost: The lock is not held; the value was not changed.
+            AdminError: The cluster refused the value, or did not answer in time.
+        """
+        self._client._perform(self._held_claim().proclaim(value, timeout), self._client._waits)
 
     def _check_not_reentered(self) -> None:
         # The thread does not tell: in a pool, it may have left a block suspended in a generator,
@@ -128,28 +166,40 @@ class Lock(BaseLock[Keeper]):
                 raise self._reentered()
             frame = frame.f_back
 
-    def _acquire(self, seconds: float | None) -> Turn[Keeper] | None:
-        client, acquired = self._client, False
-        claim = self._new_claim(client.timeout)
-        keeper = Keeper(client, claim, f"lock {self.name}", self.lost, self._on_lost)
-        turn = Turn(threading.current_thread(), seconds, claim, keeper, call)
+    def _new_turn(self, seconds: float | None) -> Turn[Keeper]:
+        claim = self._new_claim(self._client.timeout)
+        keeper = Keeper(self._client, claim, f"lock {self.name}", self.lost, self._on_lost)
+        return Turn(threading.current_thread(), seconds, claim, keeper, call)
+
+    def _acquire(self, turn: Turn[Keeper]) -> bool:
+        """Wait for the lock; after any exception the caller must call `_abandon`."""
+        client = self._client
         turn.waits.attach(client._waits)
+        if client._perform(self._wait_for(turn), turn.queued):
+            turn.keeper.clear_loss()
+            if client._perform(turn.acquire(reached=client.last is not None), turn.waits):
+                turn.waits.detach()
+                self._held = turn
+                turn.keeper.start()
+                return True
+        self._abandon(turn)
+        return False
+
+    def _abandon(self, turn: Turn[Keeper]) -> None:
+        """End a turn at whatever point of acquiring or releasing it has stopped."""
+        turn.waits.detach()
+        self._end_hold(turn)
         try:
-            if client._perform(self._wait_for(turn), turn.queued):
-                self.lost.clear()
-                if client._perform(turn.acquire(reached=client.last is not None), turn.waits):
-                    self._held = turn
-                    keeper.start()
-                    acquired = True
+            turn.keeper.withdraw()
         finally:
-            turn.waits.detach()
-            if not acquired:
-                self._end_hold(turn)
-                try:
-                    keeper.finish(claim.withdraw())
-                finally:
-                    self._give_up(turn)
-        return turn if acquired else None
+            self._give_up(turn)
+
+    def _abandon_block(self, turn: Turn[Keeper]) -> None:
+        turn.keeper.abandoned, turn.keeper.statement = True, None
+        if self._held is turn:
+            self._block_frame = None
+        self._end_block(turn)
+        self._abandon(turn)
 
     def release(self) -> None:
         """Release the lock, from any thread. If the cluster does not answer, the lease expires.
@@ -159,25 +209,35 @@ class Lock(BaseLock[Keeper]):
             RuntimeError: The lock is not acquired, or this thread has just failed to acquire it
                 while another one had this object.
         """
-        turn = self._to_release(threading.current_thread())
-        self._release(turn)
+        turn = self._held
+        try:
+            if may_release := self._may_release(turn, threading.current_thread()):
+                assert turn is not None
+                self._release(turn)
+        except BaseException:
+            if self._may_release(turn, threading.current_thread()):
+                turn.keeper.abandoned = True
+                self._abandon(turn)
+            raise
+        if turn is None or not may_release:
+            raise self._not_releasable(turn, threading.current_thread())
         if turn.keeper.reason:
             raise LockLost(self.name, turn.keeper.reason)
 
     def _release(self, turn: Turn[Keeper]) -> None:
         if self._end_hold(turn):
             self._block_frame = None
-            try:
-                turn.keeper.release()
-            finally:
-                self._leave(turn)
+            turn.keeper.release()
+            self._leave(turn)
             turn.keeper.join()  # Last, because `on_lost` may wait for a turn of its own.
 
 
-def __getattr__(name: str) -> Any:
-    """Load ``AsyncLock``, and with it asyncio, only when it is asked for."""
-    if name != "AsyncLock":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from raftwire.async_lock import AsyncLock
+if not TYPE_CHECKING:  # A type checker would accept any name.
 
-    return AsyncLock
+    def __getattr__(name: str) -> Any:
+        """Load ``AsyncLock``, and with it asyncio, only when it is asked for."""
+        if name != "AsyncLock":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from raftwire.async_lock import AsyncLock
+
+        return AsyncLock

@@ -417,6 +417,7 @@ def _answers() -> dict[str, Answer]:
         times_ms=mapping(record(p50=NUMBER, p99=NUMBER)),
     )
     logged = ref("Entries"), ref("Entry")
+    candidate = record(name=TEXT, token=UINT, kv=ref("KeyValue"))
     lease = record(id=UINT, ttl_ms=UINT, left_ms=UINT, keys=array(TEXT), more_keys=BOOL)
     changed = Answer(CHANGED)
     moved = Answer(ref("TransferLeaderReply"))
@@ -441,7 +442,11 @@ def _answers() -> dict[str, Answer]:
                 written, results=array(record(deleted=UINT, kvs=array(ref("KeyValue")), more=BOOL))
             )
         ),
-        "elect": Answer(record(name=TEXT, token=UINT, kv=ref("KeyValue"))),
+        "elect": Answer(
+            any_of(candidate, record(name=TEXT, contenders=array(candidate))),
+            any_of(candidate, record(name=TEXT, token=UINT, kv={"type": "null"})),
+            lines=True,
+        ),
         "lease grant": Answer(record(id=UINT, ttl_ms=UINT)),
         "lease revoke": Answer(record(id=UINT, deleted=UINT, revision=UINT)),
         "lease keep-alive": Answer(item=record(id=UINT, left_ms=UINT), lines=True),

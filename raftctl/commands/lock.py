@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,6 +17,9 @@ from raftctl.output import printable
 from raftctl.session import Session
 from raftwire.errors import LockLost
 from raftwire.message_json import to_dict
+
+if TYPE_CHECKING:
+    from raftwire.kv import KeyValue
 
 TOKEN_VARIABLE = "RAFTCTL_TOKEN"  # noqa: S105  (a fencing token is no secret)
 KEY_VARIABLE = "RAFTCTL_LOCK_KEY"
@@ -72,23 +76,51 @@ def elect(
     ttl: float = _ttl,
     wait: float | None = _wait,
     grace: float | None = _grace,
+    contenders: bool = option("--contenders", "List the leader and those who wait, in order."),
+    follow: bool = option("--follow", "Print the leader now and after each change, until Ctrl-C."),
 ) -> int | None:
     """Run COMMAND while this candidate leads the election NAME; without COMMAND, print who leads.
 
-    An election is a lock whose holder publishes a value; see `raftctl lock`.
+    An election is a lock whose holder publishes a value; see `raftctl lock`. COMMAND can change
+    the value with `raftctl kv put "$RAFTCTL_LOCK_KEY" VALUE --fenced`.
     """
+    if bool(argv) + contenders + follow > 1:
+        raise click.UsageError("give only one of COMMAND, --contenders and --follow")
     if argv:
         value = socket.gethostname() if value is None else value
         return _run(session, name, value, argv, ttl, wait, grace)
+    out = session.out
     for option_name in filter(session.given, ("value", "ttl", "wait", "grace")):
-        session.out.warn(f"--{option_name} has no effect without a COMMAND")
-    with session.client() as client:
-        leader = client.holder(name)
-    if leader is None:
-        raise CtlError("NOT_FOUND", f"the election {name!r} has no leader.")
-    data = {"name": name, "token": leader.create_revision, "kv": to_dict(leader)}
-    session.out.result(data, printable(leader.value))
+        out.warn(f"--{option_name} has no effect without a COMMAND")
+    if follow:
+        _follow(session, name)
+    elif contenders:
+        with session.client() as client:
+            found = client.contenders(name)
+        data = {"name": name, "contenders": [_described(name, each) for each in found]}
+        rows = ((each.create_revision, printable(each.value)) for each in found)
+        out.result(data, lambda: out.table(("TOKEN", "VALUE"), rows), rows="contenders")
+    else:
+        with session.client() as client:
+            leader = client.holder(name)
+        if leader is None:
+            raise CtlError("NOT_FOUND", f"the election {name!r} has no leader.")
+        out.result(_described(name, leader), printable(leader.value))
     return None
+
+
+def _described(name: str, claim: KeyValue | None) -> dict[str, object]:
+    if claim is None:
+        return {"name": name, "token": 0, "kv": None}
+    return {"name": name, "token": claim.create_revision, "kv": to_dict(claim)}
+
+
+def _follow(session: Session, name: str) -> None:
+    session.out.exit_when_reader_closes()
+    with session.client() as client:
+        for leader in client.observe(name):
+            text = f"{leader.create_revision} {printable(leader.value)}" if leader else "no leader"
+            session.out.record(_described(name, leader), text)
 
 
 def _run(

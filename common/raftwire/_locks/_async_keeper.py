@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from inspect import isawaitable
 from typing import Any, Protocol, TypeVar
 
@@ -37,6 +38,15 @@ def _in_background(awaitable: Awaitable[T]) -> asyncio.Future[T]:
     return task
 
 
+async def _despite_cancel(running: asyncio.Future[T]) -> T:
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        # The event loop may end right after this task. The request is short and bounded.
+        await asyncio.wait({running})
+        raise
+
+
 class AsyncKeeper(BaseKeeper):
     """Keeps a lease in a task. At a loss it cancels the holder's block, and calls ``on_lost``."""
 
@@ -50,6 +60,7 @@ class AsyncKeeper(BaseKeeper):
         super().__init__(tenure)
         self._client, self._name, self._on_lost = client, name, on_lost
         self._task: asyncio.Task[str] | None = None
+        self._withdrawal: asyncio.Future[None] | None = None
         # The task of the `async with` block, its pending cancellations at the start, and whether
         # this keeper has added one.
         self._block: asyncio.Task[Any] | None = None
@@ -61,7 +72,41 @@ class AsyncKeeper(BaseKeeper):
         self._task.add_done_callback(self._task_ended)
 
     async def _keep(self) -> str:
-        return await self._client._perform(self.tenure.keep(), Waits(strict=True))
+        return await self._client._perform(self.tenure.keep(self.is_wanted), Waits(strict=True))
+
+    def unless_exited(self, abandon: Callable[[], object]) -> Callable[[], None]:
+        """Return the callback for the end of an ``async with`` statement; see `at_end`."""
+        loop = asyncio.get_running_loop()
+
+        def check() -> None:
+            # By now `__aexit__` has begun, or never will.
+            if self.statement is not None:
+                abandon()
+
+        def ended() -> None:
+            with suppress(RuntimeError):  # The loop is closed, so nothing renews the lease.
+                loop.call_soon_threadsafe(check)
+
+        return ended
+
+    def abandon(self) -> None:
+        """Stop renewing and revoke the lease in the background, from any state."""
+        self.abandoned, self.statement = True, None
+        self.end()
+        if not self.is_inherited:
+            self._stop_renewing()
+            with suppress(RuntimeError):  # The event loop is gone; the lease will expire.
+                asyncio.get_running_loop()
+                self._withdrawal = self._in_background(self.tenure.withdraw())
+
+    async def withdrawn(self, error: BaseException) -> None:
+        """Wait for the revocation that `abandon` has begun because of an exception."""
+        if self._withdrawal is not None and not isinstance(error, GeneratorExit):
+            await _despite_cancel(self._withdrawal)
+
+    def _stop_renewing(self) -> None:
+        if self._task is not None:
+            call_in(self._task.get_loop(), self._task.cancel)
 
     def enter_block(self) -> None:
         """Cancel the current task if the lease is lost, until `leave_block`."""
@@ -80,25 +125,21 @@ class AsyncKeeper(BaseKeeper):
         """Stop renewing, and revoke the lease."""
         if self.is_inherited:
             return
-        if self._task is not None:
-            call_in(self._task.get_loop(), self._task.cancel)
+        self._stop_renewing()
         if not await self.finish(self.tenure.release()):
             self.reason = self.reason or self.tenure.GONE
 
     async def finish(self, steps: Steps[T]) -> T:
         """Run the last steps, even if this task is cancelled or the client closed meanwhile."""
-        running = _in_background(self._client._perform(steps, Waits()))
-        try:
-            return await asyncio.shield(running)
-        except asyncio.CancelledError:
-            # The event loop may end right after this task. The request is short and bounded.
-            await asyncio.wait({running})
-            raise
+        return await _despite_cancel(self._in_background(steps))
+
+    def _in_background(self, steps: Steps[T]) -> asyncio.Future[T]:
+        return _in_background(self._client._perform(steps, Waits()))
 
     def _task_ended(self, task: asyncio.Task[str]) -> None:
         """Notify the holder that the lease is lost, however the task has ended."""
         error = None if task.cancelled() else task.exception()
-        if self.ended:
+        if self.ended or self.abandoned:
             return
         if task.cancelled():
             self.reason = "the task that renews the lease was cancelled"

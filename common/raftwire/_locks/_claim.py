@@ -12,7 +12,6 @@ and one for the revocation. Reading the queue needs no round; see `Claim._read_q
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 from typing import Final
 
@@ -61,8 +60,6 @@ class Claim(Tenure):
         self.waited = False
         self._value = value
         self._request_timeout = request_timeout
-        # The request that grants the lease; None while there is nothing to withdraw.
-        self._grant: Call[KvResult] | None = None
         self._restarts = 0
         self._predecessor: KeyValue | None = None
         # The revision of the latest known change to the queue; 0: it may have changed since.
@@ -87,9 +84,11 @@ class Claim(Tenure):
 
         Args:
             timeout: Seconds; None: without limit; 0: only if it is free.
-            reached: The client has had a response before. Until it has, an unreachable endpoint is
-                more likely wrong than restarting, and ends the wait.
+            reached: The client has had a response before. Until it has, an endpoint that stays
+                unreachable for the timeout of a request is more likely wrong than restarting, and
+                ends a wait without limit.
         """
+        reached = reached or timeout is not None
         self._deadline = inf if timeout is None else _clock.now() + timeout
         self._requests_deadline = self._deadline if timeout else inf
         while True:
@@ -226,10 +225,10 @@ class Claim(Tenure):
 
     # ---- holding ---------------------------------------------------------------------------------
 
-    def keep(self) -> Steps[str]:
+    def keep(self, is_wanted: Callable[[], bool]) -> Steps[str]:
         """Renew the lease and watch the key; return why the lock is lost."""
         yield Pause(_WATCH_DELAY_S)
-        return (yield from super().keep())
+        return (yield from super().keep(is_wanted))
 
     def _hold(self, timeout: float) -> Steps[bool]:
         """Watch the key until the next renewal is due; False if it is gone."""
@@ -244,11 +243,9 @@ class Claim(Tenure):
         # This also detects a delete, whose event has no lease.
         return changes is None or all(event.kv.lease == lease.id for event in changes.events)
 
-    def withdraw(self) -> Steps[None]:
-        """Leave the queue, if this claim may be in it."""
-        if self._grant is not None:
-            with suppress(AdminError):  # The lease expires.
-                yield from self._revoke(_REQUEST_MIN_S)
+    def proclaim(self, value: bytes | str, timeout: float | None) -> Steps[None]:
+        """Change the value of the holder's key; raise LockLost if that is gone."""
+        yield write(kv.put(self.key, value), admin.new_key(), timeout, fence=self.fence)
 
     def _revoke(self, timeout: float) -> Steps[bool]:
         """Revoke the lease; return whether the key was still there."""
@@ -287,6 +284,8 @@ def _is_transient(error: AdminError) -> bool:
     """Return whether an error is temporary: a restart, an election, overload, a lagging watch."""
     if error.code == Code.QUOTA:
         return False  # It needs an operator, so it must be reported.
+    if error.code == Code.SHUTTING_DOWN:
+        return error.retryable  # Not if the node is that of the process before a fork.
     return error.retryable or error.code in TRY_ANOTHER_MEMBER or error.code == Code.COMPACTED
 
 

@@ -10,6 +10,7 @@ from os import getpid
 from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
+from raftwire._locks._statement import Statement
 from raftwire._transport._waits import Waits
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
@@ -35,13 +36,23 @@ class BaseKeeper:
         self.tenure = tenure
         #: Why the lease was lost; empty if it was not.
         self.reason = ""
+        #: The holder's ``with`` statement, until its exit method has run.
+        self.statement: Statement | None = None
+        #: The holder was interrupted. An ``except`` clause sets this first, without a call, so that
+        #: the renewals stop even if a second interrupt prevents the rest.
+        self.abandoned = False
         self._pid = getpid()
         self._once = threading.Lock()
 
     @property
     def remaining(self) -> float:
         """Seconds for which the lease is sure to last."""
-        return 0.0 if self.reason or self.ended else max(0.0, self.tenure.lease.left)
+        is_held = not self.reason and not self.ended and self.is_wanted()
+        return max(0.0, self.tenure.lease.left) if is_held else 0.0
+
+    def is_wanted(self) -> bool:
+        """Return False if the holder has gone without releasing the lease."""
+        return not self.abandoned
 
     @property
     def ended(self) -> bool:
@@ -79,8 +90,29 @@ class Keeper(BaseKeeper):
             target=self._keep, args=(threading.get_native_id(),), name=name, daemon=True
         )
 
+    def is_wanted(self) -> bool:
+        statement = self.statement
+        return not self.abandoned and (statement is None or statement() is not None)
+
+    def clear_loss(self) -> None:
+        """Forget the loss of an earlier holder."""
+        # Only if needed: an interrupt inside `clear` can leave the event's mutex locked.
+        if self._lost.is_set():
+            self._lost.clear()
+
     def start(self) -> None:
         self._thread.start()
+
+    def abandon(self) -> None:
+        """Withdraw after an interrupt."""
+        self.abandoned, self.statement = True, None
+        self.withdraw()
+
+    def withdraw(self) -> None:
+        """Stop renewing and revoke the lease, from any state and as often as needed."""
+        self.end()
+        if not self.is_inherited:
+            self.finish(self.tenure.withdraw())
 
     def release(self) -> None:
         """Stop renewing, and revoke the lease."""
@@ -114,11 +146,11 @@ class Keeper(BaseKeeper):
         own = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if is_thread else ()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, own)
         try:
-            reason = self._client._perform(self.tenure.keep(), self._keeping)
+            reason = self._client._perform(self.tenure.keep(self.is_wanted), self._keeping)
         except BaseException as error:
             reason = f"the thread that renews the lease failed with {error!r}"
         with self._reporting:
-            if self._keeping.ended:
+            if self._keeping.ended or not self.is_wanted():
                 return
             self._lose(reason)
         if is_thread:

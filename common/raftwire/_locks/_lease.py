@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from raftwire import admin, kv
@@ -24,6 +26,9 @@ _RENEWAL_FIRST_S: Final = 1.5
 """Timeout of a renewal before another node is tried; it doubles with each consecutive timeout."""
 
 _RELEASE_S: Final = 5.0
+
+_WITHDRAW_S: Final = 1.0
+"""Timeout of the revocation after a failure or an interrupt, which it must not delay for long."""
 
 
 def checked_ttl(ttl: float) -> int:
@@ -82,13 +87,17 @@ class Tenure:
     def __init__(self, ttl: int, renewals: int = RENEWALS) -> None:
         self.lease = LeaseClock(ttl, renewals)
         self._renewals = renewals
+        # The request that grants the lease; None while there is nothing to withdraw.
+        self._grant: Call[KvResult] | None = None
 
     def grant(self, timeout: float | None) -> Steps[None]:
         """Create the lease. If that fails it has no keys, and may be left to expire."""
-        yield self._new_grant()._replace(timeout=timeout)
+        grant = self._new_grant()
+        yield grant._replace(timeout=timeout)
         # The grant may have waited for an election, and the holder should have most of its lease.
         if not (yield from self._renew_if_due(timeout)) or self.lease.left <= 0:
             raise self._too_slow()
+        self._grant = grant
 
     def _new_grant(self) -> Call[KvResult]:
         """Start the clock of a new lease, and return the call that grants it."""
@@ -116,10 +125,10 @@ class Tenure:
         lease.good_until = asked_at + lease.ttl
         return True
 
-    def keep(self) -> Steps[str]:
-        """Renew the lease for as long as possible; return why it is lost."""
+    def keep(self, is_wanted: Callable[[], bool]) -> Steps[str]:
+        """Renew the lease for as long as it is possible and wanted; return why it is lost."""
         lease, timeout = self.lease, _RENEWAL_FIRST_S
-        while lease.left > 0:
+        while lease.left > 0 and is_wanted():
             try:
                 if lease.patience <= 0:
                     yield Pause(lease.left)
@@ -146,10 +155,19 @@ class Tenure:
         """Revoke the lease, and with it its keys; return whether it was held until now."""
         left = self.lease.left
         try:
-            return (yield from self._revoke(min(max(left, 0.1), _RELEASE_S)))
+            held = yield from self._revoke(min(max(left, 0.1), _RELEASE_S))
         except AdminError as error:
             # If the cluster does not answer, the lease expires.
-            return left > 0 and error.code != Code.REFUSED
+            held = left > 0 and error.code != Code.REFUSED
+        self._grant = None
+        return held
+
+    def withdraw(self) -> Steps[None]:
+        """Revoke the lease if it may still exist, however far its grant or release has come."""
+        if self._grant is not None:
+            with suppress(AdminError):  # The lease expires.
+                yield from self._revoke(_WITHDRAW_S)
+            self._grant = None
 
     def _revoke(self, timeout: float) -> Steps[bool]:
         yield from revoke_any_size(self.lease.id, timeout)

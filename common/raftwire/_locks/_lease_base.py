@@ -19,7 +19,8 @@ class BaseLease(Generic[K]):
         self._timeout = timeout
         # The keeper of the latest grant; it stays after the revocation.
         self._keeper: K | None = None
-        self._granting = False
+        # The keeper of a grant that is in progress.
+        self._granting: K | None = None
 
     @property
     def id(self) -> int:
@@ -41,13 +42,14 @@ class BaseLease(Generic[K]):
             raise RuntimeError("the lease is not granted yet: use it in `with`, or call grant()")
         return self._keeper
 
-    def _begin_grant(self) -> None:
-        if self._granting or not (self._keeper is None or self._keeper.ended):
+    def _begin_grant(self, keeper: K) -> None:
+        others = (self._granting, self._keeper)
+        if any(other and other.is_wanted() and not other.ended for other in others):
             raise RuntimeError(
                 "this object has a lease already: revoke that first, or make another object with"
                 " client.lease()"
             )
-        self._granting = True
+        self._granting = keeper
 
     @staticmethod
     def _loss(keeper: K) -> LeaseLost:

@@ -12,13 +12,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf, isnan
 from os import getpid
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, TypeGuard, TypeVar
 from weakref import WeakSet
 
 from raftwire._locks import _clock
 from raftwire._locks._claim import Claim
 from raftwire._locks._keeper import BaseKeeper
 from raftwire._locks._lease import RENEWALS, checked_ttl
+from raftwire._transport._attempts import POLL_STEP_S
 from raftwire._transport._waits import Waits
 from raftwire.admin import Pause, Steps
 from raftwire.errors import AdminError, LocalError, LockLost
@@ -96,9 +97,12 @@ class BaseLock(Generic[K]):
     @property
     def fence(self) -> Fence:
         """The holder's key and token, for another process; raises LockLost if not acquired."""
+        return self._held_claim().fence
+
+    def _held_claim(self) -> Claim:
         if (held := self._held) is None:
             raise LockLost(self.name, "it is not acquired, or was released")
-        return held.claim.fence
+        return held.claim
 
     @property
     def waited(self) -> bool:
@@ -152,16 +156,22 @@ class BaseLock(Generic[K]):
             self._pid, self._turns, self._held = getpid(), deque(), None
         self._turns.append(turn)
         with suppress(AdminError):
-            while self._turns[0] is not turn and (left := turn.left) > 0:
-                yield Pause(left)
+            while (first := self._turns[0]) is not turn:
+                if not first.keeper.is_wanted():  # Interrupts may have kept it from leaving.
+                    self._end_hold(first)
+                    self._leave(first)
+                elif (left := turn.left) > 0:
+                    yield Pause(min(left, POLL_STEP_S))
+                else:
+                    break
         turn.waits.check()
         return self._turns[0] is turn
 
     def _leave(self, turn: Turn[K]) -> None:
         """End a turn, and let the next one begin."""
-        # There may be no other turn, and this one may be the parent's or not queued yet.
-        with suppress(ValueError, IndexError):
+        with suppress(ValueError):  # It may be the parent's, not queued yet, or gone already.
             self._turns.remove(turn)
+        with suppress(IndexError):
             first = self._turns[0]
             first.run(first.queued.end)
 
@@ -174,32 +184,34 @@ class BaseLock(Generic[K]):
                 if (other := self._turns[place]).owner is not turn.owner:
                     other.refused.add(turn.owner)
 
-    def _to_release(self, caller: object) -> Turn[K]:
-        """Return the turn that ``release`` ends."""
-        if (held := self._held) is None:
-            raise RuntimeError(f"the lock {self.name!r} cannot be released: it is not acquired")
-        if caller in held.refused:
-            held.refused.discard(caller)
-            raise RuntimeError(
-                f"the lock {self.name!r} cannot be released: the caller's acquire() has failed, and"
-                " another user of this object holds it; release only after a successful acquire()"
-            )
-        return held
+    def _may_release(self, held: Turn[K] | None, caller: object) -> TypeGuard[Turn[K]]:
+        return held is not None and caller not in held.refused
+
+    def _not_releasable(self, held: Turn[K] | None, caller: object) -> RuntimeError:
+        if held is None:
+            return RuntimeError(f"the lock {self.name!r} cannot be released: it is not acquired")
+        held.refused.discard(caller)
+        return RuntimeError(
+            f"the lock {self.name!r} cannot be released: the caller's acquire() has failed, and"
+            " another user of this object holds it; release only after a successful acquire()"
+        )
 
     def _end_hold(self, turn: Turn[K]) -> bool:
         """Return whether the caller is the first to release a turn."""
         first = turn.keeper.end()
-        if first and self._held is turn:
+        if self._held is turn:
             self._held = None
         return first
 
-    def _end_block(self, caller: object) -> Turn[K] | None:
+    def _block_of(self, caller: object) -> Turn[K] | None:
         """Return the turn of the block that ends. A generator may end it in another thread."""
         if not (blocks := self._blocks.copy()):
             return self._held  # As after acquire() and ExitStack.push().
-        turn = next((each for each in reversed(blocks) if each.owner is caller), blocks[0])
-        self._blocks.remove(turn)
-        return turn
+        return next((each for each in reversed(blocks) if each.owner is caller), blocks[0])
+
+    def _end_block(self, turn: Turn[K]) -> None:
+        with suppress(ValueError):
+            self._blocks.remove(turn)
 
     def _open_block(self) -> Turn[K] | None:
         """Return the turn that holds the lock, if a ``with`` block of this process has it."""

@@ -1,8 +1,9 @@
 """Whether, when and with what outcome a failed request is retried. Sans-I/O.
 
 These are retried: requests that change nothing, proposals with an idempotency key, and any request
-that a node has refused because it had no leader or was overloaded. A write without an idempotency
-key whose response was lost is never sent twice; its outcome is reported as unknown.
+that has not reached a node, or that a node has refused because it had no leader or was overloaded.
+A write without an idempotency key whose response was lost is never sent twice; its outcome is
+reported as unknown.
 """
 
 from __future__ import annotations
@@ -98,6 +99,7 @@ class Attempts:
         sockets: The number of endpoints that can answer.
         spare: Further connections that may reach another member through a load balancer.
         retries: As ``raftwire.Client``.
+        waits_for_start: Wait for a node to listen. A write with an idempotency key always does.
     """
 
     def __init__(
@@ -108,6 +110,7 @@ class Attempts:
         sockets: int,
         spare: int = 0,
         retries: bool = True,
+        waits_for_start: bool = True,
     ) -> None:
         self.deadline = deadline
         #: How often each endpoint has failed this call.
@@ -116,6 +119,7 @@ class Attempts:
         self.unknown = False
         self._call = call
         self._retries = retries
+        self._waits_for_start = waits_for_start or (call.writes and call.repeatable)
         self._sockets = sockets
         self._spare = spare
         self._backoff = _BACKOFF_FIRST_S
@@ -152,6 +156,8 @@ class Attempts:
             raise self.final(error)
         delay = max(self._backoff, error.retry_after_ms / 1000)
         self._backoff = min(self._backoff * 2, _BACKOFF_MAX_S)
+        if error.code == Code.CONNECT and self.deadline - now > 2 * _RECONNECT_S:
+            delay = min(delay, self.deadline - now - _RECONNECT_S)  # The last moments count too.
         if now + delay >= self.deadline:
             raise self.final(error)
         return delay
@@ -174,14 +180,14 @@ class Attempts:
         if not error.retryable:
             return False
         if error.code == Code.CONNECT:
-            # Only a write with an idempotency key waits for a daemon to restart.
-            return error.details.get("errno") == "ETIMEDOUT" or (call.writes and call.repeatable)
+            return self._waits_for_start or error.details.get("errno") == "ETIMEDOUT"
         if call.repeatable:
             return True
         if error.code == Code.NOT_LEADER and not others:
             # It was not to be forwarded, and there is no other member to ask.
             return False
         refused = facts_of(error.code).exit_code in (ExitCode.NO_LEADER, ExitCode.OVERLOADED)
+        refused |= error.code == Code.UNSUPPORTED  # The cluster version is being raised.
         return refused and error.outcome is Outcome.NOT_APPLIED
 
     def final(self, error: AdminError) -> AdminError:

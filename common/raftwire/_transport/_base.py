@@ -50,6 +50,7 @@ class BaseClient:
         self.timeout = timeout
         self.no_forward = no_forward
         self.retries = retries
+        self.waits_for_restarts = True
         self.last: Response | None = None
         files = [None if path is None else os.fspath(path) for path in (cacert, cert, key)]
         self._certificates = _certificates(self.sockets, files, ssl_context)
@@ -66,6 +67,7 @@ class BaseClient:
         client.sockets = list(other.sockets)
         client.timeout = other.timeout if timeout is None else timeout
         client.no_forward, client.retries, client.last = other.no_forward, other.retries, None
+        client.waits_for_restarts = other.waits_for_restarts
         client._certificates = other._certificates
         route = other._route
         cluster_id = route.cluster_id if route.checks_cluster else ""
@@ -77,19 +79,24 @@ class BaseClient:
 
     def _attempts(self, call: Call[Any], deadline: float | None = None) -> Attempts:
         """Return the attempts to get a call answered; by default within the client's timeout."""
-        route = self._route
+        route, scope = self._route, scope_of(call)
+        # A new client that asks about a node is a probe: that none runs is its answer.
+        is_probe = scope is Scope.NODE and self.last is None and call.body != "wait"
         return Attempts(
             call,
             monotonic() + self.timeout if deadline is None else deadline,
-            sockets=len(route.endpoints(scope_of(call))),
+            sockets=len(route.endpoints(scope)),
             spare=route.spare_tries,
             retries=self.retries,
+            waits_for_start=self.waits_for_restarts and not is_probe,
         )
 
     def _stream_attempts(self, stream: Stream[Any]) -> StreamAttempts:
         timeout = stream.call.timeout
+        # A longer timeout of the stream's own also covers the wait for a member.
+        seconds = max(self.timeout, timeout) if timeout and self.retries else self.timeout
         return StreamAttempts(
-            lambda: self._attempts(stream.call),
+            lambda: self._attempts(stream.call, monotonic() + seconds),
             resumable=stream.resumable,
             has_choice=self._route.has_choice,
             resume_timeout=self.timeout,

@@ -317,4 +317,9 @@ class Channel:
         else:
             why = "closed the connection after the TLS handshake"
             hint = "the node's log says whether it refused the client certificate"
-        return AdminError(code, f"{endpoint} {why}", hint=hint, details={"socket": endpoint})
+        # Unlike silence, an answer in another protocol is not that of a node which restarts.
+        retryable = code == Code.CONNECT and not self._first_bytes
+        details = {"socket": endpoint}
+        return AdminError(
+            code, f"{endpoint} {why}", hint=hint, retryable=retryable, details=details
+        )

@@ -88,7 +88,6 @@ class AsyncConnection(asyncio.Protocol):
     ) -> None:
         self.channel = channel
         self._owner = owner  # The link is closed when these waits end.
-        owner.wakers.add(self.close)
         self.loop = asyncio.get_running_loop()
         #: Connected, and the write buffer is not full.
         self.writable = False
@@ -115,6 +114,7 @@ class AsyncConnection(asyncio.Protocol):
         # When the connection setup last made progress; 0: it has not begun.
         self._progress_at = 0.0
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
+        owner.wakers.add(self.close)  # Last, because an interrupt may leave the object incomplete.
 
     # ---- connecting ------------------------------------------------------------------------------
 

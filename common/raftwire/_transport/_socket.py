@@ -81,6 +81,7 @@ def check_path(path: str) -> None:
             Code.CONNECT,
             f"{path}: the path of a Unix socket has at most {SOCKET_PATH_BYTES_MAX} bytes",
             hint="use a shorter path, or change into its directory and name it from there",
+            retryable=False,
             details={"socket": path},
         )
 

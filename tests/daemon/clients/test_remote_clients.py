@@ -259,6 +259,7 @@ def test_each_failure_to_connect_names_its_cause(cluster, plain, connect, tmp_pa
     url, files, stranger = cluster.url(1), cluster.files, Authority(tmp_path)
     stranger.issue("raftd://test/client/app/rw", file="stranger")
     strangers = {"cert": tmp_path / "stranger.crt", "key": tmp_path / "stranger.key"}
+    once = files | {"retries": False}  # These look like a node that restarts.
     causes = {
         "not signed by the CA in": connect(url, **files | {"cacert": stranger.file}),
         "not valid for the host name localhost": connect(
@@ -266,9 +267,9 @@ def test_each_failure_to_connect_names_its_cause(cluster, plain, connect, tmp_pa
         ),
         "requires a client certificate": connect(url, cacert=files["cacert"]),
         "does not trust the CA of the client certificate": connect(url, **files | strangers),
-        "nothing listens on this port": connect(f"https://127.0.0.1:{free_port()}", **files),
-        "does not speak TLS": connect(plain.replace("http", "https"), **files),
-        "not the client port": connect(f"https://{cluster[1].address}", **files),
+        "nothing listens on this port": connect(f"https://127.0.0.1:{free_port()}", **once),
+        "does not speak TLS": connect(plain.replace("http", "https"), **once),
+        "not the client port": connect(f"https://{cluster[1].address}", **once),
     }
     assert {cause: cause in (said := refusal(ask)) or said for cause, ask in causes.items()} == (
         dict.fromkeys(causes, True)

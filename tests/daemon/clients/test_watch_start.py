@@ -33,7 +33,7 @@ def test_an_asyncio_watch_starts_when_it_is_entered_or_told(single):
 
 
 def test_errors_are_raised_by_the_start_and_the_iteration(short_dir):
-    changes = Client(short_dir / "absent").kv.watch("k")
+    changes = Client(short_dir / "absent", timeout=0.2).kv.watch("k")
     for use in (changes.start, changes.__enter__, changes.__next__):
         with pytest.raises(AdminError, match="no such socket"):
             use()

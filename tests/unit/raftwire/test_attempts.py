@@ -18,8 +18,8 @@ KEYED = admin.propose(b"x", "key")
 READ = admin.read_index()
 
 
-def attempts(call: Call[Any], *, sockets: int = 1, retries: bool = True) -> Attempts:
-    return Attempts(call, 10.0, sockets=sockets, retries=retries)
+def attempts(call: Call[Any], *, sockets: int = 1, **options: bool) -> Attempts:
+    return Attempts(call, 10.0, sockets=sockets, **options)
 
 
 def unreachable(path: str = "/s") -> AdminError:
@@ -27,7 +27,7 @@ def unreachable(path: str = "/s") -> AdminError:
 
 
 def test_each_socket_is_tried_once_more() -> None:
-    tries = attempts(WRITE, sockets=2)
+    tries = attempts(WRITE, sockets=2, waits_for_start=False)
     assert tries.after(unreachable("/a"), 0.0) == 0.0
     assert tries.after(unreachable("/b"), 0.0) == 0.0
     with pytest.raises(AdminError, match=r"/a: no such socket.*; /b: no such socket") as final:
@@ -94,9 +94,25 @@ def test_a_lease_that_was_not_renewed_is_tried_again_before_it_ends() -> None:
     assert lease.patience > 2.5
 
 
-def test_only_a_keyed_write_waits_for_a_daemon_to_restart() -> None:
+@pytest.mark.parametrize("call", [WRITE, KEYED, READ], ids=["write", "keyed", "read"])
+def test_a_call_waits_for_a_daemon_to_restart_until_its_last_moments(call: Call[Any]) -> None:
+    tries, now = attempts(call), 0.0
+    with pytest.raises(AdminError) as final:  # noqa: PT012
+        while True:
+            now += tries.after(unreachable(), now)
+    assert 9.85 < now < 10
+    assert (final.value.code, final.value.outcome) == (Code.CONNECT, Outcome.NOT_APPLIED)
+
+
+def test_a_write_waits_while_the_cluster_version_is_raised() -> None:
+    assert attempts(WRITE).after(AdminError(Code.UNSUPPORTED, "x", retryable=True), 0.0) > 0
+    with pytest.raises(AdminError):
+        attempts(WRITE).after(AdminError(Code.UNSUPPORTED, "x"), 0.0)
+
+
+def test_only_a_keyed_write_waits_if_the_client_does_not() -> None:
     for call in (READ, WRITE, KEYED):
-        tries = attempts(call)
+        tries = attempts(call, waits_for_start=False)
         assert tries.after(unreachable(), 0.0) == 0.0
         if call is KEYED:
             assert tries.after(unreachable(), 0.0) > 0

@@ -359,14 +359,13 @@ def test_a_node_that_never_accepts(make: Make, short_dir: Path) -> None:
             make(path, timeout=0.1)("propose", b"x")
         assert caught.value.outcome is Outcome.UNKNOWN
         with pytest.raises(AdminError, match="too many clients wait") as caught:
-            make(path)("propose", b"x")
+            make(path, timeout=0.3)("propose", b"x")
         assert (caught.value.code, caught.value.outcome) == (Code.CONNECT, Outcome.NOT_APPLIED)
 
 
 def test_no_socket(make: Make, short_dir: Path) -> None:
     with pytest.raises(AdminError, match="raftd does not run here") as caught:
-        # It fails at once: pytest ends a test before this timeout.
-        make(str(short_dir / "a"), str(short_dir / "b"), timeout=600)("propose", b"x")
+        make(str(short_dir / "a"), str(short_dir / "b"), timeout=0.3)("propose", b"x")
     assert caught.value.code is Code.CONNECT
     assert caught.value.exit_code == 3
     assert str(short_dir / "a") in caught.value.message
@@ -603,7 +602,7 @@ def test_propose_many_without_keys_after_a_lost_connection(make: Make, node: Nod
 
 
 def test_propose_many_without_a_node(make: Make, short_dir: Path) -> None:
-    client = make(str(short_dir / "absent"))
+    client = make(str(short_dir / "absent"), timeout=0.3)
     results = client("propose_many", [b"x", b"y"])
     assert [result.error.code for result in results] == [Code.CONNECT] * 2
     assert client("propose_many", []) == []
@@ -705,9 +704,9 @@ def test_a_stream_leaves_room_for_requests(node: Node) -> None:
     assert seen == [(n, 9) for n in range(1, 5)]
 
 
-def test_a_stream_that_never_began_is_not_resumed(make: Make, short_dir: Path) -> None:
+def test_a_stream_that_never_began_ends_at_the_timeout(make: Make, short_dir: Path) -> None:
     with pytest.raises(AdminError) as caught:
-        make(str(short_dir / "absent"), timeout=600)("log_read", follow=True)
+        make(str(short_dir / "absent"), timeout=0.3)("log_read", follow=True)
     assert caught.value.code is Code.CONNECT
 
 

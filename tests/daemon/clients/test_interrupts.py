@@ -1,0 +1,213 @@
+"""An exception from a signal handler leaves no lock and no lease held, wherever it arrives."""
+
+import asyncio
+import signal
+import sys
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+
+import pytest
+
+from raftwire import AsyncClient
+from tests.harness.processes import DEADLINE, wait_for
+
+TTL = 3600
+
+# At the start of an unused coroutine, or inside a callback of a weak reference, Python only warns.
+pytestmark = pytest.mark.filterwarnings(
+    "ignore::pytest.PytestUnraisableExceptionWarning", "ignore::RuntimeWarning"
+)
+
+
+class Interrupt(BaseException):
+    """Not KeyboardInterrupt, which would end the tests if one escaped."""
+
+
+class Points:
+    """Raises at one of the points at which Python runs signal handlers, within raftwire.
+
+    These are the start of a function and the return from a C function.
+    """
+
+    def __init__(self, number, kind=Interrupt):
+        self.left, self.kind, self.where = number, kind, None
+
+    def __call__(self, frame, event, _):
+        code = frame.f_code
+        if event not in ("call", "c_return") or "/raftwire/" not in code.co_filename:
+            return
+        if event == "call" and code.co_name == "release" and frame.f_back.f_globals is globals():
+            return  # This cannot be told from an interrupt before the call.
+        self.left -= 1
+        if self.left < 0:
+            self.where = f"{event} in {code.co_qualname}, line {frame.f_lineno}"
+            raise self.kind
+
+    @contextmanager
+    def armed(self):
+        """Keep the exception, as an interactive session does: its traceback holds the frames."""
+        try:
+            sys.setprofile(self)
+            yield
+        except self.kind as error:
+            self.error = error
+        finally:
+            sys.setprofile(None)
+
+
+def with_statement(lock):
+    with lock:
+        pass
+
+
+def acquire_and_release(lock):
+    if lock.acquire():
+        lock.release()
+
+
+def check_free(client, name, points):
+    wait_for(f"the release after {points.where}", lambda: not client.kv.count(name + "/"))
+
+
+sampled = pytest.mark.parametrize("every", [7, pytest.param(1, marks=pytest.mark.long)])
+
+
+@sampled
+@pytest.mark.parametrize("use", [with_statement, acquire_and_release])
+def test_at_each_point_of_a_lock(client, use, every):
+    lock = client.lock(f"{use.__name__}{every}", ttl=TTL, timeout=DEADLINE)
+    use(lock)
+    for number in count(0, every):
+        with (points := Points(number)).armed():
+            use(lock)
+        check_free(client, lock.name, points)
+        assert not lock.locked(), points.where
+        if points.where is None:
+            break
+    assert number > 200
+    use(lock)
+
+
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_at_the_very_start_of_exit(client, kind):
+    def at_exit(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "__exit__":
+            raise Interrupt
+
+    def use():
+        with held:
+            if kind == "lease":
+                client.kv.put("start/key", "", lease=held)
+            sys.setprofile(at_exit)
+
+    held = client.lock("start", ttl=TTL) if kind == "lock" else client.lease(TTL)
+    with pytest.raises(Interrupt):
+        use()
+    check_free(client, "start", Points(0))
+    with held:
+        assert held.remaining
+
+
+@sampled
+def test_at_each_point_of_giving_up(client, every):
+    name = f"busy{every}"
+    lock = client.lock(name, ttl=TTL)
+    with client.lock(name, ttl=TTL):
+        for number in count(0, every):
+            with (points := Points(number)).armed():
+                assert not lock.acquire(blocking=False)
+            wait_for(f"after {points.where}", lambda: client.kv.count(name + "/") == 1)
+            if points.where is None:
+                break
+    with_statement(lock)
+
+
+@sampled
+def test_at_each_point_of_a_lease(client, every):
+    lease = client.lease(TTL)
+    for number in count(0, every):
+        with (points := Points(number)).armed(), lease:
+            sys.setprofile(None)
+            client.kv.put("leased/key", "", lease=lease)
+            sys.setprofile(points)
+        check_free(client, "leased", points)
+        assert not lease.remaining, points.where
+        if points.where is None:
+            break
+
+
+@sampled
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_at_each_point_in_a_task(client, single, kind, every):
+    name = f"task-{kind}{every}"
+
+    class Soft(Exception):
+        """As Celery's SoftTimeLimitExceeded."""
+
+    class InThisTask(Points):
+        def __call__(self, frame, event, argument):
+            if asyncio.current_task() is self.task:
+                super().__call__(frame, event, argument)
+
+    async def main():
+        async with AsyncClient(single, timeout=DEADLINE) as other:
+            held = other.lock(name, ttl=TTL) if kind == "lock" else other.lease(TTL)
+            for number in count(0, every):
+                points = InThisTask(number, Soft)
+                points.task = asyncio.current_task()
+                with points.armed():
+                    async with held:
+                        if kind == "lease":
+                            sys.setprofile(None)
+                            client.kv.put(f"{name}/key", "", lease=held)
+                            sys.setprofile(points)
+                await asyncio.to_thread(check_free, client, name, points)
+                assert not held.remaining, points.where
+                if points.where is None:
+                    break
+            assert number > 50
+
+    asyncio.run(main())
+
+
+def test_an_exit_method_that_a_debugger_drops_ends_nothing(client):
+    lock = client.lock("inspected", ttl=TTL)
+    shown = lock.__exit__
+    with ExitStack() as stack:
+        stack.enter_context(lock)
+        del shown
+        assert lock.locked()
+        assert client.holder("inspected")
+    assert not client.holder("inspected")
+
+
+@pytest.mark.parametrize("rounds", [100, pytest.param(5000, marks=pytest.mark.long)])
+@pytest.mark.timeout(900, method="thread")  # The other method needs the timer.
+def test_a_burst_of_real_signals_at_worst_lets_the_lease_expire(client, rounds, rng):
+    lock, left = client.lock(f"signals{rounds}", ttl=1), 0
+
+    def handler(*_):
+        nonlocal left
+        if left and "/raftwire/" in sys._getframe(1).f_code.co_filename:
+            left -= 1
+            raise Interrupt
+
+    before = signal.signal(signal.SIGALRM, handler)
+    try:
+        for _ in range(rounds):
+            began = time.monotonic()
+            with suppress(Exception):  # A lease of a second may be lost on a busy machine.
+                with_statement(lock)
+            usual = time.monotonic() - began
+            left = 3 if rng.random() < 0.02 else 1
+            signal.setitimer(signal.ITIMER_REAL, rng.uniform(1e-6, min(usual, 0.01)), 5e-5)
+            with suppress(Interrupt, Exception):
+                with_statement(lock)
+            left = 0
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            assert not lock.locked()
+            check_free(client, lock.name, Points(0))
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
