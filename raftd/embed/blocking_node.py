@@ -90,6 +90,8 @@ class BlockingNode(ClientMethods):
 
     def start(self) -> None:
         """Start the node, and the thread that it runs in; see `Node.start`."""
+        host.notice_fork()
+        host.check_may_start()
         with self._lifecycle_lock:
             if self._thread is not None:
                 raise RuntimeError(f"node {self.id} runs already")
@@ -135,6 +137,7 @@ class BlockingNode(ClientMethods):
         self._stop(self._node.close)
 
     def _stop(self, stop: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        host.notice_fork()
         if self._thread is threading.current_thread():
             raise RuntimeError("a node cannot be closed from its own thread")
         with self._lifecycle_lock:

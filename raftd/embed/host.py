@@ -4,11 +4,13 @@ import ctypes
 import os
 import socket
 import stat
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from raftd.config.daemon_config import DaemonConfig
+from raftd.storage.data_dir import forget_locks
 from raftwire.values import split_address
 
 at_exit: Final[dict[object, Callable[[], None]]] = {}
@@ -21,14 +23,35 @@ after_fork: Final[dict[object, Callable[[], None]]] = {}
 _database_pids: Final[set[int]] = set()
 """The process, this one or an ancestor, that has opened a database."""
 
+_pid = os.getpid()
+"""The process to which `at_exit` and `after_fork` belong."""
+
+
+def check_may_start() -> None:
+    """Raise RuntimeError if the server that runs this program would break a node's threads."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "worker_id"):
+        return
+    master = uwsgi.masterpid()
+    will_fork = master == os.getpid() if master else uwsgi.numproc > 1
+    if will_fork and not uwsgi.worker_id():
+        raise RuntimeError(
+            "uWSGI has not forked its workers yet, and they would hang if a node ran now: give"
+            " uWSGI --lazy-apps, or call start() in a function with @uwsgidecorators.postfork"
+        )
+    if not getattr(uwsgi, "has_threads", True):
+        raise RuntimeError("a node needs threads: give uWSGI --enable-threads")
+
 
 def claim_database() -> None:
     """Record that this process is about to open a node's data.
 
     Raises:
         RuntimeError: It was forked from a process that had done so. RocksDB would wait for ever for
-            its threads, which a child does not have.
+            its threads, which a child does not have. Or as `check_may_start`.
     """
+    notice_fork()
+    check_may_start()
     if _database_pids - {os.getpid()}:
         raise RuntimeError(
             "this process was forked from one that had started a node, so it cannot start one:"
@@ -37,18 +60,55 @@ def claim_database() -> None:
     _database_pids.add(os.getpid())
 
 
+_libc: Final = ctypes.CDLL(None)
+
+_exit_time: Final = ctypes.c_int64()
+"""The C library sets it when the process calls ``exit``."""
+
+
+def watch_exit() -> None:
+    """Make `is_exiting` true before any of the exit handlers that are registered so far runs."""
+    leak(_exit_time)
+    # Not a handler in Python, which has usually ended by then.
+    with suppress(AttributeError):
+        _libc["__cxa_atexit"](_libc.time, ctypes.byref(_exit_time), None)
+
+
+def is_exiting() -> bool:
+    """Return whether the C library's exit handlers have begun, which end RocksDB's threads.
+
+    uWSGI ends Python from such a handler. Closing a database would then wait for ever.
+    """
+    return bool(_exit_time.value)
+
+
+def leak(owned: object) -> None:
+    """Keep an object for as long as the process lives: a database in it is never closed."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(owned))
+
+
 def close_nodes() -> None:
+    notice_fork()
     while at_exit:
         at_exit.popitem()[1]()
 
 
-def _in_child() -> None:
-    at_exit.clear()
-    while after_fork:
-        after_fork.popitem()[1]()
+def notice_fork() -> None:
+    """Disable the parent's nodes, if this is a new process.
+
+    A fork in C runs none of Python's hooks, so each way into a node calls this too.
+    """
+    global _pid  # noqa: PLW0603
+    if _pid != os.getpid():
+        _pid = os.getpid()
+        at_exit.clear()
+        if after_fork:
+            forget_locks()
+        while after_fork:
+            after_fork.popitem()[1]()
 
 
-os.register_at_fork(after_in_child=_in_child)
+os.register_at_fork(after_in_child=notice_fork)
 
 
 def abandon(owned: object, config: DaemonConfig, parent: int) -> None:
@@ -57,11 +117,10 @@ def abandon(owned: object, config: DaemonConfig, parent: int) -> None:
     The database must not be closed by the child, which would write to it. The sockets must not stay
     open: after the parent's end they would keep its addresses in use, and its clients waiting.
     """
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(owned))
+    leak(owned)
     # RocksDB's static destructors would join threads that the child lacks, and crash it at exit.
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "on_exit"):
-        libc.on_exit(libc._exit, None)
+    if hasattr(_libc, "on_exit"):
+        _libc.on_exit(_libc._exit, None)
     host, port = split_address(config.listen)
     # The admin socket keeps the temporary name under which it was bound.
     admin_name = f".{config.admin_socket.name[:40]}.{parent}"

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raft import Error
+from raftd.embed import host
 from raftd.embed.member_handle import MemberHandle
 from raftd.embed.term import Term
 from raftd.member import Member
@@ -35,6 +36,7 @@ class Leadership:
     @property
     def term(self) -> int:
         """The term that this node leads, once it has applied all earlier entries; else 0."""
+        host.notice_fork()
         member = self._access.member  # Read once, because another thread may clear it.
         if member is None or self._access.failure is not None:
             return 0

@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from raftd.consensus.pending import FutureClient
+from raftd.embed import host
 from raftd.member import Member
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
@@ -59,6 +60,7 @@ class MemberHandle:
 
     def running(self) -> Member:
         """Return the member; raise its failure, or AdminError if it does not run."""
+        host.notice_fork()
         member = self.member
         if self.failure is not None:
             raise self.failure
@@ -82,12 +84,15 @@ class MemberHandle:
                 " workers of a web server, use raftd.SharedNode"
             )
         message = f"node {self.node_id} does not run in this process"
-        return AdminError(Code.SHUTTING_DOWN, message, hint=hint)
+        # In a child of the node's process it never will.
+        retryable = self._pid in (0, os.getpid())
+        return AdminError(Code.SHUTTING_DOWN, message, hint=hint, retryable=retryable)
 
     # --- from other threads -------------------------------------------------------------------
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine in the member's event loop."""
+        host.notice_fork()
         with self._lock:
             try:
                 return asyncio.run_coroutine_threadsafe(work, self.running().loop)

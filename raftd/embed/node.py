@@ -4,9 +4,9 @@ import asyncio
 import math
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from functools import cached_property, partial
-from typing import Final, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack
 
 from raftd.bootstrap import open_member
 from raftd.config.reload import Reloader
@@ -32,9 +32,11 @@ from raftd.telemetry.logger import new_log
 from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
-from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess
+from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess, admin as requests
+from raftwire._transport._attempts import Attempts
 from raftwire.envelope import one_key
 from raftwire.errors import AdminError, Code
+from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
 T = TypeVar("T")
 
@@ -137,7 +139,7 @@ class Node:
                 process uses it, or the host refuses a call; then ``fault`` says why.
             OSError: An address cannot be bound.
             RuntimeError: The node runs already, or this process was forked from one that had
-                started a node.
+                started a node, or it is uWSGI's before it forks the workers.
         """
         if self._starting or self._member is not None:
             raise RuntimeError(f"node {self.id} runs already")
@@ -167,13 +169,14 @@ class Node:
                 )
             except LockedError as error:
                 if error.pid == os.getpid() or asyncio.get_running_loop().time() >= deadline:
-                    raise
+                    raise _explained(error) from None
                 holder = error.pid
             with reloaders.asking_parent(self._config.data_dir, holder):
                 await asyncio.sleep(_DIRECTORY_RETRY_SECONDS)
 
     async def _start(self, member: Member, admin: AdminServer) -> None:
         self._admin = admin
+        host.watch_exit()
         host.after_fork[self] = partial(self._forked, member, os.getpid())
         self._access.publish(member)
         self._tasks |= self._machines.prepare()
@@ -259,13 +262,16 @@ class Node:
             await self._admin.shut_down()
             if "client" in vars(self):
                 await vars(self).pop("client").aclose()
-            await member.close(clean=clean)
+            if exiting := host.is_exiting():
+                host.leak(member)
+            await member.close(clean=clean, leave_data_open=exiting)
         finally:
             host.after_fork.pop(self, None)
             await offload.close()
 
     @property
     def _member(self) -> Member | None:
+        host.notice_fork()
         return self._access.member
 
     def _running(self) -> Member:
@@ -351,7 +357,7 @@ class Node:
             idempotency_key: A command that is proposed again with the same key is applied only
                 once. It gets the first result, or ``b""`` if that was longer than 64 KiB.
             key: Another name of ``idempotency_key``.
-            timeout: Seconds to wait; an hour at most.
+            timeout: Seconds to wait, also for a leader; an hour at most.
             state_machine: The name of the state machine; by default the node's ``state_machine``.
 
         Raises:
@@ -361,7 +367,29 @@ class Node:
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
         key = one_key(key, idempotency_key)
-        return await self._access.propose(command, key, timeout, state_machine) or b""
+
+        def attempt(seconds: float) -> Awaitable[bytes | None]:
+            return self._access.propose(command, key, seconds, state_machine)
+
+        return (
+            await self._retried(requests.propose(b"", "key" if key else ""), attempt, timeout)
+            or b""
+        )
+
+    async def _retried(
+        self, like: requests.Call[Any], attempt: Callable[[float], Awaitable[T]], timeout: float
+    ) -> T:
+        """Repeat a request within its timeout, exactly when a client would repeat ``like``."""
+        clock = asyncio.get_running_loop().time
+        attempts = Attempts(like, clock() + min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000), sockets=1)
+        while True:
+            try:
+                return await attempt(attempts.deadline - clock())
+            except AdminError as error:
+                if not self._access.is_runnable:
+                    raise attempts.final(error) from None
+                delay = attempts.after(error, clock())
+            await asyncio.sleep(delay)
 
     async def read_barrier(self, *, timeout: float = TIMEOUT) -> None:
         """Return when this node's state contains every write acknowledged before the call.
@@ -373,7 +401,7 @@ class Node:
             raftd.AdminError: There is no leader, or this node lags.
         """
         started = asyncio.get_running_loop().time()
-        await self._access.read_barrier(timeout)
+        await self._retried(requests.read_index(), self._access.read_barrier, timeout)
         elapsed = asyncio.get_running_loop().time() - started
         await self._machines.wait_until_prepared(timeout - elapsed)
 
@@ -513,3 +541,19 @@ class Node:
     def leads_in(self, term: int) -> bool:
         """Return whether this node still leads in ``term``."""
         return 0 < term == self._leadership.term
+
+
+def _explained(error: LockedError) -> LockedError:
+    """Replace the advice for a daemon by that for a program."""
+    if error.pid == os.getpid():
+        advice = (
+            "another node of this process; close that one first. In a notebook, restart the kernel,"
+            ' and begin the cell with: if "node" in globals(): node.close()'
+        )
+    else:
+        advice = (
+            f"process {error.pid or '(unknown)'}; stop that one, or give this node its own"
+            " data_dir. For several processes, such as a web server's workers, use raftd.SharedNode"
+        )
+    error.args = (f"data directory {error.path} is in use by {advice}",)
+    return error

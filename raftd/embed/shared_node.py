@@ -126,11 +126,15 @@ class SharedNode(ClientMethods):
         """Run the node if no other process does; else be ready to take over. May be called again.
 
         Raises:
+            RuntimeError: This is uWSGI's process before it forks the workers.
             Exception: As `Node.start`, if this process is the one that tries.
         """
+        host.notice_fork()
+        host.check_may_start()
         with self._lifecycle_lock:
             if self._standby is not None:
                 return
+            host.watch_exit()
             self._stopping = stopping = threading.Event()
             self._objects._expects_node = True
             if not self._joins:  # A node that joins may wait for long.
@@ -144,6 +148,7 @@ class SharedNode(ClientMethods):
 
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""
+        host.notice_fork()
         with self._lifecycle_lock:
             standby, self._standby = self._standby, None
             self._stopping.set()
@@ -171,7 +176,14 @@ class SharedNode(ClientMethods):
             host.at_exit.pop(self._node, None)
 
     def _warn_of_older_code(self) -> None:
-        if self._holder and (names := reloaders.edited_since_start(self._directory, self._classes)):
+        if self._holder == os.getpid():
+            self._log.warning(
+                "another SharedNode of this process runs the node",
+                advice="calls run its methods until it closes; in a notebook, restart the kernel",
+            )
+        elif self._holder and (
+            names := reloaders.edited_since_start(self._directory, self._classes)
+        ):
             self._log.warning(
                 "the node runs older code",
                 classes=names,
@@ -182,12 +194,13 @@ class SharedNode(ClientMethods):
     def _pause(self, stopping: threading.Event) -> bool:
         """Wait for the next check; return whether this process still stands by."""
         # At random times: two processes that always poll together could each see the other's lock.
-        seconds = random.uniform(0.5, 1.5) * _POLL_SECONDS  # noqa: S311
+        # After a fork without Python's hooks, the module's own generator is the same in all.
+        seconds = random.SystemRandom().uniform(0.5, 1.5) * _POLL_SECONDS
         with reloaders.asking_parent(self._directory, self._holder):
             return not stopping.wait(seconds)
 
     def _stand_by(self, stopping: threading.Event) -> None:
-        while self._pause(stopping):
+        while self._pause(stopping) and not host.is_exiting():
             try:
                 if not self._hosting:
                     self._try_to_host()
@@ -206,6 +219,7 @@ class SharedNode(ClientMethods):
     @property
     def is_host(self) -> bool:
         """Whether this process runs the node."""
+        host.notice_fork()
         return self._hosting
 
     @property
@@ -219,6 +233,7 @@ class SharedNode(ClientMethods):
         Iterate with ``for`` or ``async for``, in every process; see `Node.leadership`. One process
         of one member gets each term. The iteration ends with `close`.
         """
+        host.notice_fork()
         if self._standby is None:
             raise AdminError(
                 Code.SHUTTING_DOWN,

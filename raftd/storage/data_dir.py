@@ -62,13 +62,13 @@ class DirectoryLock:
 _HELD: Final[weakref.WeakSet[DirectoryLock]] = weakref.WeakSet()
 
 
-def _forget_locks() -> None:
+def forget_locks() -> None:
     """Close the locks in a forked child, which would otherwise hold them after its parent ends."""
     for lock in list(_HELD):
         lock._close()
 
 
-os.register_at_fork(after_in_child=_forget_locks)
+os.register_at_fork(after_in_child=forget_locks)
 
 
 def check_data_dir(data_dir: Path) -> None:

@@ -144,6 +144,10 @@ def test_a_forked_child_that_exits_leaves_the_node_alone(program, tmp_path, peer
                 with raftd.ObjectClient("s") as client:
                     client.connect(raftd.ReplicatedDict()).set("child", 2)
                 try:
+                    node.lock("never", timeout=3600).acquire()
+                except raftd.AdminError as error:
+                    assert "raftd.SharedNode" in error.hint
+                try:
                     new("log").start()
                 except RuntimeError as error:
                     sys.exit(7 if "forked from" in str(error) else 1)
@@ -154,6 +158,52 @@ def test_a_forked_child_that_exits_leaves_the_node_alone(program, tmp_path, peer
     """)
     assert parent.wait(60) == 0
     assert stored(tmp_path, peers) == {"a": 1, "child": 2, "b": 3}
+
+
+def test_a_child_of_a_fork_without_pythons_hooks_leaves_the_node_alone(program, tmp_path, peers):
+    parent = program("""
+        import ctypes
+        with node:
+            shared.set("a", 1)
+            # A short interval would let a thread ask for the GIL, which the child then waits for.
+            sys.setswitchinterval(600)
+            node.ready()
+            if not (child := ctypes.PyDLL(None).fork()):
+                signal.alarm(30)
+                try:
+                    shared.set("child", 1)
+                except raftd.AdminError as error:
+                    node.close()
+                    os._exit(7 if "does not run" in str(error) and not node.is_leader else 1)
+            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            assert status == 7, status
+            shared.set("b", 2)
+    """)
+    assert parent.wait(60) == 0
+    assert stored(tmp_path, peers) == {"a": 1, "b": 2}
+
+
+def test_a_node_is_closed_from_an_exit_handler_of_the_c_library(program, tmp_path, peers):
+    """As under uWSGI, which ends Python there, after RocksDB has ended its threads."""
+    process = program("""
+        import ctypes
+        libc = ctypes.CDLL(None)
+        handler = ctypes.CFUNCTYPE(None)(node.close)
+        libc["__cxa_atexit"](handler, None, None)
+        node.start()
+        shared.set("a", 1)
+        libc.exit(0)
+    """)
+    assert process.wait(60) == 0
+    assert stored(tmp_path, peers) == {"a": 1}
+
+
+def test_a_second_node_on_one_directory_is_told_what_to_do(tmp_path, peers):
+    with (
+        raftd.BlockingNode(1, peers, data_dir=tmp_path / "data", **QUICK),
+        pytest.raises(LockedError, match="another node of this process; close that one first"),
+    ):
+        stored(tmp_path, peers)
 
 
 def test_threads_and_exit_handlers_use_the_node_after_the_main_thread(program, tmp_path, peers):

@@ -1,0 +1,287 @@
+"""A timeout means the same in every call: a table of calls and states of the cluster."""
+
+import asyncio
+import signal
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import count
+
+import pytest
+
+import raftd
+import raftd.testing
+from raftctl.ports import free_port
+from raftwire import AdminError, AsyncClient, Client, Code, Outcome
+from tests.harness.ctl import on
+from tests.harness.processes import DEADLINE, Cluster, running_cluster, wait_for
+
+QUICK = {"heartbeat": 0.02, "election_timeout": 0.2, "fsync": "unsafe-never"}
+"""A node itself holds a request for three election timeouts, much less than `TIMEOUT`."""
+
+TIMEOUT = 3.0
+LAST_PAUSE = 0.6
+"""A call ends early rather than pause beyond its deadline."""
+
+names = (f"name{number}" for number in count())
+
+
+def lock(client, timeout):
+    with client.lock(next(names), timeout=timeout):
+        pass
+
+
+def lease(client, timeout):
+    with client.lease(60, timeout=timeout):
+        pass
+
+
+def watch(client, timeout):
+    with client.kv.watch("k", start_revision=1, timeout=timeout) as changes:
+        next(changes)
+
+
+def many(client, timeout):
+    (proposed,) = client.propose_many([b"x"], state_machine="log", timeout=timeout)
+    if proposed.error:
+        raise proposed.error
+
+
+async def async_lock(client, seconds):
+    async with client.lock(next(names), timeout=seconds):
+        pass
+
+
+CLIENT_CALLS = {
+    "put": lambda client, t: client.kv.put("k", "v", timeout=t),
+    "put with a key": lambda client, t: client.kv.put(
+        "k", "v", idempotency_key=next(names), timeout=t
+    ),
+    "delete": lambda client, t: client.kv.delete("gone/", prefix=True, timeout=t),
+    "propose": lambda client, t: client.propose(b"x", state_machine="log", timeout=t),
+    "get": lambda client, t: client.kv.get("k", timeout=t),
+    "count": lambda client, t: client.kv.count("k", timeout=t),
+    "holder": lambda client, t: client.holder("k", timeout=t),
+    "contenders": lambda client, t: client.contenders("k", timeout=t),
+}
+BLOCKING_CALLS = {
+    **CLIENT_CALLS,
+    "lock": lock,
+    "lease": lease,
+    "observe": lambda client, t: next(client.observe("k", timeout=t)),
+    "propose_many": many,
+}
+READS = ("get", "count", "holder", "contenders", "observe", "read", "query", "barrier", "watch")
+
+
+def socket_calls(path, stack):
+    """Return the calls of new clients, by name; each takes its timeout."""
+
+    def blocking(call):
+        return lambda t: call(stack.enter_context(Client(path, timeout=0.5)), t)
+
+    def awaited(call):
+        async def main(seconds):
+            async with AsyncClient(path, timeout=0.5) as client:
+                await call(client, seconds)
+
+        return lambda t: asyncio.run(main(t))
+
+    def counter():
+        client = stack.enter_context(raftd.ObjectClient(path))
+        return client.connect(raftd.ReplicatedCounter(), "counter")
+
+    return {
+        **{f"Client {name}": blocking(call) for name, call in BLOCKING_CALLS.items()},
+        **{f"AsyncClient {name}": awaited(call) for name, call in CLIENT_CALLS.items()},
+        "AsyncClient lock": awaited(async_lock),
+        "ObjectClient call": lambda t: counter().add.options(timeout=t)(),
+        "ObjectClient read": lambda t: counter().get.options(timeout=t)(),
+    }
+
+
+def node_calls(node, counter):
+    return {
+        "node propose": lambda t: node.propose(b"x", timeout=t),
+        "node propose with a key": lambda t: node.propose(b"x", key=next(names), timeout=t),
+        "node barrier": lambda t: node.read_barrier(timeout=t),
+        "node put": lambda t: node.kv.put("k", "v", timeout=t),
+        "node get": lambda t: node.kv.get("k", timeout=t),
+        "node lock": lambda t: lock(node, t),
+        "node call": lambda t: counter.add.options(timeout=t)(),
+        "node read": lambda t: counter.get.options(timeout=t).blocking(),
+    }
+
+
+def run_all(calls, timeout, meanwhile=lambda: None):
+    """Make all calls at once; return the error, or None, and the duration of each."""
+
+    def one(call):
+        began = time.monotonic()
+        try:
+            call(timeout)
+        except AdminError as error:
+            return error, time.monotonic() - began
+        return None, time.monotonic() - began
+
+    with ThreadPoolExecutor(len(calls)) as threads:
+        running = {name: threads.submit(one, call) for name, call in calls.items()}
+        meanwhile()
+    return {name: future.result() for name, future in running.items()}
+
+
+def check(results, timeout, allowed):
+    """Check that each call has waited, and has ended with a code and outcome that are allowed."""
+    wrong = {
+        name: (error, f"{seconds:.1f} s")
+        for name, (error, seconds) in results.items()
+        if error is None
+        or seconds < timeout - LAST_PAUSE
+        or (error.code, error.outcome) not in allowed(name)
+    }
+    assert not wrong, "\n".join(f"{name}: {found}" for name, found in wrong.items())
+
+
+def is_read(name):
+    return name.split()[-1] in READS
+
+
+class Members:
+    """Three embedded nodes that are started one by one."""
+
+    def __init__(self, folder, stack):
+        self.peers = {id: f"127.0.0.1:{free_port()}" for id in (1, 2, 3)}
+        self.folder, self.stack, self.nodes, self.counters = folder, stack, {}, {}
+
+    def socket(self, id):
+        return self.folder / f"{id}.sock"
+
+    def start(self, *ids):
+        for id in ids:
+            self.counters[id] = raftd.ReplicatedCounter()
+            node = self.nodes[id] = raftd.BlockingNode(
+                id,
+                self.peers,
+                data_dir=self.folder / str(id),
+                admin_socket=self.socket(id),
+                objects={"counter": self.counters[id]},
+                **QUICK,
+            )
+            self.stack.enter_context(node)
+
+    def calls(self, id):
+        calls = socket_calls(self.socket(id), self.stack)
+        return calls | (node_calls(self.nodes[id], self.counters[id]) if id in self.nodes else {})
+
+
+@pytest.fixture
+def members(short_dir):
+    with ExitStack() as stack:
+        yield Members(short_dir, stack)
+
+
+def refused(*codes):
+    return lambda name: {(code, Outcome.NOT_APPLIED) for code in codes}
+
+
+def test_no_node_runs(members):
+    check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.CONNECT))
+
+
+def test_one_member_of_a_new_cluster_runs(members):
+    members.start(1)
+    check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.NO_QUORUM))
+
+
+def test_the_majority_has_gone(members):
+    members.start(1, 2, 3)
+    members.nodes[1].ready(timeout=DEADLINE)
+    members.counters[1].add()
+    members.nodes[2].close()
+    members.nodes[3].close()
+    wait_for("the loss of the leader", lambda: not members.nodes[1].client.status().leader)
+    check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.NO_QUORUM))
+
+
+@pytest.mark.parametrize("before", [(), (1,)], ids=["none runs", "one runs"])
+def test_calls_wait_for_the_cluster_to_start(members, before):
+    def start_late():
+        # Once a call with a short timeout has failed, the others have had every reason to.
+        with pytest.raises(AdminError), Client(members.socket(1)) as client:
+            client.kv.put("k", "v", idempotency_key="first", timeout=2)
+        members.start(*{1, 2, 3} - set(before))
+
+    members.start(*before)
+    results = run_all(members.calls(1), 2 * DEADLINE, start_late)
+    assert {name: error for name, (error, _) in results.items() if error} == {}
+
+
+def test_calls_wait_through_a_restart_of_all_daemons():
+    with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
+        client.kv.put("k", "v")
+        for node in cluster.running():
+            node.kill()
+        calls = {
+            **BLOCKING_CALLS,
+            "watch": watch,
+            "status": lambda client, t: client.status(timeout=t),
+        }
+        client.timeout = 0.5
+        calls = {name: lambda t, call=call: call(client, t) for name, call in calls.items()}
+        results = run_all(calls, 2 * DEADLINE, cluster.start)
+    assert {name: error for name, (error, _) in results.items() if error} == {}
+
+
+def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
+    thaw, frozen = threading.Event(), threading.Barrier(3)
+
+    def freeze(node):
+        frozen.wait()
+        return thaw.wait()
+
+    options = {"check_quorum": False, "election_timeout": 2, "fsync": "unsafe-never"}
+    with ExitStack() as stack:
+        objects = {"counter": raftd.ReplicatedCounter}
+        cluster = stack.enter_context(raftd.testing.Cluster(objects=objects, **options))
+        leader = cluster.leader()
+        cluster.object(leader, "counter").add()
+        threads = stack.enter_context(ThreadPoolExecutor())
+        stack.callback(thaw.set)
+        for follower in {1, 2, 3} - {leader}:
+            threads.submit(cluster.node(follower).wait_for, freeze)
+        frozen.wait()
+        calls = socket_calls(cluster.socket(leader), stack)
+        calls |= node_calls(cluster.node(leader), cluster.object(leader, "counter"))
+        # An ObjectClient reads before its first call.
+        writes = {n: call for n, call in calls.items() if not is_read(n) and "Object" not in n}
+        results = run_all(writes, 1.0)
+    check(results, 1.0, lambda name: {(Code.TIMEOUT_UNKNOWN, Outcome.UNKNOWN)})
+
+
+def test_a_probe_of_a_node_and_raftctl_do_not_wait():
+    with Cluster(1) as cluster, cluster.client(timeout=3600) as client:
+        with pytest.raises(AdminError, match="CONNECT"):
+            client.status()
+        assert on(cluster[1], "kv", "get", "k").code == 3
+        with ThreadPoolExecutor() as threads:
+            waiting = threads.submit(client.wait, "leader")
+            cluster.start()
+            waiting.result()
+
+
+def test_a_member_that_starts_alone_has_the_last_write_of_an_idle_cluster():
+    def stored_size(node):
+        return sum(path.stat().st_size for path in node.data_dir.rglob("*.log"))
+
+    with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
+        client.kv.put("k", "last")
+        cluster.catch_up()
+        node, size = cluster[1], stored_size(cluster[1])
+        for other in (2, 3):
+            cluster[other].signal(signal.SIGKILL)
+        wait_for("the state to be saved", lambda: stored_size(node) > size)
+        node.kill()
+        node.start()
+        with node.client(DEADLINE) as alone:
+            assert alone.kv.get("k", consistency="stale").value == b"last"
