@@ -9,12 +9,17 @@ ADDRESS = "127.0.0.1:700%d"
 FIRST = {id: ADDRESS % id for id in (1, 2, 3)}
 
 
-async def main(id):
+async def main(id: int) -> None:
     """Run member ``id``; one that is not among the first waits to be added."""
     counter = raftd.ReplicatedCounter()
-    how = {"peers": FIRST} if id in FIRST else {"join": FIRST.values(), "listen": ADDRESS % id}
     async with raftd.Node(
-        id, data_dir=f"data-{id}", admin_socket=f"{id}.sock", objects={"counter": counter}, **how
+        id,
+        FIRST if id in FIRST else None,
+        join=() if id in FIRST else FIRST.values(),
+        listen=ADDRESS % id,
+        data_dir=f"data-{id}",
+        admin_socket=f"{id}.sock",
+        objects={"counter": counter},
     ) as node:
         await node.ready()
         while True:

@@ -3,9 +3,10 @@
 import asyncio
 import logging
 import os
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from fastapi import Body, FastAPI, HTTPException
+from fastapi import Body, FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 
 import raftd
@@ -17,7 +18,7 @@ settings = raftd.ReplicatedDict[str]()
 node = raftd.SharedNode(ID, PEERS, data_dir=f"data-{ID}", objects={"settings": settings})
 
 
-async def report():
+async def report() -> None:
     """Run in one worker of one member at a time."""
     async for term in node.leadership():
         try:
@@ -31,7 +32,7 @@ async def report():
 
 
 @asynccontextmanager
-async def lifespan(app):
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Every worker does this; one of them runs the node."""
     async with node:
         job = asyncio.create_task(report())
@@ -59,6 +60,6 @@ async def get(key: str) -> str:
 
 
 @app.exception_handler(raftd.AdminError)
-async def unavailable(request, error):
+async def unavailable(request: Request, error: raftd.AdminError) -> JSONResponse:
     """Tell the client whether a write may still happen."""
     return JSONResponse({"error": str(error), "outcome": error.outcome}, 503)

@@ -4,7 +4,7 @@ import logging
 import os
 import threading
 
-from flask import Flask, abort, jsonify, request
+from flask import Flask, Response, abort, jsonify, request
 
 import raftd
 
@@ -17,7 +17,7 @@ node = raftd.SharedNode(
 )
 
 
-def report():
+def report() -> None:
     """Run in one worker of one member at a time."""
     for term in node.leadership():
         try:
@@ -37,20 +37,20 @@ app = Flask(__name__)
 
 
 @app.put("/settings/<key>")
-def put(key):
+def put(key: str) -> Response:
     """Answer once a majority has the value on disk."""
     settings[key] = request.get_json()
     return jsonify("stored")
 
 
 @app.get("/settings/<key>")
-def get(key):
+def get(key: str) -> Response:
     """Answer with the newest value, whichever member has stored it."""
     value = settings.get(key)
     return abort(404) if value is None else jsonify(value)
 
 
 @app.errorhandler(raftd.AdminError)
-def unavailable(error):
+def unavailable(error: raftd.AdminError) -> tuple[dict[str, str], int]:
     """Tell the client whether a write may still happen."""
     return {"error": str(error), "outcome": error.outcome}, 503

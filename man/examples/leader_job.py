@@ -8,7 +8,7 @@ import raftd
 PEERS = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
-async def main(id):
+async def main(id: int) -> None:
     """Work whenever this member leads."""
     async with raftd.Node(id, PEERS, data_dir=f"data-{id}") as node:
         async for term in node.leadership():

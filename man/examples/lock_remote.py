@@ -4,8 +4,9 @@ import sys
 
 from raftwire import Client
 
-FILES = {"cacert": "tls/ca.crt", "cert": "tls/client-orders.crt", "key": "tls/client-orders.key"}
-
-with Client(*sys.argv[1:], **FILES) as client, client.lock("orders/nightly") as lock:
+client = Client(
+    *sys.argv[1:], cacert="tls/ca.crt", cert="tls/client-orders.crt", key="tls/client-orders.key"
+)
+with client, client.lock("orders/nightly") as lock:
     client.kv.put("orders/report", "written", fence=lock)
     print("written with fencing token", lock.token)

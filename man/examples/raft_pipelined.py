@@ -1,14 +1,16 @@
 """The pipelined Ready loop, with a disk whose flush completes later."""
 
-from raft import Config, MemStorage, RawNode
-from raft.eraftpb import EntryNormal
+from raft import Config, MemStorage, RawNode, Ready
+from raft.eraftpb import EntryNormal, Message
 
 storage = MemStorage.new_with_conf_state(([1], []))
 node = RawNode(Config(id=1), storage)
-being_flushed, sent, applied = [], [], []
+being_flushed: list[Ready] = []
+sent: list[Message] = []
+applied: list[bytes] = []
 
 
-def take_readys():
+def take_readys() -> None:
     """Start the write of each Ready, without waiting for the disk."""
     while node.has_ready():
         ready = node.ready()
@@ -24,7 +26,7 @@ def take_readys():
             node.advance_apply_to(entry.index)
 
 
-def flush_done():
+def flush_done() -> None:
     """Release what waited for the disk."""
     for ready in being_flushed:
         sent.extend(ready.persisted_messages)

@@ -6,7 +6,7 @@ storage = MemStorage.new_with_conf_state(([1], []))  # Voters and learners.
 node = RawNode(Config(id=1), storage)
 
 
-def run():
+def run() -> None:
     """Do what the node asks for, until it asks for nothing."""
     while node.has_ready():
         ready = node.ready()

@@ -8,7 +8,7 @@ import raftd
 PEERS = {1: "127.0.0.1:7101", 2: "127.0.0.1:7102", 3: "127.0.0.1:7103"}
 
 
-async def main(id):
+async def main(id: int) -> None:
     """Count together with the other members."""
     counter = raftd.ReplicatedCounter()
     async with raftd.Node(id, PEERS, data_dir=f"data-{id}", objects={"counter": counter}) as node:

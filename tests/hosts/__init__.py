@@ -1,0 +1,1 @@
+"""Clients and embedded nodes in the servers that run Python programs: ``make hosts``."""
