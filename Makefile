@@ -184,7 +184,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') run Patroni with two Po
 HOSTS := $(abspath $(VENV))/hosts
 $(HOSTS)/.ready: tests/hosts/requirements.lock | setup
 	@rm -rf $(HOSTS)
-	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes --target $(HOSTS) -r $<
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes --no-compile --target $(HOSTS) -r $<
 	@touch $@
 
 .PHONY: hosts

@@ -38,8 +38,9 @@ def peers():
 def program(tmp_path, peers):
     started = []
 
-    def start(text):
-        command = [sys.executable, "-W", "ignore", "-c", HEAD + textwrap.dedent(text), peers[1]]
+    def start(text, before=""):
+        text = before + HEAD + textwrap.dedent(text)
+        command = [sys.executable, "-W", "ignore", "-c", text, peers[1]]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         started.append(subprocess.Popen(command, cwd=tmp_path, env=environment(), **pipes))
         return started[-1]
@@ -161,14 +162,10 @@ def test_a_forked_child_that_exits_leaves_the_node_alone(program, tmp_path, peer
 
 
 def test_a_child_of_a_fork_without_pythons_hooks_leaves_the_node_alone(program, tmp_path, peers):
-    parent = program("""
-        import ctypes
+    text = """
         with node:
             shared.set("a", 1)
-            # A short interval would let a thread ask for the GIL, which the child then waits for.
-            sys.setswitchinterval(600)
-            node.ready()
-            if not (child := ctypes.PyDLL(None).fork()):
+            if not (child := os.fork()):
                 signal.alarm(30)
                 try:
                     shared.set("child", 1)
@@ -178,7 +175,8 @@ def test_a_child_of_a_fork_without_pythons_hooks_leaves_the_node_alone(program, 
             status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
             assert status == 7, status
             shared.set("b", 2)
-    """)
+    """
+    parent = program(text, before="import os; os.register_at_fork = lambda **hooks: None")
     assert parent.wait(60) == 0
     assert stored(tmp_path, peers) == {"a": 1, "b": 2}
 
