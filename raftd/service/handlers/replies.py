@@ -256,8 +256,8 @@ def member_list_reply(member: Member) -> pb.MemberListReply:
             leader=node_id == node.cluster.leader,
             reachable=node_id == node.id,
             promotable=node_id in state.awaiting_promotion,
-            self=node_id == node.id,
         )
+        row.self = node_id == node.id  # protobuf's Python back end takes no such keyword.
         if node_id == node.id:
             row.version, row.client_url = __version__, member.config.client_url
         elif link is not None:
