@@ -3,7 +3,9 @@
 import subprocess
 import sys
 
-from tests.harness.processes import environment
+from tests.harness.processes import DEADLINE, Cluster, environment
+
+PURE = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
 
 PROGRAM = """
 import sys, raftwire
@@ -18,8 +20,16 @@ with raftwire.Client(sys.argv[1], timeout=30) as client, client.lock("pure") as 
 """
 
 
+def test_the_daemon():
+    with Cluster(1) as cluster, cluster.client(timeout=DEADLINE) as client:
+        cluster[1].variables |= PURE
+        cluster.start()
+        with client.lock("pure"):
+            assert [member.self for member in client.member_list().members] == [True]
+
+
 def test_locks_stale_reads_and_raftctl(single):
-    variables = environment() | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
+    variables = environment() | PURE
     for arguments in (
         ["-c", PROGRAM, single],
         ["-m", "raftctl", "-s", single, "lock", "pure", "--", "true"],
