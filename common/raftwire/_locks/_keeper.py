@@ -85,7 +85,8 @@ class Keeper(BaseKeeper):
         self._lost, self._on_lost = lost, on_lost
         self._keeping = Waits(strict=True)
         # After `release` has begun, the thread must not set `lost`: the next holder shares it.
-        self._reporting = threading.Lock()
+        # Reentrant, because on Python 3.14 an interrupt can leave it locked by a `with` statement.
+        self._reporting = threading.RLock()
         self._thread = threading.Thread(
             target=self._keep, args=(threading.get_native_id(),), name=name, daemon=True
         )
@@ -149,8 +150,10 @@ class Keeper(BaseKeeper):
             reason = self._client._perform(self.tenure.keep(self.is_wanted), self._keeping)
         except BaseException as error:
             reason = f"the thread that renews the lease failed with {error!r}"
+        if not self.is_wanted():
+            return
         with self._reporting:
-            if self._keeping.ended or not self.is_wanted():
+            if self._keeping.ended:
                 return
             self._lose(reason)
         if is_thread:
