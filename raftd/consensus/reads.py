@@ -156,6 +156,7 @@ class Reads(AdmittedRequests):
             self._new = self._refuse_old(self._new, now)
         for context, read_round in list(self._sent.items()):
             if now <= read_round.again_at:
+                read_round.reads[:] = self._refuse_old(read_round.reads, now)
                 continue
             # The request or its answer was lost, or takes long: ask again with the same context, so
             # that a late answer counts. Otherwise no read would succeed over a slow link.

@@ -130,9 +130,7 @@ class Service(Relaying):
 
         async def serve_later(caller: Caller, request: Request) -> None:
             try:
-                await self.member.versions.require(
-                    NAMED_MACHINES_VERSION, f"the state machine {name!r}"
-                )
+                await self._wait_for_version_2(request, name)
             except AdminError as error:
                 caller.request_failed(request.id, error)
                 return
@@ -144,6 +142,19 @@ class Service(Relaying):
                 self._take(caller, request)
 
         return self._start(caller, request, serve_later)
+
+    async def _wait_for_version_2(self, request: Request, name: str) -> None:
+        """Wait within the request's deadline, so that its client learns that nothing was done."""
+        versions, clock, what = self.member.versions, self.member.loop.time, repr(name)
+        needed, began = (NAMED_MACHINES_VERSION, f"the state machine {what}"), clock()
+        try:
+            async with asyncio.timeout(seconds_of(request)):
+                await versions.require(*needed)
+        except TimeoutError:
+            refusal = versions.refusal(*needed) if self._node.reads.can_ask() else None
+            raise refusal or self._node.cluster.no_leader_error() from None
+        if request.deadline_ms:
+            request.deadline_ms = max(1, request.deadline_ms - int((clock() - began) * 1000))
 
     # --- requests that can be cancelled ---------------------------------------------------------
 

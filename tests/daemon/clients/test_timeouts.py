@@ -189,9 +189,10 @@ def test_no_node_runs(members):
     check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.CONNECT))
 
 
-def test_one_member_of_a_new_cluster_runs(members):
+@pytest.mark.parametrize("timeout", [0.3, TIMEOUT])
+def test_one_member_of_a_new_cluster_runs(members, timeout):
     members.start(1)
-    check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.NO_QUORUM))
+    check(run_all(members.calls(1), timeout), timeout, refused(Code.NO_QUORUM))
 
 
 def test_the_majority_has_gone(members):
@@ -253,10 +254,13 @@ def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
         frozen.wait()
         calls = socket_calls(cluster.socket(leader), stack)
         calls |= node_calls(cluster.node(leader), cluster.object(leader, "counter"))
-        # An ObjectClient reads before its first call.
-        writes = {n: call for n, call in calls.items() if not is_read(n) and "Object" not in n}
-        results = run_all(writes, 1.0)
-    check(results, 1.0, lambda name: {(Code.TIMEOUT_UNKNOWN, Outcome.UNKNOWN)})
+        results = run_all(calls, 1.0)
+    # An ObjectClient reads before its first call, so it has sent nothing.
+    sent, unsent = (
+        {(Code.TIMEOUT_UNKNOWN, Outcome.UNKNOWN)},
+        refused(Code.NO_QUORUM, Code.NO_LEADER),
+    )
+    check(results, 1.0, lambda name: unsent(name) if is_read(name) or "Object" in name else sent)
 
 
 def test_a_probe_of_a_node_and_raftctl_do_not_wait():
