@@ -240,7 +240,7 @@ class LostEntries:
             heartbeat.commit = log.committed
 
     def _compare_with_claim(self, term: int, place: _Place) -> None:
-        """Note if the leader of ``term`` has another entry than one that it counts as stored here."""
+        """Note if the leader of ``term`` counts an entry as stored here that differs."""
         log = self._raft.raft_log
         is_claimed = term == self._claimed.term and place.number <= self._claimed.number
         if (

@@ -182,7 +182,14 @@ RULES = {
         # The simulated event loop has real futures and tasks.
         save=tuple(
             f"asyncio.{name}"
-            for name in ["Future", "Task", "all_tasks", "sleep", "_set_running_loop"]
+            for name in [
+                "Future",
+                "Task",
+                "all_tasks",
+                "sleep",
+                "_get_running_loop",
+                "_set_running_loop",
+            ]
         ),
     ),
     "the simulator starts no process": Rule(

@@ -1,4 +1,4 @@
-"""New seeds of the combined generator, and the cases in which two mechanisms have failed together."""
+"""New seeds of the combined generator, and cases in which two mechanisms meet."""
 
 from __future__ import annotations
 

@@ -174,7 +174,7 @@ class FullNode(EngineNode):
     # -- A wrong state -------------------------------------------------------------------------
 
     def wrong_since(self):
-        """Return the index of the first entry that its state has wrong; 0 if none, or if it is down."""
+        """Return the first entry that its state has wrong; 0 if none, or if it is down."""
         if not (self.world.has_gone_wrong and self.kv is self.store.kv):
             return 0
         found = kv.read_query(self.applier.query(kv.range_(_MARK, limit=1))).kvs
