@@ -155,6 +155,7 @@ $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollba
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
 $(eval $(call long,kubernetes,tests.etcd.kubernetes,run a real kube-apiserver over three nodes (needs micromamba)))
+$(eval $(call long,failover,tests.failover,count what clients notice of faults$(comma) beside etcd (needs etcd and Go; 5 min)))
 $(eval $(call long,etcd3,tests.etcd.node,run the client etcd3 of Node.js against three nodes (needs npm)))
 $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged bytes,$$(SECONDS:%=--seconds %)))
 

@@ -195,6 +195,12 @@ class Proxies:
             if connection.torn:
                 connection.abort()
 
+    async def read_dialer(self, reader: asyncio.StreamReader) -> tuple[int, bytes]:
+        """Return the node that has dialed, and the bytes that were read to find that out."""
+        head = await reader.readexactly(4)
+        hello = await reader.readexactly(min(int.from_bytes(head, "big"), 1024))
+        return parse_hello(hello).node_id, head + hello
+
     async def _serve(
         self,
         node_id: int,
@@ -203,13 +209,10 @@ class Proxies:
         writer: asyncio.StreamWriter,
         clients: bool,
     ) -> None:
-        head = first = b""
         try:
             async with asyncio.timeout(10.0):
-                if not clients:
-                    head = await reader.readexactly(4)
-                    first = await reader.readexactly(min(int.from_bytes(head, "big"), 1024))
-                link = self._link(CLIENT if clients else parse_hello(first).node_id, node_id)
+                dialer, first = (CLIENT, b"") if clients else await self.read_dialer(reader)
+                link = self._link(dialer, node_id)
                 if link.mode == CUT:
                     link.touched += 1
                     raise ConnectionAbortedError
@@ -220,7 +223,7 @@ class Proxies:
         connection = _Connection((writer, back))
         link.connections.add(connection)
         try:
-            back.write(head + first)
+            back.write(first)
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._pump(link, connection, reader, back))
                 group.create_task(self._pump(link, connection, there, writer))

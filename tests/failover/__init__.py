@@ -1,0 +1,1 @@
+"""What clients notice of faults, on raftd and on etcd: ``make failover``."""
