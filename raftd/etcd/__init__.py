@@ -9,6 +9,7 @@ api.py       the table of all methods and their paths
 codec.py     the messages in JSON
 pages.py     version, probes and metrics
 gateway.py   JSON over HTTP/1.1
+authority.py  masks the authority of etcd's Go client 3.5.0, which HTTP/2 would reject
 http2.py     a connection of HTTP/2: its limits, its turns and its end
 grpc.py      gRPC on its streams
 port.py      the server with both

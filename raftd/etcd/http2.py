@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 import ngh2
 from ngh2 import ErrorCode, Header, Setting
 
+from raftd.etcd.authority import AuthorityMask
 from raftd.service.budget import Account
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
@@ -71,6 +72,8 @@ _GOAWAY_HEAD: Final = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 
 _LAST_PING: Final = b"stopping"
 
+_CODE_NAMES: Final = {code.value: code.name for code in ErrorCode}
+
 
 class Stream(Protocol):
     """The server's side of a request. It is in `Http2Server.streams` until it has ended."""
@@ -108,6 +111,8 @@ class Http2Server(PacedProtocol):
         self._service, self._rounds = service, service.rounds
         self._transport = connection.transport
         self._unread = bytearray()
+        self._mask: AuthorityMask | None = AuthorityMask()
+        self._reset_by_client = 0  # The stream that it has reset last.
         self._queued = 0  # Bytes of responses in the session, as last counted.
         self._last_stream = 0  # No later one has been served.
         self._resets, self._resets_since = 0, 0.0
@@ -186,6 +191,9 @@ class Http2Server(PacedProtocol):
         data = self._unread[:_READ_BYTES]
         del self._unread[:_READ_BYTES]
         try:
+            if (mask := self._mask) is not None:
+                data = mask.filter(data)
+                self._mask = mask if mask.needed else None
             self.session.receive_data(data)
             self._handle_events()
         except Exception as error:
@@ -218,11 +226,22 @@ class Http2Server(PacedProtocol):
         if (stream := self.streams.get(event.stream_id)) is not None:
             stream.data_received(b"", True)
 
+    def _on_reset(self, event: ngh2.StreamReset) -> None:
+        self._reset_by_client = event.stream_id
+
     def _on_stream_closed(self, event: ngh2.StreamClosed) -> None:
+        if event.error_code and event.stream_id != self._reset_by_client:
+            self._rejected("a call was reset", event.error_code)
         if (stream := self.streams.get(event.stream_id)) is not None:
             stream.drop()
             if not stream.answered:
                 self._count_reset()
+
+    def _rejected(self, what: str, code: int) -> None:
+        """Record that HTTP/2 has rejected input. The library does not say which part of it."""
+        if code != ErrorCode.REFUSED_STREAM or self._accepting:
+            reason = f"HTTP/2: {what} with {_CODE_NAMES.get(code, code)}"
+            self._service.malformed.note(self.connection.host, reason)
 
     def _count_reset(self) -> None:
         now = self._service.member.loop.time()
@@ -303,6 +322,7 @@ class Http2Server(PacedProtocol):
     def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
         """End after the GOAWAY for an error, or after the last call that a GOAWAY had left open."""
         if event.error_code:
+            self._rejected("a connection was closed", event.error_code)
             self.close(None)
             return
         self._say_goaway(ErrorCode.NO_ERROR)
@@ -325,6 +345,8 @@ class Http2Server(PacedProtocol):
 
     def close(self, code: ErrorCode | None = ErrorCode.NO_ERROR) -> None:
         """Send the queued output and GOAWAY, and close; ``code`` None: it has been sent."""
+        if code and code != ErrorCode.INTERNAL_ERROR and not self.closed:
+            self._rejected("a connection was closed", code)
         self._say_goaway(code)
         self.connection.close()
 
@@ -346,6 +368,7 @@ _EVENT_HANDLERS: Final[dict[type[ngh2.Event], Callable[[Http2Server, Any], None]
     ngh2.RequestReceived: Http2Server._on_request,
     ngh2.DataReceived: Http2Server._on_data,
     ngh2.TrailersReceived: Http2Server._on_trailers,
+    ngh2.StreamReset: Http2Server._on_reset,
     ngh2.StreamClosed: Http2Server._on_stream_closed,
     ngh2.SettingsReceived: Http2Server._on_settings,
     ngh2.PingAcknowledged: Http2Server._on_ping_answered,

@@ -46,6 +46,8 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
         capacity=service.capacity,
         no_place=no_place,
     )
-    server.protocols[HTTP1] = partial(Http1, gateway.answer, log, too_large=gateway.too_large)
+    server.protocols[HTTP1] = partial(
+        Http1, gateway.answer, log, too_large=gateway.too_large, malformed=service.malformed.note
+    )
     server.protocols[HTTP2] = grpc_protocol
     return server

@@ -1,4 +1,4 @@
-"""Places for the connections of clients, and the record of those that found none."""
+"""Places for the connections of clients, and the records of those that were refused."""
 
 import math
 import time
@@ -40,6 +40,23 @@ class OverLimit:
                 reason=error.message,
                 total=self.counts[limit],
             )
+
+
+class Malformed:
+    """Counts the requests that break their protocol, and logs each reason once a minute."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.count = 0
+        self._logged_at: dict[str, float] = {}
+
+    def note(self, client: str, reason: str) -> None:
+        """Record a request; ``reason`` is one of a few texts, with nothing of the request."""
+        self.count += 1
+        now = time.monotonic()
+        if now - self._logged_at.get(reason, -math.inf) >= _LOG_SECONDS:
+            self._logged_at[reason] = now
+            self._log.warning("malformed request", client=client, reason=reason, total=self.count)
 
 
 class Capacity:

@@ -117,7 +117,8 @@ class AdminConnection(Caller, PacedProtocol):
         self._decoder.skipped.clear()
 
     def _malformed(self, error: Exception) -> None:
-        self._server.refused_frames += 1
+        client = self.user.name or f"user {self.user.uid}"
+        self._service.malformed.note(client, "a frame of the admin protocol cannot be read")
         # Requests that came before may have been carried out.
         self._refuse(AdminError(Code.INVALID_REQUEST, str(error), outcome=Outcome.UNKNOWN))
 
@@ -259,7 +260,6 @@ class Connections:
     def __init__(self, config: DaemonConfig, service: Service) -> None:
         self._config = config
         self.service = service
-        self.refused_frames = 0
         self._accounts: dict[tuple[int, str], Account] = {}
         self._connections: set[AdminConnection] = set()
         self._loop = service.member.loop
@@ -283,7 +283,7 @@ class Connections:
             "refused_clients": self.service.audit.refusals,
             "refused_client_connections": self.service.member.security.refused_clients,
             "slow_requests": self.service.rounds.slow_steps,
-            "refused_requests": self.refused_frames,
+            "refused_requests": self.service.malformed.count,
         }
 
     def for_member(self, peer_id: int) -> MemberRequests:

@@ -28,7 +28,7 @@ from raftd.service.access import rule_of
 from raftd.service.answers import Answers
 from raftd.service.audit import FOLLOWED, AuditLog
 from raftd.service.budget import Rounds
-from raftd.service.capacity import Capacity, OverLimit
+from raftd.service.capacity import Capacity, Malformed, OverLimit
 from raftd.service.changes import SharedPages, WatchNotifier
 from raftd.service.gate import Gate
 from raftd.service.handler import Caller, Handler, seconds_of, seconds_within
@@ -65,6 +65,7 @@ class Service(Relaying):
         self.gate = Gate(member, self.audit)
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
+        self.malformed = Malformed(log)
         self.notifier, self.pages = WatchNotifier(member), SharedPages(member)
         self.handlers: dict[str, Handler] = {
             "read_index": self._read_index,

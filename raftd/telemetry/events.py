@@ -98,6 +98,7 @@ _BY_KIND: Final = {
         "client connection refused": "A client's TLS handshake failed, or its address is not in "
         "--plaintext-clients; logged once a minute.",
         "client over a limit": "Its connection was refused or closed; logged once a minute.",
+        "malformed request": "HTTP or the admin protocol has rejected it; logged once a minute.",
         "peer connection refused": "Logged once for each reason, then every 100th time.",
         "admin client refused": "A client is denied or lacks a right; logged once a minute.",
     },

@@ -93,6 +93,7 @@ class Http1(asyncio.Protocol):
 
     Args:
         too_large: Returns the answer to a body beyond the limit, in place of status 413.
+        malformed: Called with the client's host and the reason when the parser rejects a request.
     """
 
     def __init__(
@@ -101,7 +102,9 @@ class Http1(asyncio.Protocol):
         log: Log,
         connection: Connection,
         too_large: Callable[[], Answer] | None = None,
+        malformed: Callable[[str, str], None] = lambda host, reason: None,
     ) -> None:
+        self._malformed = malformed
         self._handle, self._log, self._too_large = handle, log, too_large
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
@@ -144,6 +147,7 @@ class Http1(asyncio.Protocol):
                 self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
         except httptools.HttpParserError:
             self._refusal = self._error_status
+            self._malformed(self._connection.host, f"HTTP/1.1: {self._error_status.phrase}")
         if self._answering is not None:
             # Not earlier: only a connection that is read reports its end.
             self._paused = True

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import gzip
+import json
 import signal
 
 import pytest
@@ -121,6 +122,33 @@ def test_a_malformed_request_resets_only_its_stream(port, peer, fault):
     assert (reset.stream_id, reset.error_code) == (stream, ErrorCodes.PROTOCOL_ERROR)
     assert_watching(port, peer, watching, b"malformed")
     assert "kvs" not in port.post("kv/range", {"key": b64("never")})
+
+
+def test_the_authority_of_etcds_go_client_3_5_0_is_served(port, peer):
+    authority = {":authority": f"#initially=[http://{port.address};http://10.0.0.2:2379]"}
+    for number in range(20):  # The padding pushes it out of the HPACK table.
+        peer.open(PUT, A_PUT, **authority, padding=f"{number:0900}")
+        assert peer.outcome()["grpc-status"] == "0"
+
+
+def test_requests_that_http_rejects_are_logged_and_counted():
+    with running_raftd() as cluster, contextlib.closing(Peer(cluster.ports[1])) as peer:
+        peer.h2.reset_stream(watch(peer, b"k"), ErrorCodes.PROTOCOL_ERROR)  # The client's own.
+        for _ in range(2):
+            peer.open(PUT, A_PUT, **MALFORMED["te"])
+            peer.until(events.StreamReset)
+        peer.socket.sendall(ContinuationFrame(99).serialize())
+        peer.until(events.ConnectionTerminated)
+        with cluster.ports[1].connect() as connection:
+            connection.request("GET", "/version", headers={"Content-Length": "many"})
+            assert connection.getresponse().status == 400
+        assert cluster[1].status().counters["refused_requests"] == 4
+        lines = map(json.loads, cluster[1].log_path.read_text().splitlines())
+        assert [(e["client"], e["reason"]) for e in lines if e["event"] == "malformed request"] == [
+            ("127.0.0.1", "HTTP/2: a call was reset with PROTOCOL_ERROR"),
+            ("127.0.0.1", "HTTP/2: a connection was closed with PROTOCOL_ERROR"),
+            ("127.0.0.1", "HTTP/1.1: Bad Request"),
+        ]
 
 
 # --- flow control -----------------------------------------------------------------------------
