@@ -133,6 +133,9 @@ def _network(item: str) -> Network:
     if int(found.ip) != int(found.network.network_address):
         # Guessing could admit far more hosts than were meant.
         raise ValueError(f"{item!r} is ambiguous: write {found.network}, or {found.ip} alone")
+    if isinstance(found, ipaddress.IPv6Interface) and (mapped := found.ip.ipv4_mapped) is not None:
+        # Clients of IPv4 are known by their own addresses.
+        return ipaddress.IPv4Network((mapped, found.network.prefixlen - 96))
     return found.network
 
 

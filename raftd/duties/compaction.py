@@ -142,6 +142,14 @@ class Compaction:
             self._reclaimable = 0
             self._reclaiming = asyncio.create_task(self._reclaim(thorough))
 
+    async def reclaim_all(self) -> None:
+        """Return once the space of all data that is deleted by now has been reclaimed."""
+        if self._reclaiming is not None:  # It may have passed that data already.
+            await asyncio.shield(self._reclaiming)
+        self.reclaim(thorough=True)
+        assert self._reclaiming is not None
+        await asyncio.shield(self._reclaiming)
+
     async def _reclaim(self, thorough: bool) -> None:
         try:
             await self._threads.run(lambda: self._store.reclaim(thorough))

@@ -30,7 +30,7 @@ from raftd.state_machine.interface import CommandRefused, Reader
 from raftd.state_machine.kv import KvMachine
 from raftwire.admin import Request, Response, error_from_message, parse_response
 from raftwire.errors import AdminError
-from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult
+from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult, KvWatch
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -330,6 +330,10 @@ class EtcdCall(Caller):
     def audit_range(self, wanted: Message, revision: int) -> None:
         """Log a bulk read."""
         self._service.audit.bulk_range(self.user, wanted, revision=revision)
+
+    def audit_watch(self, wanted: KvWatch) -> None:
+        """Log the start of a watch."""
+        self._service.audit.watch(self.user, wanted)
 
     # --- answering ----------------------------------------------------------------------------
 

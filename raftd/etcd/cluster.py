@@ -5,11 +5,12 @@ from functools import partial
 from typing import Final
 
 from raft.eraftpb import member_ids
-from raftd.etcd.call import Backend, EtcdCall
+from raftd.etcd.call import Backend, EtcdCall, header_response
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.etcd.watches import check_task_limit
 from raftwire.admin import Request
+from raftwire.proto.kv_pb2 import KvCommand, KvCompact
 
 ETCD_VERSION: Final = "3.5.13"
 ETCD_CLUSTER_VERSION: Final = "3.5.0"
@@ -90,6 +91,20 @@ def alarms(call: EtcdCall, request: pb.AlarmRequest) -> None:
     )
     call.backend.stamp(response.header)
     call.answer(response)
+
+
+def defragment(call: EtcdCall, request: pb.Empty) -> None:
+    """Give the space of deleted data back on this member, which goes on serving meanwhile."""
+    compaction = call.request()  # It needs the same right: to write, without a prefix.
+    compaction.propose.data = KvCommand(compact=KvCompact(revision=1)).SerializeToString()
+    call.authorize(compaction)
+    call.backend.service.audit.done(call.user, "defragment", "started")
+
+    async def run() -> None:
+        await call.backend.member.compaction.reclaim_all()
+        call.answer(header_response(call.backend.header(0)))
+
+    call.spawn(run)
 
 
 def active_alarms(backend: Backend) -> list[pb.AlarmMember]:

@@ -15,6 +15,7 @@ from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.pages import JSON_KIND, json_line
 from raftd.service.access import User
 from raftd.service.budget import Account
+from raftd.web.hosts import OwnHosts
 from raftd.web.server import Answer, Pending, Request
 from raftwire.errors import AdminError
 from raftwire.limits import KIB
@@ -54,6 +55,7 @@ class Gateway:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
+        self._hosts = OwnHosts(backend.member.config)
 
     def answer(self, request: Request) -> Answer | Pending | Awaitable[Answer]:
         """Begin the call that a request makes; the answer is never sent before this returns."""
@@ -100,7 +102,8 @@ class Gateway:
             raise EtcdError(Status.UNIMPLEMENTED, f"{request.method} is not supported: use POST")
         if request.method not in ("GET", "HEAD") or request.path not in pages.PATHS:
             raise unimplemented(request.path)
-        page = pages.answer(call, request)
+        trusted = request.certificate is not None or request.headers.get("host", "") in self._hosts
+        page = pages.answer(call, request, details=trusted)
         return page if isinstance(page, Answer) else _or_refusal(page)
 
 

@@ -298,7 +298,7 @@ class _ResultTranslator(_StepCounter):
         self._call, self._backend, self._truncates = call, call.backend, truncates
         self._revision = result.revision
         self._changes = self._changes_left = 0
-        self._counted = 0
+        self._counted = self._pairs = 0
 
     def _stamp(self, header: pb.ResponseHeader) -> None:
         """As in etcd, steps before the first change have the revision before the transaction."""
@@ -349,6 +349,10 @@ class _ResultTranslator(_StepCounter):
         if self._truncates and page.more and not whole:
             yield from self._read_again(wanted, response)
             return
+        self._pairs += len(page.kvs)
+        if self._pairs >= BULK_PAIRS:
+            self._pairs = 0
+            self._call.audit_range(wanted, self._revision)
         response.count, response.more = max(page.count, len(page.kvs)), page.more
         yield from self._copy(page.kvs, response.kvs.add)
 

@@ -97,6 +97,7 @@ def observe(call: EtcdCall, request: pb.LeaderRequest) -> None:
 
 async def _observe(call: EtcdCall, name: bytes) -> None:
     """Send each leader, and each value that it proclaims."""
+    call.audit_watch(kv.KvWatch(key=name + b"/", prefix=True))
     while True:
         await call.responder.drain()
         start = call.backend.machine.revision + 1

@@ -28,8 +28,13 @@ PATHS: Final = frozenset({"/version", "/health", "/metrics", *_PROBES})
 _Query = Mapping[str, list[str]]
 
 
-def answer(call: EtcdCall, request: Request) -> Answer | Awaitable[Answer]:
-    """Return one of `PATHS`; awaiting it may raise EtcdError."""
+def answer(call: EtcdCall, request: Request, *, details: bool) -> Answer | Awaitable[Answer]:
+    """Return one of `PATHS`; awaiting it may raise EtcdError.
+
+    Args:
+        details: The client may see metrics and reasons. Verdicts go to all: a load balancer may
+            ask under any name.
+    """
     query = parse_qs(request.query, keep_blank_values=True)
     match request.path:
         case "/version":
@@ -39,9 +44,11 @@ def answer(call: EtcdCall, request: Request) -> Answer | Awaitable[Answer]:
             }
             return Answer(200, json_line(found), JSON_KIND)
         case "/health":
-            return _health(call.backend, query)
-        case "/metrics":
+            return _health(call.backend, query, details=details)
+        case "/metrics" if details:
             return _metrics(call)
+        case "/metrics":
+            return Answer(421, b"use this host's address, or the name in --client-advertise\n")
     return _probe(call, _PROBES[request.path], query)
 
 
@@ -49,7 +56,7 @@ def json_line(found: Mapping[str, object]) -> bytes:
     return json.dumps(found, separators=(",", ":")).encode() + b"\n"
 
 
-def _health(backend: Backend, query: _Query) -> Answer:
+def _health(backend: Backend, query: _Query, *, details: bool) -> Answer:
     """Say whether the node serves reads and writes; with ``serializable``, whether it is alive."""
     health = backend.member.health()
     healthy, reason = health.ready, "; ".join(each.text for each in health.reasons)
@@ -60,7 +67,7 @@ def _health(backend: Backend, query: _Query) -> Answer:
                 healthy = not _stalled(backend)
             else:
                 healthy = bool(alarms) and health.state is State.READ_ONLY
-    found = {"health": "true" if healthy else "false", "reason": reason}
+    found = {"health": "true" if healthy else "false", "reason": reason if details else ""}
     return Answer(200 if healthy else 503, json_line(found), JSON_KIND)
 
 

@@ -40,6 +40,7 @@ class _Watch:
     """One watch of a stream."""
 
     task: "asyncio.Task[None]"
+    report_due = False
 
     def __init__(self, watch_id: int, request: pb.WatchCreateRequest, reader: ChangeReader) -> None:
         self.id, self.reader = watch_id, reader
@@ -109,6 +110,7 @@ class WatchStream:
             watch_id, self._next_id = self._next_id, self._next_id + 1
         watch = self._watches[watch_id] = _Watch(watch_id, request, reader)
         self._send(pb.WatchResponse(watch_id=watch_id, created=True))
+        self._call.audit_watch(kv.KvWatch(key=request.key, range_end=request.range_end))
         watch.task = self._call.spawn(self._run, watch)
 
     def _reader_for(self, request: pb.WatchCreateRequest) -> ChangeReader:
@@ -139,9 +141,9 @@ class WatchStream:
                     await self._call.responder.drain()
                     await self._send_changes(watch, pacer)
                 waits = reader.position > self._backend.machine.revision
-                await reader.wait(reported=not watch.progress or pacer.is_reported(reader.position))
-                if waits:
-                    pacer.make_due()
+                await reader.wait(reported=not watch.progress)
+                # Also on an idle store: clients take silence for a broken connection.
+                watch.report_due = waits and watch.start <= self._backend.machine.revision + 1
         except HistoryCompacted as error:
             del self._watches[watch.id]
             self._send(
@@ -165,7 +167,7 @@ class WatchStream:
             events = [each for each in found.events[:] if each.type not in watch.filters]
             if events:
                 await self._send_events(watch, events, found.revision)
-            elif watch.progress and pacer.due(watch.reader.position):
+            elif watch.progress and (watch.report_due or pacer.due(watch.reader.position)):
                 self._send(pb.WatchResponse(watch_id=watch.id), found.revision)
             else:
                 return

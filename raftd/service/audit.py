@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -17,17 +17,20 @@ from raftd.consensus.context import EventLoop, Timer
 from raftd.service.access import USERS_MAX, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.commands import translate
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.kv_pb2 import (
-    KvCommand,
     KvDeny,
     KvLeaseGrant,
     KvLeaseRevoke,
     KvQuery,
+    KvRange,
     KvResult,
     KvTxn,
+    KvWatch,
 )
 
 M = TypeVar("M", bound=Message)
@@ -35,6 +38,8 @@ M = TypeVar("M", bound=Message)
 _REFUSALS_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 10
 """Writes of a remote client that are logged individually; further ones are only counted."""
+_RENEWALS_SECONDS: Final = 60.0
+"""A client renews its leases for as long as it lives, so one renewal in this time is logged."""
 _CHECK_SECONDS: Final = 1.0
 _TEXT_MAX: Final = 200
 """Characters of a key or a name that are logged."""
@@ -42,6 +47,8 @@ _NAMES_MAX: Final = 10
 
 FOLLOWED: Final = frozenset({"propose", "log_read"})
 """The kinds of request that are logged with their result if a remote client makes them."""
+BEGUN: Final = frozenset({"watch", "leases"})
+"""Those that are logged when they begin; see `AuditLog.began`."""
 
 
 @dataclass(slots=True)
@@ -102,6 +109,7 @@ class AuditLog:
         self._default_machine = default_machine
         self._refused = _Sampler(1, _REFUSALS_SECONDS)
         self._written = _Sampler(_WRITES_PER_SECOND, 1.0)
+        self._renewed = _Sampler(1, _RENEWALS_SECONDS)
         self._timer: Timer | None = None
         self.refusals = 0
 
@@ -124,19 +132,47 @@ class AuditLog:
     def _check(self) -> None:
         self._timer = None
         self._log_counts(self._loop.time())
-        if self._refused or self._written:
+        if self._refused or self._written or self._renewed:
             self._check_later()
 
     def _log_counts(self, now: float) -> None:
         for user, verb, count in self._refused.take_ended(now):
             self._write_refusal(user, verb, count)
-        for user, recorded, count in self._written.take_ended(now):
+        ended = chain(self._written.take_ended(now), self._renewed.take_ended(now))
+        for user, recorded, count in ended:
             facts = _identity_of(user, 0) | _recorded_as(recorded)
             self._log.info("client requests left out", left_out=count, **facts)
 
     def done(self, user: User, verb: str, result: str, via: int = 0) -> None:
         """Log an administrative request that was carried out, or ended with this code."""
         self._log.info("admin request", verb=verb, result=result, **_identity_of(user, via))
+
+    def proposed(self, user: User, request: Request, recorded: str, via: int = 0) -> None:
+        """Log a local user's proposal that its state machine wants logged as ``recorded``."""
+        subject = _described(request.propose.data)[1] if self._is_for_kv(request) else {}
+        facts = subject | _identity_of(user, via)
+        self._log.info("admin request", verb=recorded, result="proposed", **facts)
+
+    def _is_for_kv(self, request: Request) -> bool:
+        return (request.state_machine or self._default_machine) == "kv"
+
+    def began(self, user: User, request: Request) -> None:
+        """Log a remote client's watch, or its renewal of leases."""
+        if request.HasField("watch") and self._is_for_kv(request):
+            self.watch(user, _parsed(KvWatch(), request.watch.data))
+        elif request.HasField("watch"):
+            machine = request.state_machine or self._default_machine
+            self._sampled(self._written, user, "watch", state_machine=machine)
+        elif request.leases.renew:
+            self._sampled(self._renewed, user, "renew", leases=request.leases.ids[:_NAMES_MAX])
+
+    def watch(self, user: User, wanted: KvWatch) -> None:
+        """Log the start of a watch of ``kv``."""
+        self._sampled(self._written, user, "watch", **_subject_of(wanted))
+
+    def _sampled(self, sampler: _Sampler, user: User, verb: str, **facts: object) -> None:
+        if (left_out := self._left_out(sampler, user, verb)) is not None:
+            self._write(user, left_out, {"result": "started", "verb": verb, **facts})
 
     def refused(self, user: User, verb: str, via: int = 0) -> None:
         """Log that a user lacks the right for a request."""
@@ -172,8 +208,16 @@ class AuditLog:
         elif (query := _parsed(KvQuery(), request.query.data)).HasField("range"):
             self.bulk_range(user, query.range)
 
+    def bulk_result(self, user: User, result: bytes) -> None:
+        """Log the keys that the ranges in a large result of a transaction have returned."""
+        parsed = _parsed(KvResult(), result)
+        if keys := list(_ends_of_ranges(parsed)):
+            wanted = KvRange(key=min(keys), range_end=max(keys) + b"\0")
+            self.bulk_range(user, wanted, revision=parsed.revision)
+
     def _bulk_read(self, user: User, **facts: object) -> None:
-        if (left_out := self._left_out(self._written, user, "")) is not None:
+        # A share of its own: a burst of writes must not hide it.
+        if (left_out := self._left_out(self._written, user, "range")) is not None:
             self._write(user, left_out, {"result": "ok", **facts})
 
     def _answered(
@@ -189,10 +233,9 @@ class AuditLog:
         facts: dict[str, object] = {"verb": request.WhichOneof("body")}
         machine = request.state_machine or self._default_machine
         if request.HasField("propose") and machine == "kv" and not request.propose.noop:
-            command = _parsed(KvCommand(), request.propose.data)
-            if kind := command.WhichOneof("command"):
-                revision = _parsed(KvResult(), result).revision
-                facts = {"verb": kind, "revision": revision, **_subject_of(getattr(command, kind))}
+            verb, subject = _described(request.propose.data)
+            if verb:
+                facts = {"verb": verb, "revision": _parsed(KvResult(), result).revision, **subject}
         elif request.HasField("propose"):
             facts |= {"state_machine": machine, "entry": index}
         self._write(user, left_out, {"result": code or "ok", **facts, **_recorded_as(recorded)})
@@ -249,6 +292,25 @@ class _FollowedCaller(Caller):
 
 def _recorded_as(name: str) -> dict[str, object]:
     return {"recorded": name} if name else {}
+
+
+def _described(data: bytes) -> tuple[str, dict[str, object]]:
+    """Return the verb and the subject of a command of ``kv``, in the encoding of any release."""
+    try:
+        command, form, kind = translate(data)
+    except CommandRefused:
+        return "", {}
+    if not kind:
+        return "", {}
+    return (form or kind).removeprefix("old_"), _subject_of(getattr(command, kind))
+
+
+def _ends_of_ranges(result: KvResult) -> Iterator[bytes]:
+    """Yield the first and the last key of each range of a transaction."""
+    for part in result.parts:
+        if pairs := part.range.kvs:
+            yield from (pairs[0].key, pairs[-1].key)
+        yield from _ends_of_ranges(part)
 
 
 def _subject_of(operation: Message) -> dict[str, object]:

@@ -13,7 +13,7 @@ from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
 from raftwire import limits, parts
-from raftwire.admin import Request, parse_request
+from raftwire.admin import Request, parse_request, parse_response
 from raftwire.errors import AdminError, Code, Outcome
 
 IDLE_SECONDS: Final = 300.0
@@ -140,6 +140,9 @@ class RemoteConnection(AdminConnection):
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         query = self._queries.pop(request_id, None)
-        if query is not None and len(encoded) > BULK_BYTES:
-            self._service.audit.bulk_query(self.user, query)
+        if len(encoded) > BULK_BYTES and not more:
+            if query is not None:
+                self._service.audit.bulk_query(self.user, query)
+            elif result := parse_response(encoded).propose.result:
+                self._service.audit.bulk_result(self.user, result)
         super().send_encoded(request_id, encoded, more=more)

@@ -26,7 +26,7 @@ from raftd.member import Member
 from raftd.membership.change import error_of
 from raftd.service.access import rule_of
 from raftd.service.answers import Answers
-from raftd.service.audit import FOLLOWED, AuditLog
+from raftd.service.audit import BEGUN, FOLLOWED, AuditLog
 from raftd.service.budget import Rounds
 from raftd.service.capacity import Capacity, Malformed, OverLimit
 from raftd.service.changes import SharedPages, WatchNotifier
@@ -88,9 +88,13 @@ class Service(Relaying):
         """Take a request; ``caller`` is answered, now or later."""
         if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
             caller.request_failed(request.id, refused)
-        elif caller.user.name and not caller.via and request.WhichOneof("body") in FOLLOWED:
+        elif caller.via or not caller.user.name:
+            self._take(caller, request)
+        elif (body := request.WhichOneof("body")) in FOLLOWED:
             self._take(self.audit.follow(caller, request, self._recorded(request)), request)
         else:
+            if body in BEGUN:
+                self.audit.began(caller.user, request)
             self._take(caller, request)
 
     def _recorded(self, request: Request) -> str:
@@ -268,7 +272,7 @@ class Service(Relaying):
             refused = self._node.propose(client, request.id, data, key, seconds, name, expect_index)
             # The writes of a remote client are logged with their result; see `serve`.
             if not (refused or caller.user.name) and (verb := self._recorded(request)):
-                self.audit.done(caller.user, verb, "proposed", caller.via)
+                self.audit.proposed(caller.user, request, verb, caller.via)
         if refused is not None:
             self._node.counters.proposals_refused += 1
         elif client is not caller:

@@ -69,7 +69,7 @@ async def _accept(
 
 
 async def _listeners(host: str, port: int) -> list[socket.socket]:
-    """Return listening sockets, one for each address of ``host``."""
+    """Return listening sockets, one for each address of ``host``; ``::`` includes IPv4."""
     numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
@@ -77,10 +77,14 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
         found = await asyncio.get_running_loop().getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
+    targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
+    if any(address[0] == "::" for _, address in targets):
+        # A socket of its own: one for both families would report its peers as ::ffff:10.0.0.1.
+        targets[socket.AF_INET, ("0.0.0.0", port)] = None  # noqa: S104
     made: list[socket.socket] = []
     unavailable: OSError | None = None
     try:
-        for family, _, _, _, address in dict.fromkeys(found):
+        for family, address in targets:
             try:
                 made.append(socket.create_server(address, family=family, backlog=_BACKLOG))
             except OSError as error:

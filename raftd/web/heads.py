@@ -4,6 +4,7 @@ A client sends the same few heads again and again. The parser reports every part
 into Python, which takes a tenth of the time of a short request.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -19,6 +20,7 @@ _HEADS_MAX: Final = 512
 """Limits of the cache: the size of a head, and their number."""
 
 _KEEP_ALIVE: Final = "keep-alive"
+_ORIGIN: Final = re.compile(r"https?://[^/]*/?", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +58,10 @@ def ordinary_head(data: bytes) -> Head | None:
 
 
 def split_target(url: bytes) -> tuple[str, str]:
-    """Return the path and the query in the target of a request."""
+    """Return the path and the query in the target of a request, which may be a whole URL."""
     path, _, query = url.decode("latin-1").partition("?")
+    if origin := _ORIGIN.match(path):
+        path = f"/{path[origin.end() :]}"
     return path, query
 
 

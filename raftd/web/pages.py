@@ -6,16 +6,15 @@ says whether the node is in sync and serves reads and writes; it fails as soon a
 
 import base64
 import hashlib
-import ipaddress
 import json
 import re
-import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
+from raftd.web.hosts import OwnHosts
 from raftd.web.overview import Overview as Overview
 from raftd.web.server import METRICS_KIND, Answer, Request
 
@@ -30,18 +29,15 @@ class Pages:
         self._overview, self._metrics = overview, metrics
         self._page, policy = load_page()
         self._policy = {"Content-Security-Policy": policy}
-        self._hosts = {"localhost", socket.gethostname().lower()}
-        self._hosts |= {
-            _host(a) for a in (member.config.metrics_listen, member.config.advertise) if a
-        }
+        self._hosts = OwnHosts(member.config)
 
     async def answer(self, request: Request) -> Answer:
         if request.path not in _PATHS:
             return Answer(404, f"there is {', '.join(_PATHS)}\n".encode())
         if request.method not in ("GET", "HEAD"):
             return Answer(405, b"only GET\n", headers={"Allow": "GET, HEAD"})
-        host = _host(request.headers.get("host", ""))
-        if request.path in ("/", "/status", "/status.json") and not self._is_own(host):
+        host = request.headers.get("host", "")
+        if request.path in ("/", "/status", "/status.json") and host not in self._hosts:
             # Otherwise any web page could read this one by DNS rebinding.
             return Answer(421, b"use this host's address, or the name in --advertise\n")
         match request.path:
@@ -60,25 +56,12 @@ class Pages:
                 return Answer(200, json.dumps(shown).encode(), "application/json")
         return Answer(200, self._page, "text/html; charset=utf-8", self._policy)
 
-    def _is_own(self, host: str) -> bool:
-        """Return whether a host name is safe from DNS rebinding."""
-        try:
-            ipaddress.ip_address(host)
-        except ValueError:
-            return "." not in host or host in self._hosts
-        return True
-
     def _ready(self) -> Answer:
         health = self._member.health()
         if self._member.consensus.closing:
             return Answer(503, b"stopping\n")
         text = "".join(f"{reason.text}: {reason.advice}\n" for reason in health.reasons)
         return Answer(200 if health.ready else 503, (text or "ready\n").encode())
-
-
-def _host(address: str) -> str:
-    """Return the host of ``host:port``, in lower case."""
-    return re.sub(r":\d*$", "", address.lower()).strip("[]")
 
 
 def load_page() -> tuple[bytes, str]:

@@ -21,9 +21,8 @@ class Port:
 
     def begin(self, path, body):
         replied = asyncio.get_running_loop().create_future()
-        pending = self._gateway.answer(
-            Request("POST", f"/v3/{path}", body=json.dumps(body).encode())
-        )
+        text = body if isinstance(body, str) else json.dumps(body)
+        pending = self._gateway.answer(Request("POST", f"/v3/{path}", body=text.encode()))
         pending.reply = replied.set_result
         return pending, replied
 

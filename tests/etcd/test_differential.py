@@ -531,7 +531,8 @@ def _(ports):
 
 @difference("Administration")
 def _(ports):
-    assert verdicts(ports, "maintenance/defragment", {}) == (12, 0)
+    assert verdicts(ports, "maintenance/hash", {}) == (12, 0)
+    assert verdicts(ports, "maintenance/defragment", {}) == (0, 0)
 
 
 LARGE = ("Keys of one command", "Answer size", "Previous values", "Fragments")

@@ -12,12 +12,13 @@ import uuid
 
 import pytest
 
+from raftctl.ports import free_port
 from raftd.config.daemon_config import ConfigError, load
 from raftwire import AdminError, Client, Code
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.servers import Port, Ports, b64
 from tests.harness.ctl import run_ctl
-from tests.harness.processes import Cluster, wait_for
+from tests.harness.processes import Cluster, running_cluster, wait_for
 
 # --- the settings -----------------------------------------------------------------------------
 
@@ -34,6 +35,27 @@ def test_only_the_listed_networks_are_admitted():
     assert [host for host in admitted + others if config.admits_plaintext(host)] == admitted
     assert (config.client_url, config.warnings) == ("http://10.0.0.1:2379", ())
     assert "not a private network" in settings(plaintext_clients="0.0.0.0/0").warnings[0]
+
+
+def test_a_mapped_address_names_a_client_of_ipv4():
+    config = settings(plaintext_clients="::ffff:10.9.0.2,::ffff:10.8.0.0/112")
+    hosts = ["10.9.0.2", "10.8.3.4", "10.9.0.3"]
+    assert [config.admits_plaintext(host) for host in hosts] == [True, True, False]
+
+
+def test_a_port_on_all_ipv6_addresses_serves_ipv4_too():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("needs IPv6")
+    port = free_port()
+    with running_cluster(1, f"--client-listen=[::]:{port}", "--plaintext-clients=127.0.0.1,::1"):
+        for host in ("127.0.0.1", "::1"):
+            with contextlib.closing(http.client.HTTPConnection(host, port, 60)) as connection:
+                connection.request("GET", "/version")
+                assert connection.getresponse().status == 200
+        with pytest.raises(ConnectionError):
+            get_from("127.0.0.2", port)
 
 
 @pytest.mark.parametrize(

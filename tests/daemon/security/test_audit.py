@@ -10,7 +10,7 @@ import pytest
 from raftctl.ports import free_port
 from raftwire import kv
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
-from raftwire.proto.kv_pb2 import KvCompare
+from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0, KvCompare
 from tests.harness.processes import wait_for
 from tests.harness.secured import Secured
 
@@ -113,3 +113,55 @@ def test_the_ranges_of_a_transaction_count_as_one_read(cluster):
     with posted(cluster, "exporter", "kv/txn", {"success": [step] * 4}) as response:
         response.read()
     assert len(records(cluster, "exporter", verb="range", key="many/")) == 1
+
+
+def test_commands_in_the_encoding_of_the_first_release_have_their_own_names(cluster):
+    with cluster.frames("admin") as frames:
+        for command in (
+            KvCommandV0(cas={"key": b"old/1", "absent": True, "put": b"v"}),
+            KvCommandV0(delete_range={"key": b"old/2", "prefix": True}),
+        ):
+            frames.ask(propose(command.SerializeToString()))
+    assert records(cluster, "admin", verb="cas", key="old/1")
+    assert records(cluster, "admin", verb="delete_range", key="old/2", prefix=True)
+
+
+def test_a_local_administrators_record_names_its_subject(cluster):
+    with cluster[1].client() as client:
+        client.propose(kv.deny(["burglar"]), state_machine="kv")
+    lines = map(json.loads, cluster[1].log_path.read_text().splitlines())
+    assert [line["names"] for line in lines if line.get("verb") == "kv_deny"] == [["burglar"]]
+
+
+def test_watches_and_renewals_are_logged_in_every_protocol(cluster):
+    for client in ("framed", "posting"):
+        cluster.issue(client, "--read-write")
+    with cluster.frames("framed") as frames:
+        for _ in range(3):
+            frames.ask(Request(leases={"ids": [5], "renew": True}))
+        frames.ask(Request(watch={"data": kv.watch("seen")}, state_machine="kv"))
+    with posted(cluster, "posting", "lease/keepalive", {"ID": 5}) as response:
+        response.read()
+    with posted(cluster, "posting", "watch", {"create_request": {"key": b64("seen")}}) as stream:
+        stream.readline()
+    for client in ("framed", "posting"):
+        assert len(records(cluster, client, verb="renew", leases=[5])) == 1
+        assert len(records(cluster, client, verb="watch", key="seen")) == 1
+
+
+def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
+    for client in ("sly", "slier"):
+        cluster.issue(client, "--read-write")
+    with cluster.frames("sly") as frames:
+        for half in "ab":
+            frames.ask(propose(kv.txn([], [kv.put(f"all/{half}{n:03}", "") for n in range(500)])))
+        read = KvCommand(range={"key": b"all/", "prefix": True}).SerializeToString()
+        frames.ask(propose(kv.txn([], [kv.put("harmless", ""), read])))
+    assert records(cluster, "sly", verb="range", key="all/a000", range_end="all/b499\0")
+    steps = [
+        {"request_put": {"key": b64("harmless")}},
+        {"request_range": {"key": b64("all/"), "range_end": b64("all0")}},
+    ]
+    with posted(cluster, "slier", "kv/txn", {"success": steps}) as response:
+        response.read()
+    assert records(cluster, "slier", verb="range", key="all/", range_end="all0")
