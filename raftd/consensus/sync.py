@@ -43,6 +43,7 @@ class _Sample(NamedTuple):
     at: float
     committed: int  # The cluster's commit index, as known to this node.
     last_index: int  # Of this node's log.
+    furthest: int = 0  # The highest index that any other member has applied.
 
 
 class _Report(NamedTuple):
@@ -75,7 +76,8 @@ class Sync:
         """Record the current commit index. Called at least once a second."""
         now, samples = self._context.loop.time(), self._samples
         if not samples or now - samples[-1].at >= _SAMPLE_SECONDS:
-            samples.append(_Sample(now, self._committed(), self._raft.raft_log.last_index()))
+            last_index = self._raft.raft_log.last_index()
+            samples.append(_Sample(now, self._committed(), last_index, self._furthest()))
         # Reports are evaluated on arrival, so one sample from before the window is enough.
         while len(samples) > 1 and samples[1].at <= now - self.window:
             samples.popleft()
@@ -129,14 +131,16 @@ class Sync:
 
     def own_lag(self) -> Lag | None:
         """Return why this node is not in sync; None if it is."""
-        raft, needed = self._raft, self._window_start().committed
+        raft, start = self._raft, self._window_start()
+        needed = start.committed
         if raft.leader_id not in (0, raft.id):
             report = self._reports.get(raft.leader_id)
             if report is None:
                 return Lag(f"does not know the position of leader {raft.leader_id} yet", False)
-            needed = max(needed, report.first_applied)
+            # On a thin link the leader's reports wait after its entries; those of others do not.
+            needed = max(needed, report.first_applied, start.furthest)
         applied = raft.raft_log.applied
-        return self._apply_lag(applied) if applied < needed else None
+        return self._apply_lag(applied, self._furthest()) if applied < needed else None
 
     def stalled_index(self) -> int:
         """Return the first entry that has been uncommitted for a whole window; 0 if none."""
@@ -189,8 +193,11 @@ class Sync:
             return self._apply_lag(report.applied)._replace(blocks_commits=False)
         return None
 
-    def _apply_lag(self, applied: int) -> Lag:
-        committed = max(self._committed(), applied + 1)
+    def _furthest(self) -> int:
+        return max((report.applied for report in self._reports.values()), default=0)
+
+    def _apply_lag(self, applied: int, committed: int = 0) -> Lag:
+        committed = max(self._committed(), committed, applied + 1)
         behind = committed - applied
         return Lag(f"is {behind} entries behind; it has applied entry {applied} of {committed}")
 
