@@ -81,6 +81,9 @@ _STATUS: Final[tuple[tuple[tuple[type[Exception], ...], int], ...]] = (
 _OPENING_SECONDS: Final = 600.0
 """How long reading the data may take before the service manager gives up on it."""
 
+_LINGER_SHARE: Final = 0.1
+"""Of ``--shutdown-timeout``: the time for clients to read their last answers."""
+
 
 class StartFailed(Exception):
     """The node could not start for a reason outside its data."""
@@ -252,6 +255,9 @@ class Daemon:
                 server.close()
             member.stop()
             await admin.shut_down()
+            linger = self.config.shutdown_timeout * _LINGER_SHARE
+            for _, _, server in ports:
+                await _unless(self._stop_now, server.wait_closed(linger))
             await member.close(clean=stopped and self._failure is None)
             self.log.info("stopped")
         if self._failure is not None:

@@ -87,17 +87,23 @@ def judge(facts: Facts) -> Health:
 def why_not_serving(facts: Facts) -> Reason | None:
     """Return why this node may not serve data; None if it may.
 
-    It may not if it holds no data yet, is catching up with a cluster that serves without it, or is
-    outvoted. A member that merely lacks a quorum may: it still answers stale reads.
+    It may not if it holds no data yet, has left, is catching up with a cluster that serves without
+    it, or is outvoted. A member that merely lacks a quorum may: it still answers stale reads.
     """
     if facts.node_id in facts.outvoted:
         return outvoted_reason(facts.node_id, facts.outvoted[facts.node_id])
-    if facts.status is MemberStatus.WAITING:
-        return _non_member_reason(facts)
+    if facts.status is not MemberStatus.MEMBER or facts.unmet:
+        return why_no_leader(facts)
     lag = facts.lagging.get(facts.node_id)
     if lag is not None and lag.blocks_commits and _working_leader(facts) not in (0, facts.node_id):
         return next(one for one in _lag_reasons(facts) if one.cause == "catching_up")
     return None
+
+
+def knows_its_lag(facts: Facts) -> bool:
+    """Return whether this node has a leader that commits entries, and knows its position."""
+    lag = facts.lagging.get(facts.node_id)
+    return bool(_working_leader(facts)) and (lag is None or lag.blocks_commits)
 
 
 def outvoted_reason(node_id: int, index: int) -> Reason:

@@ -28,6 +28,7 @@ class Method(NamedTuple):
         json_paths: After the version, with spaces between them.
         endless: Its responses keep coming.
         blocks: Its one response may take any time.
+        needs_data: A member that may not serve refuses it.
     """
 
     grpc_path: str
@@ -37,6 +38,7 @@ class Method(NamedTuple):
     open: Callable[[EtcdCall], Receiver] | None = None
     endless: bool = False
     blocks: bool = False
+    needs_data: bool = True
 
 
 _KV: Final = "/etcdserverpb.KV/"
@@ -94,9 +96,23 @@ METHODS: Final = (
         pb.MemberListRequest,
         cluster.members,
     ),
-    Method(_MAINTENANCE + "Status", "maintenance/status", pb.Empty, cluster.status),
-    Method(_MAINTENANCE + "Alarm", "maintenance/alarm", pb.AlarmRequest, cluster.alarms),
-    Method(_MAINTENANCE + "Defragment", "maintenance/defragment", pb.Empty, cluster.defragment),
+    Method(
+        _MAINTENANCE + "Status", "maintenance/status", pb.Empty, cluster.status, needs_data=False
+    ),
+    Method(
+        _MAINTENANCE + "Alarm",
+        "maintenance/alarm",
+        pb.AlarmRequest,
+        cluster.alarms,
+        needs_data=False,
+    ),
+    Method(
+        _MAINTENANCE + "Defragment",
+        "maintenance/defragment",
+        pb.Empty,
+        cluster.defragment,
+        needs_data=False,
+    ),
     Method(_AUTH + "Authenticate", "auth/authenticate", pb.Empty, cluster.authenticate),
     Method(_AUTH + "AuthStatus", "auth/status", pb.Empty, cluster.auth_status),
     Method(_HEALTH + "Check", "", pb.HealthCheckRequest, cluster.health),

@@ -6,6 +6,7 @@ between its steps. Only calls that wait for other clients, such as watches and l
 """
 
 import asyncio
+import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from functools import partial
@@ -29,7 +30,8 @@ from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, Reader
 from raftd.state_machine.kv import KvMachine
 from raftwire.admin import Request, Response, error_from_message, parse_response
-from raftwire.errors import AdminError
+from raftwire.errors import AdminError, Code, Outcome
+from raftwire.limits import REQUEST_TIMEOUT_MS
 from raftwire.proto.kv_pb2 import KvCommand, KvQuery, KvResult, KvWatch
 
 T = TypeVar("T")
@@ -44,7 +46,29 @@ LONG_READS_MAX: Final = 4
 no less time together."""
 
 LEADERLESS_ELECTIONS: Final = 2
-"""Election timeouts without a leader after which calls that require one are ended."""
+LEADERLESS_STREAM_ELECTIONS: Final = 5
+"""Election timeouts without a leader after which new calls that require one are refused, and open
+ones are ended. etcd takes 1 to 2, and 3 to 5."""
+
+_REPEAT_SECONDS: Final = 0.1
+_REPEAT_SECONDS_LEFT_MIN: Final = 0.25
+"""The pause before a request is repeated for want of a leader, and the time that it needs."""
+
+_LEADER_CODES: Final = frozenset(
+    {
+        Code.CONNECTION_LOST_UNKNOWN,
+        Code.LEADERSHIP_LOST_UNKNOWN,
+        Code.MEMBER_UNREACHABLE,
+        Code.NOT_LEADER,
+        Code.NO_LEADER,
+        Code.NO_QUORUM,
+        Code.SHUTTING_DOWN,
+        Code.TIMEOUT,
+        Code.TIMEOUT_UNKNOWN,
+        Code.TRANSFER_IN_PROGRESS,
+    }
+)
+"""Failures that the next leader may mend."""
 
 _CHECK_SECONDS: Final = 0.5
 """Interval of the check whether waiting calls may continue."""
@@ -110,7 +134,7 @@ class Backend:
         self._view = self.member.consensus.cluster
         self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
         self._timer: Timer | None = None
-        self._leader_seen = 0.0
+        service.availability.listeners.add(self._availability_changed)
 
     @property
     def reader(self) -> Reader:
@@ -137,26 +161,41 @@ class Backend:
         """Return the places for a client's watches that hold many changes between their steps."""
         return self._watch_places.setdefault(account, asyncio.Semaphore(LONG_READS_MAX))
 
+    def lacks_leader(self, elections: int) -> bool:
+        """Return whether this node has had no leader for so many election timeouts."""
+        if self.has_leader:
+            return False
+        consensus = self.member.consensus
+        since = self.member.loop.time() - consensus.leader_heard
+        return since > elections * consensus.election_timeout
+
     def supervise(self, call: "EtcdCall") -> None:
         """End a waiting call if its client is revoked, or this node is removed or has no leader."""
         self.waiting.add(call)
         if self._timer is None:
-            self._leader_seen = self.member.loop.time()
-            self._timer = self.member.loop.call_at(self._leader_seen + _CHECK_SECONDS, self._check)
+            loop = self.member.loop
+            self._timer = loop.call_at(loop.time() + _CHECK_SECONDS, self._check)
 
     def _check(self) -> None:
-        loop, consensus = self.member.loop, self.member.consensus
-        now = loop.time()
-        if self.has_leader:
-            self._leader_seen = now
-        leaderless = now - self._leader_seen > LEADERLESS_ELECTIONS * consensus.election_timeout
-        removed = removed_error(self.member)
+        loop, removed = self.member.loop, removed_error(self.member)
+        leaderless = self.lacks_leader(LEADERLESS_STREAM_ELECTIONS)
         for call in list(self.waiting):
             if (refused := removed or self.service.gate.revoked(call.user)) is not None:
                 call.fail(refused)
             elif leaderless and call.requires_leader:
                 call.fail(EtcdError(*errors.NO_LEADER))
-        self._timer = loop.call_at(now + _CHECK_SECONDS, self._check) if self.waiting else None
+        self._timer = None
+        if self.waiting:
+            self._timer = loop.call_at(loop.time() + _CHECK_SECONDS, self._check)
+
+    def end_waiting(self, error: EtcdError) -> None:
+        """End all calls that may wait indefinitely."""
+        for call in list(self.waiting):
+            call.fail(error)
+
+    def _availability_changed(self) -> None:
+        if (refused := self.service.availability.refusal()) is not None:
+            self.end_waiting(errors.not_serving(refused))
 
 
 class EtcdCall(Caller):
@@ -164,13 +203,15 @@ class EtcdCall(Caller):
 
     Attributes:
         deadline_ms: Of each request to the node; 0: the node's default.
-        requires_leader: It fails rather than wait while this node has no leader.
+        requires_leader: It fails if this node has had no leader for longer than an election.
         gone: It has ended; nothing more is sent.
     """
 
     deadline_ms = 0
     requires_leader = False
     _then: Callable[..., object] | None = None  # Continues the call with the node's answer.
+    _request: Request | None = None  # The one that the node is serving; None for a read.
+    _asked_at = 0.0
     _authorized = False  # It has passed the gate, so it may be answered.
     _long_read: Steps[Message] | None = None
     _own_tasks: "set[asyncio.Task[None]] | None" = None
@@ -212,9 +253,9 @@ class EtcdCall(Caller):
             self.fail(error)
 
     def admit(self) -> None:
-        """Refuse the call if its client is revoked, or it requires a leader and there is none."""
+        """Refuse the call if its client is revoked, or requires a leader and none is elected."""
         self._service.gate.admit(self.user)
-        if self.requires_leader and not self.backend.has_leader:
+        if self.requires_leader and self.backend.lacks_leader(LEADERLESS_ELECTIONS):
             raise EtcdError(*errors.NO_LEADER)
 
     def spawn(
@@ -286,7 +327,7 @@ class EtcdCall(Caller):
             consensus.reads.refresh()
             then()
             return
-        self._then = then
+        self._then, self._asked_at = then, consensus.loop.time()
         if (refused := consensus.read(self, 0, None, seconds_within(self.deadline_ms))) is not None:
             raise refused
 
@@ -297,11 +338,17 @@ class EtcdCall(Caller):
 
     def _serve(self, request: Request, then: Callable[[Any], object]) -> None:
         # The service checks the request, and a refusal ends the call.
-        self._then, self._authorized = then, True
+        self._then, self._request, self._authorized = then, request, True
+        self._asked_at = self.backend.member.loop.time()
         self._service.serve(self, request)
 
+    @property
+    def awaits_read(self) -> bool:
+        """Whether it waits for this node's state to be current, and so may be ended safely."""
+        return self._then is not None and self._request is None
+
     def _continue(self, *arguments: object) -> None:
-        then, self._then = self._then, None
+        then, self._then, self._request = self._then, None, None
         if then is not None:
             self._service.rounds.later(partial(self._step, then, arguments, False))
 
@@ -324,8 +371,40 @@ class EtcdCall(Caller):
         self.send(parse_response(encoded))
 
     def request_failed(self, request_id: int, error: AdminError) -> None:
-        self._then = None
-        self.later(self.fail, error)
+        if self._may_repeat(error):
+            self._service.rounds.later(
+                partial(self._step, self._repeat, (error,), False), _REPEAT_SECONDS
+            )
+        else:
+            self._then = self._request = None
+            self.later(self.fail, error)
+
+    def _seconds_left(self) -> float:
+        """Return how much longer its request may wait for a leader: as long as in etcd."""
+        consensus = self.backend.member.consensus
+        seconds = REQUEST_TIMEOUT_MS / 1000 + LEADERLESS_ELECTIONS * consensus.election_timeout
+        if self.deadline_ms:
+            seconds = min(seconds, self.deadline_ms / 1000)
+        return self._asked_at + seconds - consensus.loop.time()
+
+    def _may_repeat(self, error: AdminError) -> bool:
+        request, consensus = self._request, self.backend.member.consensus
+        if self.gone or error.code not in _LEADER_CODES or consensus.closing or consensus.failed:
+            return False
+        harmless = request is None or request.HasField("leases")
+        if not (harmless or error.outcome is Outcome.NOT_APPLIED):
+            return False
+        return self._seconds_left() > _REPEAT_SECONDS + _REPEAT_SECONDS_LEFT_MIN
+
+    def _repeat(self, error: AdminError) -> None:
+        if (left := self._seconds_left()) <= 0:
+            raise error
+        if (request := self._request) is None:
+            if (refused := self.backend.member.consensus.read(self, 0, None, left)) is not None:
+                raise refused
+        else:
+            request.deadline_ms = math.ceil(left * 1000)
+            self._service.serve(self, request)
 
     def audit_range(self, wanted: Message, revision: int) -> None:
         """Log a bulk read."""
@@ -402,7 +481,7 @@ class EtcdCall(Caller):
     def cancel(self) -> None:
         """End the call without an answer: its client is gone. A proposal may still be applied."""
         self.gone = True
-        self._then = None
+        self._then = self._request = None
         # The two refer to each other, and a large answer must not wait for the garbage collector.
         self.responder = _NULL_RESPONDER
         if self.tasks or self._own_tasks:

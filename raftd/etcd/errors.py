@@ -47,6 +47,9 @@ TOO_MANY_REQUESTS: Final = Status.RESOURCE_EXHAUSTED, "etcdserver: too many requ
 FUTURE: Final = Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
 TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
 
+NOT_READY: Final = Status.UNAVAILABLE, "raftd: member is not ready"
+"""Not `NO_LEADER`, at which etcd's client gives up its watches and leases."""
+
 _LEADER_CHANGED: Final = Status.UNAVAILABLE, "etcdserver: leader changed"
 
 _BY_CODE: Final[Mapping[str, _Known]] = {
@@ -99,6 +102,13 @@ def from_admin(error: AdminError) -> EtcdError:
         status = Status.UNAVAILABLE if error.retryable else Status.UNIMPLEMENTED
         return EtcdError(status, f"not supported: {error.message}")
     return EtcdError(*_BY_CODE.get(error.code, TIMED_OUT), error.message)
+
+
+def not_serving(error: AdminError) -> EtcdError:
+    """Convert the refusal of a member that may not serve."""
+    if error.code in (Code.NOT_MEMBER, Code.OUTVOTED):
+        return from_admin(error)
+    return EtcdError(*NOT_READY, error.message)
 
 
 def no_place(error: AdminError) -> EtcdError:

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Iterator
+from functools import cached_property, partial
 from http import HTTPStatus
 from typing import Final
 
@@ -24,6 +25,7 @@ _SHORT_BYTES: Final = 8 * KIB
 """Requests and responses up to this size are converted in one step, which is not timed."""
 
 _STEP_MESSAGES: Final = 100
+_START_POLL_SECONDS: Final = 0.05
 
 _QUEUED_BYTES_MAX: Final = 256 * KIB
 """Responses of a stream that wait for its client; beyond it no more are made."""
@@ -55,7 +57,11 @@ class Gateway:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._hosts = OwnHosts(backend.member.config)
+        self._availability = backend.service.availability
+
+    @cached_property
+    def _hosts(self) -> OwnHosts:
+        return OwnHosts(self._backend.member.config)
 
     def answer(self, request: Request) -> Answer | Pending | Awaitable[Answer]:
         """Begin the call that a request makes; the answer is never sent before this returns."""
@@ -68,12 +74,24 @@ class Gateway:
                 return self._page(EtcdCall(self._backend, user, account), request, method)
             if len(request.body) > _SHORT_BYTES:
                 self._check_size(len(request.body))
+            is_open = self._availability.is_open() or not method.needs_data
+            if not (is_open or self._availability.starting):
+                self._turn_away(request)
         except AdminError as error:
             return _refusal(errors.from_admin(error))
         except EtcdError as error:
             return _refusal(error)
         kind = _Stream if method.endless else _Exchange
-        return kind(self._backend, user, account, method, request)
+        return kind(self._backend, user, account, method, request, is_open=is_open)
+
+    def _turn_away(self, request: Request) -> None:
+        """Refuse a call because this node may not serve."""
+        if request.headers.get("user-agent", "").startswith("Patroni/"):
+            # At any answer, its earlier versions ask the same member until they demote the primary.
+            raise ConnectionAbortedError
+        request.keep_alive = False  # A balancer of connections then chooses again.
+        if (refused := self._availability.refusal()) is not None:
+            raise errors.not_serving(refused)
 
     def _identify(self, request: Request) -> tuple[User, Account]:
         """Return the user of a connection and its budget, and keep both for later requests."""
@@ -118,7 +136,14 @@ class _Exchange(Pending):
     """A call whose responses are sent together, when it ends."""
 
     def __init__(
-        self, backend: Backend, user: User, account: Account, method: Method, request: Request
+        self,
+        backend: Backend,
+        user: User,
+        account: Account,
+        method: Method,
+        request: Request,
+        *,
+        is_open: bool,
     ) -> None:
         self._method = method
         self.waits = method.endless or method.blocks
@@ -127,7 +152,20 @@ class _Exchange(Pending):
         self._call = call = EtcdCall(backend, user, account, self)
         if "grpc-metadata-hasleader" in request.headers:
             call.requires_leader = request.headers["grpc-metadata-hasleader"] == "true"
-        call.start(self._begin, request.body, costly=len(request.body) > _SHORT_BYTES)
+        begin = self._begin if is_open else self._begin_when_open
+        call.start(begin, request.body, costly=len(request.body) > _SHORT_BYTES)
+
+    def _begin_when_open(self, body: bytes | bytearray) -> None:
+        """Wait until a node that has just started knows whether it may serve."""
+        call = self._call
+        availability = call.backend.service.availability
+        if availability.starting:
+            again = partial(call.later, self._begin_when_open, body, costly=True)
+            call.backend.member.loop.call_later(_START_POLL_SECONDS, again)
+        elif (refused := availability.refusal()) is not None:
+            raise errors.not_serving(refused)
+        else:
+            self._begin(body)
 
     def _reply_soon(self, answer: Answer) -> None:
         """Stand in for `reply` until the server has set it."""
@@ -182,13 +220,20 @@ class _Stream(_Exchange):
     """A call whose responses are sent as they come, one on each line."""
 
     def __init__(
-        self, backend: Backend, user: User, account: Account, method: Method, request: Request
+        self,
+        backend: Backend,
+        user: User,
+        account: Account,
+        method: Method,
+        request: Request,
+        *,
+        is_open: bool,
     ) -> None:
         self._lines: deque[bytes | bytearray] = deque()
         self._queued = 0
         self._begun = self._ended = False
         self._has_lines, self._drained = asyncio.Event(), asyncio.Event()
-        super().__init__(backend, user, account, method, request)
+        super().__init__(backend, user, account, method, request, is_open=is_open)
 
     def send(self, message: Message) -> Iterator[None] | None:
         if message.ByteSize() > _SHORT_BYTES:

@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Sequence
 from itertools import chain
 from struct import Struct
-from typing import Final
+from typing import Final, cast
 from urllib.parse import quote
 
 import ngh2
@@ -30,6 +30,10 @@ from raftd.service.budget import Account
 from raftd.web.server import Connection
 from raftwire.errors import AdminError
 from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
+
+HOLD_SECONDS: Final = 15.0
+"""How long a new connection waits for this node to serve. Each one that fails lengthens its
+client's pause before the next, up to minutes; gRPC itself gives up after 20 seconds."""
 
 _STEP_MESSAGES: Final = 100
 _SHORT_BYTES: Final = 8 * KIB
@@ -65,6 +69,7 @@ class GrpcConnection(Http2Server):
 
     def __init__(self, backend: Backend, connection: Connection) -> None:
         self.backend = backend
+        self._is_held = True  # It has not been sent SETTINGS yet.
         self.user: User | None = None
         self.refusal: EtcdError | None = None
         account = Account(limited=True)
@@ -78,18 +83,54 @@ class GrpcConnection(Http2Server):
         super().__init__(backend.service, connection, account)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self.connection.on_shutdown = self._shut_down
+        self._availability.listeners.add(self._availability_changed)
+        self.connection.busy = False
+        self.connection.abort_after(HOLD_SECONDS)
+        self._greet_if_open()
+
+    def _greet_if_open(self) -> None:
+        """Complete the handshake only if this node serves: a balancer then uses the connection."""
+        stopping = self.backend.member.consensus.closing
+        if not stopping and self._availability.is_open():
+            self._is_held = False
+            super().connection_made(self._transport)
+            self.connection.on_shutdown = self._shut_down
+            if self._unread:
+                self._schedule()
+        elif stopping or not self._availability.may_open:
+            self.connection.abort()
+
+    def _serve(self) -> None:
+        if self._is_held:
+            self._pace_reading(self._transport, waiting=len(self._unread) > _SHORT_BYTES)
+        else:
+            super()._serve()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._availability.listeners.discard(self._availability_changed)
+        super().connection_lost(exc)
+
+    def _availability_changed(self) -> None:
+        if self.closed or self._transport.is_closing():
+            return
+        if self._is_held:
+            self._greet_if_open()
+        elif (refused := self._availability.refusal()) is not None:
+            self.send_away()
+            for stream in self._calls():
+                stream.give_up_read(errors.not_serving(refused))
+
+    def _calls(self) -> list["_Stream"]:
+        return cast("list[_Stream]", list(self.streams.values()))
 
     def _new_stream(self, stream_id: int) -> "_Stream":
         return _Stream(self, stream_id)
 
     def _shut_down(self) -> None:
         """End every call, so that its client moves to another node at once."""
-        for stream in list(self.streams.values()):
-            assert isinstance(stream, _Stream)
+        self.send_away()
+        for stream in self._calls():
             stream.fail(EtcdError(*errors.STOPPED))
-        self.close()
 
 
 class _Stream:
@@ -282,6 +323,11 @@ class _Stream:
     def fail(self, error: EtcdError) -> None:
         """End the call early."""
         if self._call is not None:
+            self._call.end(error)
+
+    def give_up_read(self, error: EtcdError) -> None:
+        """End the call if it waits for a read, which its client can repeat elsewhere."""
+        if self._call is not None and self._call.awaits_read:
             self._call.end(error)
 
     async def drain(self) -> None:

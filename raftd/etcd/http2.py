@@ -70,8 +70,6 @@ _GOAWAY: Final = Struct(">9sII")
 _GOAWAY_HEAD: Final = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 """The last frame is made here: a session that has failed or finished sends nothing more."""
 
-_LAST_PING: Final = b"stopping"
-
 _CODE_NAMES: Final = {code.value: code.name for code in ErrorCode}
 
 
@@ -109,6 +107,7 @@ class Http2Server(PacedProtocol):
         self.full: dict[int, Stream] = {}
         self.closed = False
         self._service, self._rounds = service, service.rounds
+        self._availability = service.availability
         self._transport = connection.transport
         self._unread = bytearray()
         self._mask: AuthorityMask | None = AuthorityMask()
@@ -117,7 +116,7 @@ class Http2Server(PacedProtocol):
         self._last_stream = 0  # No later one has been served.
         self._resets, self._resets_since = 0, 0.0
         self._writable = self._accepting = True
-        self._write_due = self._greeted = self._winding_down = False
+        self._write_due = self._greeted = False
         self._more_to_write = False  # The output so far may end inside a frame.
 
     def _new_stream(self, stream_id: int) -> Stream:
@@ -134,7 +133,7 @@ class Http2Server(PacedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         connection = self.connection
         connection.on_idle = connection.on_shutdown = self.close
-        connection.on_wind_down = self._wind_down
+        connection.on_wind_down = self.send_away
         connection.busy = False
         connection.abort_after(connection.limits.request)
         self.session.initiate_connection(_SETTINGS)
@@ -209,6 +208,8 @@ class Http2Server(PacedProtocol):
                 handle(self, event)
 
     def _on_request(self, event: ngh2.RequestReceived) -> None:
+        if not self._availability.is_open():
+            self.send_away()
         if self._accepting:  # Otherwise the client is told to make the call elsewhere.
             stream_id = self._last_stream = event.stream_id
             stream = self.streams[stream_id] = self._new_stream(stream_id)
@@ -240,7 +241,7 @@ class Http2Server(PacedProtocol):
     def _rejected(self, what: str, code: int) -> None:
         """Record that HTTP/2 has rejected input. The library does not say which part of it."""
         if code != ErrorCode.REFUSED_STREAM or self._accepting:
-            reason = f"HTTP/2: {what} with {_CODE_NAMES.get(code, code)}"
+            reason = f"HTTP/2: {what} with {_CODE_NAMES.get(code, 'an unknown code')}"
             self._service.malformed.note(self.connection.host, reason)
 
     def _count_reset(self) -> None:
@@ -300,24 +301,15 @@ class Http2Server(PacedProtocol):
 
     # --- the end ------------------------------------------------------------------------------
 
-    def _wind_down(self) -> None:
+    def send_away(self) -> None:
         """Tell the client to make further calls elsewhere; those in flight go on (RFC 9113, 6.8).
 
-        The answer to the ping arrives after every call that the client began before it knew.
+        Calls that it has begun meanwhile lie above the last stream, so it repeats them by itself.
         """
-        if self.closed or self._winding_down:
-            return
-        self._winding_down = True
-        self.session.send_shutdown_notice()
-        self._write_now()  # The library would send a ping ahead of all other frames.
-        if not self.closed:
-            self.session.ping(_LAST_PING)
-            self.write_soon()
-
-    def _on_ping_answered(self, event: ngh2.PingAcknowledged) -> None:
-        if self._winding_down and self._accepting and event.opaque_data == _LAST_PING:
+        if self._accepting and not self.closed:
             self._accepting = False
             self.session.send_goaway(last_stream_id=self._last_stream)
+            self.write_soon()
 
     def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
         """End after the GOAWAY for an error, or after the last call that a GOAWAY had left open."""
@@ -371,5 +363,4 @@ _EVENT_HANDLERS: Final[dict[type[ngh2.Event], Callable[[Http2Server, Any], None]
     ngh2.StreamReset: Http2Server._on_reset,
     ngh2.StreamClosed: Http2Server._on_stream_closed,
     ngh2.SettingsReceived: Http2Server._on_settings,
-    ngh2.PingAcknowledged: Http2Server._on_ping_answered,
 }

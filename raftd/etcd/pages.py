@@ -6,11 +6,12 @@ from typing import Final
 from urllib.parse import parse_qs
 
 from raftd.consensus.health import State
-from raftd.etcd import cluster
+from raftd.etcd import cluster, errors
 from raftd.etcd.call import LEADERLESS_ELECTIONS, Backend, EtcdCall
 from raftd.etcd.errors import EtcdError
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.web.server import METRICS_KIND, Answer, Request
+from raftwire.admin import Request as AdminRequest
 
 JSON_KIND: Final = "application/json"
 
@@ -48,7 +49,10 @@ def answer(call: EtcdCall, request: Request, *, details: bool) -> Answer | Await
         case "/metrics" if details:
             return _metrics(call)
         case "/metrics":
-            return Answer(421, b"use this host's address, or the name in --client-advertise\n")
+            return Answer(
+                421,
+                b"use this host's address, the name in --client-advertise, or --metrics-listen\n",
+            )
     return _probe(call, _PROBES[request.path], query)
 
 
@@ -96,6 +100,8 @@ async def _problem(call: EtcdCall, check: str) -> str:
         return "alarm activated: CORRUPT" if consensus.cluster.outvoted_at else ""
     if consensus.closing:
         return "the node is stopping"
+    if (refused := backend.service.availability.refusal()) is not None:
+        return errors.not_serving(refused).text
     if not backend.has_leader:
         return "etcdserver: no leader"
     call.deadline_ms = int(LEADERLESS_ELECTIONS * consensus.election_timeout * 1000)
@@ -114,8 +120,7 @@ def _stalled(backend: Backend) -> str:
 
 async def _metrics(call: EtcdCall) -> Answer:
     def ask(inner: EtcdCall, _: pb.Empty) -> None:
-        request = inner.request()
-        request.metrics.SetInParent()
-        inner.ask(request, lambda response: inner.answer(response.metrics))
+        # Not addressed to `kv`, which a node without data may not have yet.
+        inner.ask(AdminRequest(metrics={}), lambda response: inner.answer(response.metrics))
 
     return Answer(200, (await call.invoke(ask, pb.Empty())).text.encode(), METRICS_KIND)

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from raftd.etcd.call import Backend
+from raftd.etcd.errors import STOPPED, EtcdError
 from raftd.etcd.gateway import Gateway, no_place
 from raftd.service.remote import STALL_SECONDS
 from raftd.service.service import Service
@@ -50,4 +51,9 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
         Http1, gateway.answer, log, too_large=gateway.too_large, malformed=service.malformed.note
     )
     server.protocols[HTTP2] = grpc_protocol
+    server.on_listen.append(service.availability.start)
+    server.on_close += [
+        service.availability.close,
+        lambda: backend.end_waiting(EtcdError(*STOPPED)),
+    ]
     return server

@@ -19,7 +19,7 @@ from raftd.service.member_requests import MemberRequests
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
 from raftwire import limits, parts
-from raftwire.admin import OUTVOTED_PROTOCOL, error_response, parse_request, read_id
+from raftwire.admin import OUTVOTED_PROTOCOL, Request, error_response, parse_request, read_id
 from raftwire.credentials import Credentials, credentials_of
 from raftwire.errors import AdminError, Code, FrameError, MessageError, Outcome
 from raftwire.frame import FrameDecoder, encode_frame
@@ -150,7 +150,10 @@ class AdminConnection(Caller, PacedProtocol):
             self._unanswered += 1
             request = self._parse(self._frames.popleft())
             self._protocol = request.protocol
-            self._service.serve(self, request)
+            self._take(request)
+
+    def _take(self, request: Request) -> None:
+        self._service.serve(self, request)
 
     def request_cancelled(self) -> None:
         """Free the request's place in the pipeline."""

@@ -41,10 +41,10 @@ _ADMINISTRATIVE: Final = frozenset(
 """Local readers may ask for these in the forms that change nothing. They show settings and the
 audit log, or make the node dial an address, so a client needs the right to administer."""
 
-_WITHHELD: Final = frozenset(
-    {"campaign", "leases", "log_read", "outcome", "propose", "query", "read_index", "watch"}
-    | {"snapshot_create", "snapshot_save"}
-)
+FOR_DATA: Final = frozenset({"leases", "outcome", "propose", "query", "read_index", "watch"})
+"""The client port of a member that may not serve refuses these; see `Availability`."""
+
+_WITHHELD: Final = FOR_DATA | {"campaign", "log_read", "snapshot_create", "snapshot_save"}
 """An outvoted member refuses these. It still reports its status, and can be administered."""
 
 _ADMINISTRATORS: Final = frozenset(role for role in ROLES if Right.ADMINISTER in ROLES[role])

@@ -1,7 +1,8 @@
 """The admin protocol on the client port: connections from other hosts.
 
 Unlike a local one, such a connection gets its user from a certificate, which can expire or be
-denied while it is open. It has timeouts, and its bulk reads go to the audit log.
+denied while it is open. It has timeouts, and its bulk reads go to the audit log. While the node may
+not serve, it gets only status and administration.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ from raftd.config.certificates import Certificate
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
+from raftd.service.gate import FOR_DATA
 from raftwire import limits, parts
 from raftwire.admin import Request, parse_request, parse_response
 from raftwire.errors import AdminError, Code, Outcome
@@ -60,6 +62,8 @@ class RemoteConnection(AdminConnection):
         self._busy_at = self._advanced_at = self._loop.time()
         self._advanced_to = 0  # Bytes of the partial request at that time.
         self._queries: dict[int, Request] = {}
+        self._availability = self._service.availability
+        self._watches: set[int] = set()  # The ids of requests, some of which may have ended.
 
     def _identify(self, transport: asyncio.Transport) -> tuple[User, Account]:
         gate = self._service.gate
@@ -102,6 +106,7 @@ class RemoteConnection(AdminConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
+        self._availability.listeners.discard(self._end_watches)
         super().connection_lost(exc)
 
     def _check(self) -> None:
@@ -127,6 +132,32 @@ class RemoteConnection(AdminConnection):
         # Requests that the node has taken may still be carried out; streams write nothing.
         error.outcome = Outcome.UNKNOWN if self._unanswered else Outcome.NOT_APPLIED
         self._refuse(error)
+
+    # --- a node that may not serve ------------------------------------------------------------
+
+    def _take(self, request: Request) -> None:
+        body = request.WhichOneof("body")
+        if body in FOR_DATA and (refused := self._availability.refusal()) is not None:
+            self.request_failed(request.id, refused)
+            return
+        if body == "watch":
+            if len(self._watches) > 2 * len(self.tasks):
+                self._watches.intersection_update(self.tasks)
+            self._watches.add(request.id)
+            self._availability.listeners.add(self._end_watches)
+        elif self._watches and request.id not in self.tasks:
+            self._watches.discard(request.id)  # Its id is used again.
+        self._service.serve(self, request)
+
+    def _end_watches(self) -> None:
+        """Send the watchers to a member that has the changes in time."""
+        if (refused := self._availability.refusal()) is None:
+            return
+        for request_id in self._watches:
+            if (task := self.tasks.get(request_id)) is not None and task.cancel():
+                self._unanswered += 1  # The cancellation counts as its answer too.
+                self.request_failed(request_id, refused)
+        self._watches.clear()
 
     # --- bulk reads ---------------------------------------------------------------------------
 

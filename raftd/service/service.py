@@ -27,6 +27,7 @@ from raftd.membership.change import error_of
 from raftd.service.access import rule_of
 from raftd.service.answers import Answers
 from raftd.service.audit import BEGUN, FOLLOWED, AuditLog
+from raftd.service.availability import Availability
 from raftd.service.budget import Rounds
 from raftd.service.capacity import Capacity, Malformed, OverLimit
 from raftd.service.changes import SharedPages, WatchNotifier
@@ -63,6 +64,7 @@ class Service(Relaying):
         super().__init__(member, Answers(member, log))
         self.audit = AuditLog(log, member.loop, member.identity.state_machine)
         self.gate = Gate(member, self.audit)
+        self.availability = Availability(member, log)
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
         self.malformed = Malformed(log)

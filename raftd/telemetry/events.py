@@ -97,6 +97,8 @@ _BY_KIND: Final = {
     "refused": {
         "client connection refused": "A client's TLS handshake failed, or its address is not in "
         "--plaintext-clients; logged once a minute.",
+        "clients turned away": "This node may not serve, so its client port refuses calls.",
+        "clients taken again": "This node may serve again.",
         "client over a limit": "Its connection was refused or closed; logged once a minute.",
         "malformed request": "HTTP or the admin protocol has rejected it; logged once a minute.",
         "peer connection refused": "Logged once for each reason, then every 100th time.",

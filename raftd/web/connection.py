@@ -29,6 +29,10 @@ _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0"
 _NOTICE_SECONDS: Final = 0.1
 """Time in which the notice to an idle client leaves, before its connection is aborted."""
 
+_RECENT_SECONDS: Final = 1.0
+"""A client may not have read an answer that is younger than this."""
+_LINGER_POLL_SECONDS: Final = 0.01
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
@@ -140,6 +144,22 @@ class ConnectionPool:
         """Shut down all connections."""
         for connection in (*self._admitted(), *self.refused):
             connection.shut_down()
+
+    async def wait_closed(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for the clients with recent answers to close; then abort all.
+
+        The process is about to end. That drops the output that is still queued, and a client that
+        writes to a closed socket gets a reset, which drops the answers that it has not read.
+        """
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        recent = [c for c in self._admitted() if c.busy or now - c.idle_since < _RECENT_SECONDS]
+        try:
+            while loop.time() < now + seconds and any(c.admitted for c in recent):  # noqa: ASYNC110
+                await asyncio.sleep(_LINGER_POLL_SECONDS)
+        finally:
+            for connection in (*self._admitted(), *self.refused):
+                connection.abort()
 
 
 class Connection(asyncio.Protocol):

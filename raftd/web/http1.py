@@ -86,6 +86,7 @@ class Pending:
 
 
 Handler = Callable[[Request], Answer | Pending | Awaitable[Answer]]
+"""Answers a request. It raises ConnectionAbortedError to close the connection instead."""
 
 
 class Http1(asyncio.Protocol):
@@ -108,6 +109,7 @@ class Http1(asyncio.Protocol):
         self._handle, self._log, self._too_large = handle, log, too_large
         self._connection, self._transport = connection, connection.transport
         self._limits = connection.limits
+        connection.on_shutdown = self._shut_down
         self._parser = httptools.HttpRequestParser(self)
         self._known_head_bytes = min(HEAD_BYTES_MAX, self._limits.head_bytes)
         self._session: dict[str, Any] = {}
@@ -218,6 +220,13 @@ class Http1(asyncio.Protocol):
             return False
         self._waiting[-1].keep_alive = False
         return True
+
+    def _shut_down(self) -> None:
+        """Close after the answer that is being made, if there is one."""
+        if self._waiting:
+            self._waiting[0].keep_alive = False
+        else:
+            self._connection.close()
 
     def pause_writing(self) -> None:
         self._writable = False
@@ -334,6 +343,9 @@ class Http1(asyncio.Protocol):
     def _answer(self, request: Request) -> None:
         try:
             answer = self._handle(request)
+        except ConnectionAbortedError:
+            self._connection.close()
+            return
         except Exception as error:
             answer = self._failed(request, error)
         if isinstance(answer, Pending):

@@ -61,6 +61,7 @@ class HttpServer:
 
     Attributes:
         protocols: The factory of each protocol, by its name in ALPN. Add to it before `listen`.
+        on_listen, on_close: Called at `listen` and at `close`.
     """
 
     def __init__(
@@ -83,12 +84,16 @@ class HttpServer:
         )
         self.protocols = self._pool.protocols
         self.protocols[HTTP1] = partial(Http1, handle, log)
+        self.on_listen: list[Callable[[], None]] = []
+        self.on_close: list[Callable[[], None]] = []
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: dict[asyncio.Task[None], None] = {}
 
     async def listen(self, address: str) -> None:
         """Listen on ``host:port``; raises OSError if the address cannot be bound."""
         self._accepting = await listen(address, self._accepted)
+        for callback in self.on_listen:
+            callback()
 
     def _accepted(self, sock: socket.socket, address: Any) -> float:
         host = address[0]
@@ -144,6 +149,12 @@ class HttpServer:
         for task in (*self._accepting, *self._handshakes):
             task.cancel()
         self._pool.close()
+        for callback in self.on_close:
+            callback()
+
+    async def wait_closed(self, seconds: float) -> None:
+        """Give the clients ``seconds`` to read their last answers, after `close`."""
+        await self._pool.wait_closed(seconds)
 
 
 async def _peek(sock: socket.socket, seconds: float) -> bytes:

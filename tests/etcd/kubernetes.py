@@ -1,6 +1,7 @@
 """A real kube-apiserver over three raftd, on loopback only: ``make kubernetes``.
 
-It lists and watches 50 MB of ConfigMaps, restarts, and loses nothing when the leader is killed.
+It lists and watches 50 MB of ConfigMaps, restarts, and loses nothing when the leader is killed:
+no write, no event, and none of its own watches.
 kube-apiserver is $KUBE_APISERVER, or on the PATH, or installed from conda-forge by micromamba.
 """
 
@@ -28,6 +29,8 @@ LARGE, LARGE_BYTES = 100, 500_000
 SMALL = 60
 MAPS = "/api/v1/namespaces/default/configmaps"
 PATIENCE = 240.0
+ERRORS_MAX = 20
+"""Lines of errors for a kill: the calls in flight at the killed member fail."""
 
 
 def program():
@@ -83,6 +86,9 @@ class ApiServer:
                 raise
             finally:
                 process.kill()
+
+    def log_lines(self):
+        return (self._folder / "kube-apiserver.log").read_text().splitlines()
 
     def _ready(self, process):
         assert process.poll() is None, "kube-apiserver has ended"
@@ -150,6 +156,15 @@ def write_while_watching(server, pool, values, halfway=lambda: None):
     assert seen.result(PATIENCE) == list(values)
 
 
+def check_log(lines):
+    """Check what kube-apiserver has logged since a kill, but for its attempts to reconnect."""
+    ended = [line for line in lines if "no leader" in line or "Terminating all watchers" in line]
+    errors = [line for line in lines if line.startswith("E")]
+    print(f"it has logged {len(errors)} errors, and {len(ended)} lines about ended watches")
+    assert not ended, ended[:5]
+    assert len(errors) <= ERRORS_MAX, errors[:5]
+
+
 def main():
     large = {f"large-{n}": secrets.token_hex(LARGE_BYTES // 2) for n in range(LARGE)}
     small = {f"small-{n}": str(n) for n in range(SMALL)}
@@ -163,9 +178,11 @@ def main():
         with server.running():
             assert server.listed()[0] == large
             print("after a restart it has them all")
+            before = len(server.log_lines())
             write_while_watching(server, pool, small, cluster[cluster.leader()].kill)
             assert server.listed()[0] == large | small
             print(f"none of {SMALL} writes and events was lost when the leader was killed")
+            check_log(server.log_lines()[before:])
 
 
 if __name__ == "__main__":

@@ -383,10 +383,11 @@ def test_an_idle_connection_ends_with_goaway(short_dir, monkeypatch, limit):
 
 def test_a_node_that_stops_ends_its_watches_and_says_goaway():
     with running_raftd() as cluster, contextlib.closing(Peer(cluster.ports[1])) as peer:
-        stream = watch(peer, b"k")
+        stream, ends = watch(peer, b"k"), (events.TrailersReceived, events.ConnectionTerminated)
         assert cluster[1].terminate() == 0
-        assert peer.outcome()["grpc-status"] == "14"
-        last = peer.until(events.ConnectionTerminated)
+        seen = {type(e): e for e in (peer.until(*ends), peer.until(*ends))}
+        assert dict(seen[events.TrailersReceived].headers)["grpc-status"] == "14"
+        last = seen[events.ConnectionTerminated]
         assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
 
 
@@ -402,7 +403,10 @@ def test_a_node_that_winds_down_sends_new_calls_away_and_finishes_the_others():
             peer.h2.ping(bytes(8))
             peer.until(events.PingAckReceived)
             cluster[leader].signal(signal.SIGTERM)
-            ids = [peer.until(events.ConnectionTerminated).last_stream_id for _ in range(2)]
-            assert ids == [WINDOW_MAX, pending]
+            assert peer.until(events.ConnectionTerminated).last_stream_id == pending
+            with contextlib.closing(Peer(cluster.ports[leader])) as late:
+                late.flush()
+                with contextlib.suppress(ConnectionResetError):
+                    assert not late.socket.recv(1)  # Without SETTINGS, no balancer uses it.
             cluster[3 - leader].signal(signal.SIGCONT)
             assert peer.outcome()["grpc-status"] == "0"

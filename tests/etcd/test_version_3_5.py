@@ -1,6 +1,9 @@
 """What etcd 3.5, the version that raftd reports, has beside keys: probes, metrics and members."""
 
+import asyncio
 import contextlib
+import json
+import os
 import shutil
 import subprocess
 
@@ -10,8 +13,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftd.etcd.port import LIMITS
 from raftd.etcd.proto import etcd_pb2 as pb
+from raftd.service import changes
 from tests.etcd.grpc_client import GrpcClient
-from tests.etcd.servers import Ports, b64, running_raftd
+from tests.etcd.in_process import node_in_this_loop
+from tests.etcd.servers import PlainCluster, Ports, b64, running_raftd
 from tests.harness.ctl import raftctl
 from tests.harness.false_peer import FalsePeer
 from tests.harness.needs import needs
@@ -170,6 +175,64 @@ def members_of(node):
 @pytest.mark.long
 @needs("etcdctl")
 def test_etcdctl_check_datascale(port):
-    command = port.etcdctl_command("check", "datascale")
+    command = port.etcdctl_command("check", "datascale", "--auto-compact", "--auto-defrag")
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     assert "PASS" in done.stdout, done.stdout + done.stderr
+
+
+def test_the_target_may_be_a_whole_url(port):
+    assert port.get(f"http://{port.address}/livez?verbose") == port.get("/livez?verbose")
+    with port.connect() as connection:
+        connection.request("POST", f"HTTP://{port.address}/v3/kv/put", '{"key": "aw=="}')
+        assert connection.getresponse().status == 200
+
+
+def test_a_foreign_host_name_gets_verdicts_but_no_details():
+    """With DNS rebinding, a page on the internet sends requests with its own name."""
+
+    def get(path, host):
+        with cluster.ports[1].connect() as connection:
+            connection.request("GET", path, headers={"Host": host})
+            answer = connection.getresponse()
+            return answer.status, answer.read()
+
+    with PlainCluster(2, "--client-advertise=http://db1.example.org:2379") as cluster:
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        assert get("/metrics", "evil.example:2379")[0] == 421
+        assert get("/health", "evil.example") == (503, b'{"health":"false","reason":""}\n')
+        for host in ("db1.example.org:2379", "10.0.0.1", "raftd-0", "raftd-0.raftd.default.svc"):
+            assert get("/metrics", host)[0] == 200
+            assert b"first members" in get("/health", host)[1]
+
+
+def test_defragment_gives_space_back():
+    with running_raftd(1, "--compact-entries=1", "--compact-trailing=0") as cluster:
+        port = cluster.ports[1]
+        for _ in range(20):
+            port.post("kv/put", {"key": b64("k"), "value": b64(os.urandom(500_000))})
+        revision = port.post("kv/deleterange", {"key": b64("k")})["header"]["revision"]
+        port.post("kv/compaction", {"revision": revision})
+
+        def defragmented():
+            assert "header" in port.post("maintenance/defragment", {})
+            return int(port.post("maintenance/status", {})["dbSize"]) < 3_000_000
+
+        wait_for("the space", defragmented)  # The history is deleted in the background.
+
+
+def test_progress_is_reported_on_an_idle_store(short_dir, monkeypatch):
+    monkeypatch.setattr(changes, "_PROGRESS_SECONDS", 0.01)
+
+    async def run():
+        async with node_in_this_loop(short_dir) as port:
+            revision = (await port.post("kv/put", {"key": b64("k")}))["header"]["revision"]
+            now = {"key": b64("k"), "progress_notify": True}
+            wanted = (now | {"start_revision": 1000}, now, {"key": b64("k")})
+            body = "".join(json.dumps({"create_request": each}) for each in wanted)
+            async with contextlib.aclosing((await port.begin("watch", body)[1]).body) as lines:
+                found = [json.loads(await anext(lines))["result"] for _ in range(6)]
+            reports = [(each.get("watch_id"), each["header"]["revision"]) for each in found[3:]]
+            assert reports == [("1", revision)] * 3
+
+    asyncio.run(run())
