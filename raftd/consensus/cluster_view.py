@@ -6,7 +6,7 @@ their configuration with that configuration, and refuse the ids of removed membe
 it is later than the configuration that this node has applied.
 """
 
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
@@ -123,6 +123,7 @@ class ClusterView:
         self.sync = Sync(context)
         self.reports: Reports | None = None
         self.comparisons: Comparisons | None = None
+        self.lacking_code: Callable[[], Mapping[int, str]] = dict  # See `raftd.duties.versions`.
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
         self._linked: set[int] = set()
@@ -325,6 +326,7 @@ class ClusterView:
             refusals={} if reports is None else reports.refusals(),
             differing=() if self.comparisons is None else self.comparisons.differing(),
             outvoted=self.outvoted(),
+            lacking_code=self.lacking_code(),
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},

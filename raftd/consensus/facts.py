@@ -61,6 +61,8 @@ class Facts:
     differing: Sequence[int] = ()
     # The members that a majority contradicts, this node included, each with an index of that.
     outvoted: Mapping[int, int] = field(default_factory=dict)
+    # The members and waiting nodes whose code makes commands be refused, each with what it lacks.
+    lacking_code: Mapping[int, str] = field(default_factory=dict)
     # The number of committed but unapplied entries, and its limit (0 for none).
     apply_lag: int = 0
     apply_lag_max: int = 0

@@ -283,6 +283,14 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
             f"a membership change is not finished, since entry {facts.config.begin_index}",
             "`raftctl member status` says what it waits for, and how to finish or to undo it",
         )
+    for member in sorted(facts.lacking_code.keys() & member_ids(facts.config)):
+        yield Reason(
+            "code_missing",
+            State.DEGRADED,
+            f"calls are refused: the code of node {member} lacks {facts.lacking_code[member]}",
+            f"start node {member} with code that has it, or stop making these calls; a member that "
+            f"is not needed can leave: raftctl member remove {member}",
+        )
     if 0 < facts.apply_lag_max < facts.apply_lag:
         yield Reason(
             "apply_lag",

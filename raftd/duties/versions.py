@@ -2,10 +2,12 @@
 
 Members announce what their code supports. The leader raises the cluster version with a log entry
 once every member, including learners, is connected and allows the next version. It also records the
-features of each member's custom state machines, so that they are known while the member is down.
+features of each member's custom state machines, so that they are known while the member is down,
+and proposes what a replicated object wants recorded about them.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftd.consensus.loop import RaftLoop
@@ -17,10 +19,16 @@ from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
 from raftwire.errors import AdminError, Code
+from raftwire.limits import MEMBERS_MAX
 from raftwire.peer import ControlCommand
 from raftwire.proto.peer_pb2 import MachineSupport, Support
 
 _TIMEOUT_SECONDS: Final = 10.0
+
+_REMEMBERED_SECONDS: Final = 60.0
+"""How long health names a member whose code has made a node refuse a command."""
+
+_TEXT_MAX: Final = 300
 
 
 class MemberVersion(NamedTuple):
@@ -46,6 +54,10 @@ class Versions:
             for name, hosted in applier.hosted.items()
             if name not in BUILT_IN
         }
+        # By node: what it has lacked for a command or as a newcomer, its features then, and when.
+        self._lacked: dict[int, tuple[str, Features | None, float]] = {}
+        self._reported: dict[int, dict[int, str]] = {}  # The same, as each member has announced it.
+        node.cluster.lacking_code = self.lacking_code
         self._in_flight = False
         self._changed = True
         self._seen = self.current
@@ -66,6 +78,7 @@ class Versions:
             cluster_version_max=mine.supported,
             cluster_version_allowed=mine.allowed,
             machines=_machines(self._features),
+            lacking={k: what for k, what in self._recently_lacked().items() if k in self.members()},
         )
 
     def of(self, node_id: int) -> MemberVersion:
@@ -82,6 +95,7 @@ class Versions:
 
     def heard(self, peer_id: int, support: Support) -> None:
         """Record a connected node's announcement."""
+        self._reported[peer_id] = {k: what[:_TEXT_MAX] for k, what in support.lacking.items()}
         self.connected(
             peer_id,
             MemberVersion(
@@ -102,6 +116,31 @@ class Versions:
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
         self._announced.pop(peer_id, None)
+        self._reported.pop(peer_id, None)
+
+    def waits(self, node_id: int, support: Support) -> None:
+        """Note which commands would be refused if a node that waits became a member."""
+        if node_id in self._node.raft.prs.ids():
+            return
+        self._lacked.pop(node_id, None)
+        if len(self._lacked) >= MEMBERS_MAX:
+            return
+        theirs, members = features_of(support.machines), self._known_features().values()
+        for name in self._features:
+            common = [each[name] for each in members if name in each]
+            if len(common) == len(members) and (what := self._shortfall(name, common, theirs)):
+                self._lacked[node_id] = what[:_TEXT_MAX], None, self._node.loop.time()
+                return
+
+    def _shortfall(self, name: str, members: list[frozenset[str]], theirs: Features) -> str:
+        if name not in theirs:
+            return f"the state machine {name!r}"
+        shortfall = getattr(self._applier.named(name).machine, "_raftd_shortfall", None)
+        if shortfall is not None:
+            with suppress(ValueError, TypeError):  # Any node can announce anything.
+                return str(shortfall(members, theirs[name]))
+        missing = frozenset.intersection(*members) - theirs[name]
+        return f"the feature {min(missing)!r} of {name!r}" if missing else ""
 
     # --- refusals -----------------------------------------------------------------------------
 
@@ -165,6 +204,31 @@ class Versions:
         }
         return {node_id: features for node_id, features in found.items() if features is not None}
 
+    def lacking_code(self) -> dict[int, str]:
+        """Return the nodes whose code makes the cluster refuse commands, each with what it lacks.
+
+        Members that merely differ are not among them: that is the course of every upgrade.
+        """
+        if not self._features and not self._reported:
+            return {}
+        found = {k: what for each in self._reported.values() for k, what in each.items()}
+        known = self._known_features() if self._applier.catalog.machines else {}
+        for name in sorted(self._applier.catalog.machines.keys() - BUILT_IN):
+            if any(name in features for features in known.values()):
+                lacking = (k for k, features in known.items() if name not in features)
+                found |= dict.fromkeys(lacking, f"the state machine {name!r}")
+        return found | self._recently_lacked()
+
+    def _recently_lacked(self) -> dict[int, str]:
+        if self._lacked:
+            known, oldest = self._known_features(), self._node.loop.time() - _REMEMBERED_SECONDS
+            self._lacked = {
+                node_id: (what, features, at)
+                for node_id, (what, features, at) in self._lacked.items()
+                if at > oldest and features == known.get(node_id)
+            }
+        return {node_id: what for node_id, (what, _, _) in self._lacked.items()}
+
     def check(self, name: str, command: bytes) -> AdminError | None:
         """Return an error if some member could not apply a command; otherwise None."""
         hosted = self._applier.named(name)
@@ -177,6 +241,9 @@ class Versions:
             return None  # The command is malformed, which `apply` reports.
         if not lacking:
             return self.refusal(version, "this command")
+        if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
+            known, now = self._known_features(), self._node.loop.time()
+            self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
             Code.UNSUPPORTED,
             "; ".join(f"the code of node {k} lacks {what}" for k, what in lacking.items()),
@@ -237,6 +304,7 @@ class Versions:
                 if features != recorded.get(node_id):
                     command.set_support.members.add(id=node_id, machines=_machines(features))
         if command.WhichOneof("command") is None:
+            self._propose_due()
             return
         # Queued before client proposals, so that a new cluster applies none at version 1.
         refused = self._node.proposals.propose_control(
@@ -249,6 +317,29 @@ class Versions:
         )
         self._in_flight = refused is None
         self._changed = refused is not None
+
+    def due(self, name: str) -> bytes | None:
+        """Return a command that a state machine has for the code that the members run now."""
+        hosted = self._applier.named(name)
+        next_command = getattr(hosted.machine, "_raftd_next_command", None)
+        members = [each.get(hosted.name) for each in self._known_features().values()]
+        if next_command is None or None in members:
+            return None
+        command: bytes | None = next_command(members)
+        return command
+
+    def _propose_due(self) -> None:
+        for name in self._features:
+            if (command := self.due(name)) is not None:
+                client = CallbackClient(self._answered)
+                refused = self._node.proposals.propose(
+                    client, 0, command, "", _TIMEOUT_SECONDS, name
+                )
+                self._in_flight = refused is None
+                if refused is None:
+                    return
+                if refused.retryable:
+                    self._node.loop.call_at(self._node.loop.time() + 1.0, self.reconsider)
 
     def _answered(self, result: object) -> None:
         self._in_flight, self._changed = False, True

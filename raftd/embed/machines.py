@@ -80,10 +80,14 @@ class Machines:
         return {link.prepare() for link in self.links}
 
     async def wait_until_prepared(self, seconds: float) -> None:
-        """Return when the objects have the initial values that the cluster has stored."""
+        """Return when the objects have the initial values that the cluster has stored.
+
+        From then on they show no change that the program has made in place.
+        """
         deadline = asyncio.get_running_loop().time() + seconds
         for link in self.links:
             await link.wait_until_prepared(deadline - asyncio.get_running_loop().time())
+            link.restore()
 
     def flush(self) -> None:
         for link in self.links:

@@ -9,11 +9,13 @@ from raftd.embed.batcher import Batcher
 from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.persist import initial_values_command, shapes_command
+from raftd.objects.apply.recording import key_commands
 from raftd.objects.calling.retries import Retries, Steps, Unanswered, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall
-from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, features_at
+from raftd.objects.format.features import ROWS_VERSION, SCHEMAS_VERSION, features_at, using_schemas
 from raftd.objects.state.link import ObjectRoute, Pause
+from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
@@ -99,8 +101,9 @@ class NodeLink(ObjectRoute):
                 await self._wait_for_rows()
                 stored_at = versions.current
                 await self._store_initial_values()
+                await self._correct_keys()
                 self._end_waiting()
-                if stored_at >= TYPES_VERSION:
+                if stored_at >= SCHEMAS_VERSION:
                     break
                 # The next version can store more.
                 await access.wait_for(lambda: versions.current > stored_at)  # noqa: B023
@@ -128,9 +131,10 @@ class NodeLink(ObjectRoute):
 
     async def _store_initial_values(self) -> None:
         access = self.access
-        # The shapes come first: they say which attributes of a nested object every member knows.
-        for make in (shapes_command, initial_values_command):
-            command = make(self._state, features_at(access.running().versions.current))
+        versions = access.running().versions
+        # Schemas and shapes come first: they say which fields and attributes every member knows.
+        for make in (lambda *_: versions.due(self._name), shapes_command, initial_values_command):
+            command = make(self._state, features_at(versions.current))
             try:
                 if command is not None:
                     await access.propose(command, "", self.timeout, self._name)
@@ -143,6 +147,19 @@ class NodeLink(ObjectRoute):
                     self._machine.name,
                 )
         self._is_postponed = False
+
+    async def _correct_keys(self) -> None:
+        for command in key_commands(self._state):
+            if command is None:
+                await asyncio.sleep(0)
+            else:
+                await self.access.propose(command, "", self.timeout, self._name)
+
+    def restore(self) -> None:
+        """Undo what the program has changed in place, because it is about to read linearizably."""
+        if self._state.handed_out:
+            with self._state.lock:
+                restore(self._state)
 
     async def wait_until_prepared(self, seconds: float) -> None:
         """Return when the object has the initial values of the cluster, as far as it can have."""
@@ -177,7 +194,10 @@ class NodeLink(ObjectRoute):
             and not self._is_postponed
             and member.versions.current >= ROWS_VERSION
         ):
-            answer = await self._batcher.add(call, member.loop)
+            is_older = member.versions.current < SCHEMAS_VERSION
+            answer = await self._batcher.add(
+                call.without_notes() if is_older else call, member.loop
+            )
             if not isinstance(answer, Unanswered):
                 return answer
             return await self._propose_alone(call, answer)
@@ -241,7 +261,9 @@ class NodeLink(ObjectRoute):
 
     def _read(self, call: ObjectCall) -> Any:
         self.access.serving()
-        return run_read(self._state, call.name, *call.arguments())
+        with using_schemas(self._state.schemas):
+            args, kwargs = call.arguments()
+        return run_read(self._state, call.name, args, kwargs)
 
     async def _confirm(self, call: ObjectCall) -> None:
         retries = Retries(call, self.timeout)

@@ -10,7 +10,7 @@ from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code, HelloRefused, RemoteError
 from raftwire.peer import Expectations, Hello, HelloReply, PeerFrame
-from raftwire.proto.peer_pb2 import Announce
+from raftwire.proto.peer_pb2 import Announce, Support
 
 _ANNOUNCE_SECONDS: Final = 2.0
 _RETRY_SECONDS: Final = 0.5
@@ -56,10 +56,12 @@ async def announce(
     is_waiting: Callable[[], bool],
     log: Log,
     security: Security,
+    support: Support,
 ) -> None:
     """Announce this node to the member at ``address`` for as long as it waits to be added."""
     me = mine()
-    frame = PeerFrame(announce=Announce(id=me.node_id, addr=me.advertise, version=__version__))
+    own = Announce(id=me.node_id, addr=me.advertise, version=__version__, support=support)
+    frame = PeerFrame(announce=own)
     while is_waiting():
         try:
             dialer, _ = await dial(address, me, Hello.JOIN, security=security)

@@ -190,7 +190,14 @@ class Peers:
         warn_if_peers_differ(self._config, self.book.replicated, self._log)
         self._announcing = [
             self.loop.create_task(
-                announce(address, self.mine, self._is_waiting, self._log, self._security)
+                announce(
+                    address,
+                    self.mine,
+                    self._is_waiting,
+                    self._log,
+                    self._security,
+                    self.versions.own(),
+                )
             )
             for address in self._config.join
         ]
@@ -664,6 +671,8 @@ class Peers:
             return False
         if self.book.announced(announce, self.loop.time()):
             self._log.info("a node waits to be added", peer=announce.id, addr=announce.addr)
+        if announce.HasField("support"):
+            self.versions.waits(announce.id, announce.support)
         if direct:
             self._sightings.announced(announce.id, announce.addr, self.loop.time())
         leader_id = self.node.raft.leader_id

@@ -54,6 +54,11 @@ def judge_outcome(
         reply.warnings.append(f"{count} voters tolerate no more failures than {count - 1} would")
     if reply.leader_leaves:
         reply.warnings.append("the leader leaves: leadership is handed over first")
+    reply.warnings.extend(
+        f"node {node} lacks {what}: calls that need it are refused while it is a member"
+        for node, what in sorted(facts.lacking_code.items())
+        if node in voters or node in reply.after.learners
+    )
     # That a new voter has yet to catch up, and to learn whom to connect to, needs no warning.
     starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.advice}
     problems = assess(facts, voters - (starting - facts.refusals.keys())).problems

@@ -158,7 +158,10 @@ class _ClientLink(RemoteRoute):
         return send_call(Retries(call, self.timeout, (1, *self._seen)), self)
 
     def prepare_call(self, retries: Retries) -> Steps[int]:
-        is_outdated = retries.call.has_escapes and not features_at(self._cluster_version).utf8_text
+        call, known = retries.call, features_at(self._cluster_version)
+        is_outdated = (call.has_escapes and not known.utf8_text) or (
+            call.has_notes and not known.records_schemas
+        )
         if not self._cluster_version or is_outdated:
             answer = yield from self._ask(ObjectCall(NODE, "", (), {}), True, retries)
             try:

@@ -7,17 +7,30 @@ from collections.abc import ItemsView, Iterator, Mapping, MutableMapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic
 
-from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly, replicated
+from raftd.objects.calling.methods import (
+    Marker,
+    call_and_wait,
+    iterate,
+    listing,
+    readonly,
+    replicated,
+)
 from raftd.objects.format.codec import string_key
 from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, applying
 from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
 from raftd.objects.representation import ITEMS_SHOWN, listed, represent
 from raftd.objects.state.base import ItemTable, built_in
+from raftd.objects.state.lazy import as_list
 from raftd.objects.state.views import Items
 
 if TYPE_CHECKING:
+    from collections.abc import Coroutine
+    from typing import Self, overload
+
     from typing_extensions import TypeVar
+
+    from raftd.objects.calling.result_types import OtherResult
 
     V = TypeVar("V", default=Any)
 
@@ -27,6 +40,47 @@ if TYPE_CHECKING:
     class _ItemsAttribute(Generic[V]):
         def __get__(self, instance: object, owner: type) -> _Items[V]: ...
         def __set__(self, instance: object, value: dict[str, V]) -> None: ...
+
+    D = TypeVar("D")
+
+    class _Get(Generic[V]):
+        """`ReplicatedDict.get` as a `BoundMethod`, whose result depends on the default."""
+
+        @overload
+        def __call__(self, key: str, default: None = None) -> V | None: ...
+        @overload
+        def __call__(self, key: str, default: V) -> V: ...
+        @overload
+        def __call__(self, key: str, default: D) -> V | D: ...
+        def __call__(self, key: str, default: object = None) -> object: ...
+
+        @property
+        def aio(self) -> _Awaited[V]: ...
+        @property
+        def blocking(self) -> _Get[V]: ...
+        def options(
+            self, *, idempotency_key: str | None = None, timeout: float | None = None
+        ) -> Self: ...
+
+    class _Awaited(Generic[V]):
+        @overload
+        def __call__(self, key: str, default: None = None) -> Coroutine[Any, Any, V | None]: ...
+        @overload
+        def __call__(self, key: str, default: V) -> Coroutine[Any, Any, V]: ...
+        @overload
+        def __call__(self, key: str, default: D) -> Coroutine[Any, Any, V | D]: ...
+        def __call__(self, key: str, default: object = None) -> object: ...
+
+    class _Pop(_Get[V]):
+        """The same for `ReplicatedDict.pop`, whose plain call may have to be awaited."""
+
+        @overload
+        def __call__(self, key: str, default: None = None) -> OtherResult[V | None] | Any: ...
+        @overload
+        def __call__(self, key: str, default: V) -> OtherResult[V] | Any: ...
+        @overload
+        def __call__(self, key: str, default: D) -> OtherResult[V | D] | Any: ...
+        def __call__(self, key: str, default: object = None) -> Any: ...
 
 else:
     from typing import TypeVar
@@ -62,11 +116,6 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         """Set ``key`` to ``value``."""
         self.items[key] = value
 
-    @Marker(frees_space=True)
-    def pop(self, key: str, default: V | None = None) -> V | None:  # type: ignore[override]
-        """Remove ``key``, and return its value, or ``default`` if it is absent."""
-        return self.items.pop(key, default)
-
     @Marker(cluster_version=TYPES_VERSION, frees_space=True)
     def _pop_last(self) -> list[Any]:
         return list(self.items.popitem())
@@ -96,20 +145,34 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         """Remove all items."""
         self.items.clear()
 
-    @readonly
-    def get(self, key: str, default: V | None = None) -> V | None:  # type: ignore[override]
-        """Return the value of ``key``, or ``default``."""
-        return self.items.get(_key(key), default)
+    if TYPE_CHECKING:
+
+        @property
+        def get(self) -> _Get[V]: ...
+        @property
+        def pop(self) -> _Pop[V]: ...
+
+    else:
+
+        @Marker(frees_space=True)
+        def pop(self, key: str, default: V | None = None) -> V | None:
+            """Remove ``key``, and return its value, or ``default`` if it is absent."""
+            return self.items.pop(key, default)
+
+        @readonly
+        def get(self, key: str, default: V | None = None) -> V | None:
+            """Return the value of ``key``, or ``default``."""
+            return self.items.get(_key(key), default)
 
     @listing("keys")
     def keys(self) -> list[str]:  # type: ignore[override]
         """Return all keys."""
-        return list(self.items)
+        return as_list(self.items, "keys")
 
     @listing("values")
     def values(self) -> list[V]:  # type: ignore[override]
         """Return all values."""
-        return list(self.items.values())
+        return as_list(self.items, "values")
 
     @listing("items")
     def copy(self) -> builtins.dict[str, V]:
@@ -142,7 +205,7 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         return isinstance(key, str | int | float | None) and self._has(_key(key))
 
     def __iter__(self) -> Iterator[str]:
-        return iter(ReplicatedDict.keys(self))
+        return iterate(self, "keys", ReplicatedDict.keys)
 
     def __reversed__(self) -> Iterator[str]:
         return reversed(ReplicatedDict.keys(self))

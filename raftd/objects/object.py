@@ -1,5 +1,7 @@
 """The base class of objects whose methods run on every member, in the same order."""
 
+from collections.abc import Iterable
+from contextlib import AbstractContextManager, nullcontext
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
@@ -8,7 +10,8 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
-from raftd.objects.state.base import Place, Scope, Stateful, built_in
+from raftd.objects.state import access
+from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, built_in, layout
 
 
 @built_in
@@ -42,14 +45,23 @@ class Replicated(StateMachineMethods):
     ``class Account(raftd.Replicated, version=3)`` gives the code a version, by which a member that
     cannot apply a call says which code it needs. A class attribute ``name`` keeps the stored data
     when the class is renamed.
+
+    ``class Account(raftd.Replicated, local=["_metrics"])`` declares private attributes that belong
+    to the process: a method gets the object itself, and no change of it is stored.
     """
 
     if not TYPE_CHECKING:
         name = "object"
 
-    def __init_subclass__(cls, version: int | None = None, **options: Any) -> None:
+    def __init_subclass__(
+        cls, version: int | None = None, local: Iterable[str] = (), **options: Any
+    ) -> None:
         super().__init_subclass__(**options)
         check_class(cls)
+        if local:
+            cls._raftd_local = _local_names(cls, local)
+        if not cls.__module__.startswith("raftd.objects."):
+            _guard(cls)
         if "name" not in vars(cls) and isinstance(getattr(cls, "name", None), str):
             cls.name = cls.__name__
         if version is not None:
@@ -65,18 +77,23 @@ class Replicated(StateMachineMethods):
         def __getattr__(self, name: str) -> Any:
             if type(self._raftd) is Scope:
                 self._raftd.missing(self, name)
-            return object.__getattribute__(self, name)
+                return object.__getattribute__(self, name)
+            return access.get_attribute(self, name)  # It raises, with the usual words.
 
         def __setattr__(self, name: str, value: Any) -> None:
-            binding = self._raftd
+            binding = object.__getattribute__(self, "_raftd")
             if type(binding) is Scope:
+                if name[0] == "_" and name in layout(type(self)).local:
+                    _set_local(binding, name, value)
                 binding.assigned.add(name)
                 object.__setattr__(self, name, value)
                 return
             if isinstance(value, Stateful) and vars(self).get(name) is value:
                 return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
-            _check_writable(self, name)
-            object.__setattr__(self, name, value)
+            if access.intercept(self, name, value):
+                return
+            with _check_writable(self, name):
+                object.__setattr__(self, name, value)
             if name[0] != "_" and isinstance(value, Stateful):
                 capture(place_of(self).state)
 
@@ -87,25 +104,55 @@ class Replicated(StateMachineMethods):
             if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
                 hasattr(self, name)  # The working copy gets a private attribute at its first use.
                 object.__delattr__(self, name)
-                binding.deleted.add(name)
-                return
-            _check_writable(self, name)
-            object.__delattr__(self, name)
+                if name in layout(type(self)).local:
+                    _set_local(binding, name)
+                else:
+                    binding.deleted.add(name)
+            elif not access.intercept(self, name):
+                with _check_writable(self, name):
+                    object.__delattr__(self, name)
 
 
-def _check_writable(instance: Stateful, name: str) -> None:
+def _guard(kind: type) -> None:
+    """Route the reads of attributes through `access`, unless the class has a route of its own."""
+    hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
+    own = (hook for hook in hooks if hook not in (None, access.get_attribute))
+    type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
+
+
+def _local_names(kind: type, names: Iterable[str]) -> frozenset[str]:
+    given: list[Any] = [names] if isinstance(names, str) else list(names)
+    if wrong := [name for name in given if not isinstance(name, str) or name[:1] != "_"]:
+        raise ValueError(f"local= names private attributes, which begin with _, not {wrong[0]!r}")
+    prefix = f"_{kind.__name__.lstrip('_')}"
+    return frozenset(prefix + name if name[:2] == "__" else name for name in given)
+
+
+def _set_local(scope: Scope, name: str, *value: Any) -> None:
+    """Assign or delete an attribute of the process in the program's object, too."""
+    if applying.transaction is not None:
+        original = applying.transaction.state.objects[scope.path]
+        if value:
+            object.__setattr__(original, name, *value)
+        elif name in attributes_of(original):
+            object.__delattr__(original, name)
+
+
+def _check_writable(instance: Stateful, name: str) -> AbstractContextManager[None]:
+    """Return the context in which to change an attribute outside a call; else AttributeError."""
     place = instance._raftd
-    if name[0] == "_" or not isinstance(place, Place):
-        return
+    if not isinstance(place, Place):
+        return nullcontext()
     state = place.state
-    if state.reader == get_ident():
+    if isinstance(getattr(type(instance), name, None), property):
+        return access.Watch(state, setter=name)
+    if name[0] != "_" and state.reader == get_ident():
         problem = "cannot be changed by a read-only method"
-    elif state.initial is not None or state.link.remote:
+    elif name[0] != "_" and (state.initial is not None or state.link.remote):
         problem = "belongs to a node, so only a replicated method can change it"
     else:
-        return
-    if not isinstance(getattr(type(instance), name, None), property):
-        raise AttributeError(
-            f"{type(state.objects['']).__name__}.{join(place.path, name)} {problem}; an attribute"
-            " that this process keeps for itself begins with _"
-        )
+        return nullcontext()
+    raise AttributeError(
+        f"{type(state.objects['']).__name__}.{join(place.path, name)} {problem}; an attribute"
+        " that this process keeps for itself begins with _"
+    )

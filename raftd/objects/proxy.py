@@ -101,6 +101,8 @@ def _proxy_class(kind: type[Stateful]) -> type[Stateful]:
 def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     state, parent = _own(instance, "_raftd")
     link, path = state.link, join(parent, name)
+    if name in layout(kind).local:
+        return _own(instance, name)
     is_state = state.row(path) or name in layout(kind).item_tables
     if path in state.objects:
         # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.

@@ -18,6 +18,7 @@ from raftd.objects.calling.local import place_of
 from raftd.objects.calling.methods import (
     Marker,
     check_timeout,
+    iterate,
     listing,
     readonly,
     replicated,
@@ -289,7 +290,7 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
         return iter(ReplicatedQueue.copy(self)[::-1])
 
     def __iter__(self) -> Iterator[T]:
-        return iter(ReplicatedQueue.copy(self))
+        return iterate(self, "values", ReplicatedQueue.copy)
 
     def __len__(self) -> int:
         return ReplicatedQueue.size(self)

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Iterator, MutableSet, Set as AbstractSet
-from contextlib import suppress
-from datetime import UTC, datetime, time
-from decimal import Decimal
+from collections.abc import Container, Iterable, Iterator, MutableSet, Set as AbstractSet
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from raftd.objects.calling.methods import Marker, call_and_wait, listing, readonly
+from raftd.objects.calling.methods import Marker, call_and_wait, iterate, listing, readonly
 from raftd.objects.format import classes
-from raftd.objects.format.codec import Unstorable, dump, encode, hashable, parse, without_defaults
+from raftd.objects.format.codec import hashable
 from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION, applying
+from raftd.objects.format.keys import key_in
 from raftd.objects.format.sets import OrderedSet
 from raftd.objects.format.tables import DICT
 from raftd.objects.object import Replicated
@@ -50,7 +48,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
     @Marker(cluster_version=ROWS_VERSION, tuples=True)
     def add(self, item: T) -> bool:  # type: ignore[override]
         """Add ``item``; return whether it is new."""
-        key = _key(item)
+        key = key_in(self.items, item)
         if key in self.items:
             return False
         self.items[key] = _stored(item)
@@ -59,13 +57,13 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
     @Marker(cluster_version=ROWS_VERSION, tuples=True, iterable=True)
     def update(self, items: Iterable[T]) -> None:
         """Add several items in one call."""
-        for key, item in _pairs(items):
+        for key, item in _pairs(items, self.items):
             self.items.setdefault(key, item)
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
     def discard(self, item: T) -> bool:  # type: ignore[override]
         """Remove ``item``; return whether it was there."""
-        return self.items.pop(_key(item), self) is not self
+        return self.items.pop(key_in(self.items, item), self) is not self
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
     def remove(self, item: T) -> None:
@@ -91,18 +89,18 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
 
     @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True, frees_space=True)
     def _subtract(self, items: Iterable[Any]) -> None:
-        for key, _ in _pairs(items):
+        for key, _ in _pairs(items, self.items):
             self.items.pop(key, None)
 
     @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True, frees_space=True)
     def _intersect(self, items: Iterable[Any]) -> None:
-        kept = dict(_pairs(items))
+        kept = dict(_pairs(items, self.items))
         for key in [key for key in self.items if key not in kept]:
             del self.items[key]
 
     @Marker(cluster_version=TYPES_VERSION, tuples=True, iterable=True)
     def _toggle(self, items: Iterable[T]) -> None:
-        for key, item in dict(_pairs(items)).items():
+        for key, item in dict(_pairs(items, self.items)).items():
             if self.items.pop(key, self) is self:
                 self.items[key] = item
 
@@ -129,7 +127,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
     @readonly
     def contains(self, item: object) -> bool:
         """Return whether ``item`` is in the set."""
-        return _key(item) in self.items
+        return key_in(self.items, item) in self.items
 
     @readonly
     def size(self) -> int:
@@ -144,7 +142,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
         return self.contains(item)
 
     def __iter__(self) -> Iterator[T]:
-        return map(hashable, self._all())
+        return map(hashable, iterate(self, "values", ReplicatedSet._all))
 
     def __len__(self) -> int:
         return self.size()
@@ -171,8 +169,8 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
         return represent(self._repr_items, text)
 
 
-def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:
-    pairs = [(_key(item), _stored(item)) for item in items]
+def _pairs(items: Iterable[Any], among: Container[str] = ()) -> list[tuple[str, Any]]:
+    pairs = [(key_in(among, item), _stored(item)) for item in items]
     # The order of a Python set differs from process to process.
     return sorted(pairs) if isinstance(items, (set, frozenset)) else pairs
 
@@ -180,58 +178,3 @@ def _pairs(items: Iterable[Any]) -> list[tuple[str, Any]]:
 def _stored(item: Any) -> Any:
     is_declared = type(item) in classes.BY_TYPE and applying.features.typed_values
     return list(map(_stored, item)) if isinstance(item, (tuple, list)) and not is_declared else item
-
-
-def _key(item: Any) -> str:
-    key = without_defaults(encode(_canonical(item), "an item of a ReplicatedSet", quiet=True))
-    # Stored keys have escaped text, at every cluster version.
-    return (key if key.isascii() else dump(parse(key), utf8=False)).decode()
-
-
-def _canonical(item: Any) -> Any:
-    """Return one form for all items that are equal, such as 1, 1.0 and True."""
-    if type(item) is str:
-        return item
-    if isinstance(item, (tuple, list)):
-        return list(map(_canonical, item))
-    if isinstance(item, int) or (isinstance(item, float) and item.is_integer()):
-        return int(item)
-    if isinstance(item, dict):
-        raise TypeError("unhashable type: 'dict'")
-    return _canonical_typed(item) if applying.features.typed_values else item
-
-
-def _field_key(value: Any) -> Any:
-    try:
-        return parse(_key(value).encode())
-    except TypeError:  # The hash of its class may leave out a field that has none.
-        return without_defaults(encode(value, "an item of a ReplicatedSet", quiet=True)).decode()
-
-
-def _canonical_typed(item: Any) -> Any:
-    if type(item).__hash__ is None:
-        raise TypeError(f"unhashable type: {type(item).__name__!r}")
-    if isinstance(item, str):
-        return str.__str__(item)
-    if isinstance(item, frozenset):
-        return {"frozenset": sorted(map(_key, item))}
-    if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
-        fields = {name: _field_key(value) for name, value in sorted(form.compared(item).items())}
-        for name, default in form.defaults.items():  # So that a new field does not change the key.
-            with suppress(Unstorable):
-                if name in fields and fields[name] == _field_key(default):
-                    del fields[name]
-        return {"class": form.name, "fields": fields}
-    if type(item) is datetime and item.utcoffset() is not None:
-        return item.astimezone(UTC)
-    if type(item) is datetime or type(item) is time:
-        return item.replace(fold=0)
-    if type(item) is Decimal and not item.is_nan():
-        if item == item.to_integral_value() and item.is_finite() and item.adjusted() < 1000:
-            return int(item)
-        if item == float(item):
-            return float(item)
-        sign, digits, exponent = item.as_tuple()
-        kept = len("".join(map(str, digits)).rstrip("0"))
-        return Decimal((sign, digits[:kept], int(exponent) + len(digits) - kept))
-    return item

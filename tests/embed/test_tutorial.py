@@ -6,7 +6,7 @@ import re
 import runpy
 import subprocess
 import sys
-from collections import deque
+from collections import deque, namedtuple
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
@@ -33,6 +33,18 @@ def test_the_tour_twice(tmp_path):
         command = [sys.executable, "objects_tour.py"]
         printed = subprocess.check_output(command, cwd=tmp_path, env=environment(), text=True)
         assert printed == expected
+
+
+@pytest.mark.long
+def test_the_change_of_a_class_and_its_rollback(tmp_path):
+    text = (ROOT / "man/examples/change_a_class.py").read_text()
+    for port in (7001, 7002, 7003):
+        text = text.replace(f":{port}", f":{free_port()}")
+    (tmp_path / "change_a_class.py").write_text(text)
+    page = (ROOT / "man/objects.md").read_text()
+    command = [sys.executable, "change_a_class.py"]
+    printed = subprocess.check_output(command, cwd=tmp_path, env=environment(), text=True)
+    assert f"$ python change_a_class.py\n{printed}```" in page
 
 
 def fragment(heading):
@@ -87,4 +99,13 @@ def test_the_fragment_on_classes(monkeypatch):
         "Your own classes", dataclass=dataclass, Decimal=Decimal, Fraction=Fraction, deque=deque
     )
     values = [names["Order"](Decimal(1)), Fraction(1, 3), deque([1], maxlen=2)]
+    assert raftd.ReplicatedDict().setdefault("a", values) == values
+
+
+def test_the_fragment_on_versions_of_hooks(monkeypatch):
+    monkeypatch.setattr(classes, "BY_TYPE", {})
+    monkeypatch.setattr(classes, "BY_NAME", {})
+    money = namedtuple("Money", ["cents", "currency"], defaults=["EUR"])
+    run("Changing a class", Money=money)
+    values = [money(1), money(2, "USD")]
     assert raftd.ReplicatedDict().setdefault("a", values) == values

@@ -1,5 +1,6 @@
 """What a type checker finds in a program that uses raftd."""
 
+import json
 import re
 import subprocess
 import sys
@@ -78,7 +79,34 @@ def blocking(till: Till, counter: raftd.ReplicatedCounter, d: raftd.ReplicatedDi
     wrong = till.prices()["tea"]  # assignment
     wrong = till.find.blocking()  # assignment
     totals = [counter.add(), counter.add()]
-    return totals
+    return totals  # pyright: ignore (It keeps the type of a plain call, which is also awaitable.)
+
+async def collections(
+    stock: raftd.ReplicatedDict[int],
+    jobs: raftd.ReplicatedQueue[int],
+    tags: raftd.ReplicatedSet[str],
+) -> int:
+    count: int = stock.get("a", 0) + 1 + await stock.get.aio("a", 0) + stock.get.blocking("a", 0)
+    count += await stock.pop.aio("a", 0) + await stock.pop("a", 0) + stock.pop("a", 0)
+    count += await stock.get.options(timeout=1).aio("a", default=0) + (stock.get("a") or 0)
+    count += sum(stock.values()) + stock.setdefault("a", 1) + stock.popitem()[1] + len(tags)
+    either: int | str = stock.get("a", "none")
+    count = stock.get("a")  # assignment
+    count = stock.get("a", "none")  # arg-type
+    count = await stock.pop.aio("a")  # assignment
+    count = tags.pop()  # assignment
+    stock.get(1)  # call-overload
+    stock["tea"] = "many"  # assignment
+    await jobs.put.aio("text")  # arg-type
+    await jobs.put_many.aio(["text"])  # list-item
+    await tags.no_such_method()  # attr-defined
+    jobs.put.aio(1)  # unused-coroutine
+    return count + sum(jobs) + jobs[0]
+
+class Cache(raftd.ReplicatedDict[str], local=["_hits"]):
+    @raftd.readonly
+    def get(self, key: str, default: str = "") -> str:  # type: ignore[override]
+        return super().get(key, default)
 
 async def main() -> None:
     shop = raftd.ObjectClient("s").connect(Shop[bytes]())
@@ -110,6 +138,11 @@ async def main() -> None:
     raftd.SharedNode(1, data_dir="d", fsync="never")  # arg-type
     raftd.Nod  # attr-defined
 """
+MISTAKES = [
+    (str(number), line.rpartition("# ")[2])
+    for number, line in enumerate(PROGRAM.splitlines(), 1)
+    if "  # " in line and "ignore" not in line
+]
 
 
 @pytest.mark.timeout(900)
@@ -120,9 +153,15 @@ def test_mypy_finds_each_mistake_and_nothing_else(tmp_path):
     command = [sys.executable, "-m", "mypy", "--follow-imports=silent", *files]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     found = re.findall(r":(\d+): error: .*\[([a-z-]+)\]$", done.stdout, re.MULTILINE)
-    expected = [
-        (str(number), line.rpartition("# ")[2])
-        for number, line in enumerate(PROGRAM.splitlines(), 1)
-        if "  # " in line
-    ]
-    assert found == expected, done.stdout + done.stderr
+    assert found == MISTAKES, done.stdout + done.stderr
+
+
+@pytest.mark.timeout(900)
+def test_pyright_finds_each_mistake_and_nothing_else(tmp_path):
+    pytest.importorskip("pyright")
+    (tmp_path / "program.py").write_text(PROGRAM)
+    command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    errors = [d for d in json.loads(done.stdout)["generalDiagnostics"] if d["severity"] == "error"]
+    found = {str(error["range"]["start"]["line"] + 1) for error in errors}
+    assert found == {number for number, _ in MISTAKES}, done.stdout + done.stderr

@@ -61,7 +61,7 @@ def main():
     options, failed = _options(), 0
     without, version = set(options.without), None
     if options.paths:
-        without, version = without | set(paths.WITHOUT), 3
+        without, version = without | set(paths.WITHOUT), 4
     if options.release:
         options.python = build(RELEASE).program("python")
         without, version = without | programs.DIFFER_IN_0_2_0, 2

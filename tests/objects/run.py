@@ -51,7 +51,7 @@ class Calls:
 
     def __init__(self, seed, without=(), cluster_version=None):
         self.chance = chance = random.Random(seed)
-        self.cluster_version = cluster_version or chance.choice([2, 3, 3, 3])
+        self.cluster_version = cluster_version or chance.choice([2, 3, 4, 4])
         shares = {name: 0.12 if name in programs.COSTLY else 0.5 for name in programs.FEATURES}
         features = {name for name in shares if chance.random() < shares[name]} - set(without)
         if self.cluster_version < 3:
@@ -192,7 +192,10 @@ class Run:
         return applied
 
     def _initialize(self, member):
-        for make in (shapes_command, initial_values_command):
+        def schemas_command(*_):
+            return member.machine._raftd_next_command([member.machine.features()])
+
+        for make in (schemas_command, shapes_command, initial_values_command):
             member.enter()
             if command := make(member.machine.state, features_at(self.calls.cluster_version)):
                 self._append(command)

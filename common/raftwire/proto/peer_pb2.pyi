@@ -223,14 +223,16 @@ class RelayReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., response: _Optional[bytes] = ...) -> None: ...
 
 class Announce(_message.Message):
-    __slots__ = ("id", "addr", "version")
+    __slots__ = ("id", "addr", "version", "support")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDR_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    SUPPORT_FIELD_NUMBER: _ClassVar[int]
     id: int
     addr: str
     version: str
-    def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ...) -> None: ...
+    support: Support
+    def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ..., support: _Optional[_Union[Support, _Mapping]] = ...) -> None: ...
 
 class Condition(_message.Message):
     __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings", "testimony")
@@ -309,16 +311,25 @@ class RollCall(_message.Message):
     def __init__(self, term: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
 
 class Support(_message.Message):
-    __slots__ = ("version", "cluster_version_max", "cluster_version_allowed", "machines")
+    __slots__ = ("version", "cluster_version_max", "cluster_version_allowed", "machines", "lacking")
+    class LackingEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_ALLOWED_FIELD_NUMBER: _ClassVar[int]
     MACHINES_FIELD_NUMBER: _ClassVar[int]
+    LACKING_FIELD_NUMBER: _ClassVar[int]
     version: str
     cluster_version_max: int
     cluster_version_allowed: int
     machines: _containers.RepeatedCompositeFieldContainer[MachineSupport]
-    def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ...) -> None: ...
+    lacking: _containers.ScalarMap[int, str]
+    def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ..., lacking: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class LogReport(_message.Message):
     __slots__ = ("term", "index", "voters", "incomplete", "rollback_term", "rollback_index")

@@ -7,8 +7,9 @@ import json
 from functools import cached_property, lru_cache
 from typing import NamedTuple
 
+from raftd.objects.apply import recording
 from raftd.objects.calling.local import capture
-from raftd.objects.format import classes
+from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
 from raftd.objects.format.calls import (
     COMMAND_DEPTH_MAX,
@@ -18,8 +19,13 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import Need
-from raftd.objects.format.features import ROWS_VERSION, TYPES_VERSION
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable
+from raftd.objects.format.features import (
+    ROWS_VERSION,
+    SCHEMAS_VERSION,
+    TYPES_VERSION,
+    using_schemas,
+)
 from raftd.objects.format.nesting import is_deeper
 from raftd.objects.format.standard_types import find_zone
 from raftd.objects.state.base import is_built_in, layout
@@ -56,14 +62,15 @@ class Abilities:
             if not spec.readonly
         }
         declared = {form.feature() for form in classes.BY_NAME.values()}
-        return frozenset({*methods, *declared, BATCH_FEATURE})
+        return frozenset({*methods, *declared, *recording.features(state), BATCH_FEATURE})
 
     def _parse(self, data: bytes) -> _Parsed:
         """Parse a command. The node asks several questions about each, so the last one is kept."""
         if self._parsed is None or self._parsed.data is not data:
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
-            command = parse_command(data)
+            with using_schemas(self._state.schemas):
+                command = parse_command(data)
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
         return self._parsed
@@ -74,8 +81,12 @@ class Abilities:
             _, command, calls = self._parse(data)
         except RecursionError:
             return "the stack for arguments that are nested so deeply"
+        except Unreadable as error:
+            return str(error)  # The others would stop at it, if they cannot read it either.
         if command.name == INITIALIZE:
             return ""
+        if command.name == recording.RECORD:
+            return recording.lacks(command, features)
         if command.name == BATCH and BATCH_FEATURE not in features:
             return "batches of calls"
         announced = _announced(features)
@@ -84,6 +95,35 @@ class Abilities:
                 return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
         for need in sorted(command.needs):
             if lacking := _lacking(need, announced):
+                return lacking
+        return ""
+
+    def blocks_caller(self, data: bytes) -> bool:
+        """Return whether it is a fault of a member's code, and felt, if a command is refused.
+
+        The node's own commands wait for an upgrade, and a call is repeated in an earlier version.
+        """
+        try:
+            _, command, calls = self._parse(data)
+        except (RecursionError, Unreadable):
+            return False
+        is_own = command.name in (INITIALIZE, recording.RECORD)
+        return not is_own and all(call.version == 1 for call in calls)
+
+    def shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
+        """Return something that all members have, and a node with these features lacks."""
+        theirs, all_have = _announced(features), [_announced(member) for member in members]
+        own = recording.announced(features)
+        for name in own.keys() & self._state.schemas.keys():
+            if why := schemas.conflict(name, self._state.schemas[name], own[name]):
+                return f"the recorded schema ({why})"
+        for name in sorted(set.intersection(*({*each.methods} for each in all_have))):
+            if name not in theirs.methods:
+                return f"{type(self._state.objects['']).__name__}.{name}()"
+        for name in sorted(set.intersection(*({*each.classes} for each in all_have))):
+            parts = sorted(set.intersection(*({*each.classes[name]} for each in all_have)))
+            needs = [("class", name), *(("class", name, part) for part in parts)]
+            if lacking := next(filter(None, (_lacking(need, theirs) for need in needs)), ""):
                 return lacking
         return ""
 
@@ -117,10 +157,12 @@ class Abilities:
     def cluster_version_needed(self, data: bytes) -> int:
         try:
             _, command, calls = self._parse(data)
-        except RecursionError:
+        except (RecursionError, Unreadable):
             return 1  # `lacks` refuses it.
         if command.name == INITIALIZE:
             return ROWS_VERSION
+        if command.name == recording.RECORD or NEEDS_SCHEMAS in command.needs:
+            return SCHEMAS_VERSION
         is_plain = command.name != BATCH and not command.extended and "." not in command.name
         needed = TYPES_VERSION if command.needs else 1 if is_plain else ROWS_VERSION
         for call in calls:
@@ -172,6 +214,8 @@ def _announced(features: frozenset[str]) -> _Announced:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))
             found.classes[name] = parts
+            continue
+        if feature.startswith(schemas.FEATURE_PREFIX):
             continue
         name, _, rest = feature.partition("(")
         signature, _, version = rest.rpartition(") ")

@@ -21,11 +21,13 @@ from raftd.objects.apply.persist import (
     store_drafts,
     store_header,
 )
+from raftd.objects.apply.recording import RECORD, load_schemas, record
 from raftd.objects.apply.version1 import RECORD_KEY
 from raftd.objects.format.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
 from raftd.objects.format.calls import (
     INITIALIZE,
     NO_RESULT,
+    NOT_A_CALL,
     Command,
     failure,
     is_failure,
@@ -33,10 +35,11 @@ from raftd.objects.format.calls import (
     success,
     with_checksum,
 )
-from raftd.objects.format.codec import without_defaults
-from raftd.objects.format.features import applying, using
-from raftd.objects.state.publish import commit
+from raftd.objects.format.codec import Unreadable, without_defaults
+from raftd.objects.format.features import applying, using, using_schemas
+from raftd.objects.state.publish import commit, show
 from raftd.objects.state.runner import run_call
+from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, CommandRefused
@@ -105,7 +108,8 @@ class Executor:
             command = parse_command(data)
             groups = groups_in(command)
         except ValueError as error:
-            raise CommandRefused(str(error), reason="malformed") from None
+            text = NOT_A_CALL if isinstance(error, Unreadable) else str(error)
+            raise CommandRefused(text, reason="malformed") from None
         before = self._revision
         if command.name == BATCH:
             results = self._run_batch(context, command, groups, data)
@@ -113,6 +117,9 @@ class Executor:
         elif command.name == INITIALIZE:
             self._initialize(context, command)
             result = NO_RESULT
+        elif command.name == RECORD and applying.features.records_schemas:
+            self._record(context, command)
+            result = with_checksum(NO_RESULT, self._checksum)
         elif self._try_sets(context, groups[0]):
             result = with_checksum(NO_RESULT, self._checksum)
         else:
@@ -260,6 +267,24 @@ class Executor:
         store_drafts(context, self._state, drafts)
         commit(transaction, drafts, announce=False)
 
+    def _record(self, context: ApplyContext, command: Command) -> None:
+        state = self._state
+        transaction = ObjectTransaction(state, max(context.index, self._revision + 1))
+        try:
+            record(transaction, command)
+        except (ValueError, TypeError):
+            raise CommandRefused("the schemas are malformed", reason="malformed") from None
+        self._has_changed = True
+        self._convert(context)
+        drafts = transaction.changed_drafts()
+        self._checksum = store_changes(context, state, drafts, self._checksum)
+        moves_items = any(not is_record(path) for path, _ in drafts)
+        if moves_items:
+            self._revision = transaction.revision
+        commit(transaction, drafts, announce=moves_items)
+        if drafts:
+            show(state, load_schemas(state.tables))
+
     def _convert(self, context: ApplyContext) -> None:
         """Replace the record of cluster version 1 by rows."""
         if self.record is None:
@@ -279,10 +304,10 @@ def _call_in_batch(data: bytes, number: int, position: int) -> Command:
 
 def _deeply(function: Callable[[], T]) -> T:
     """Call a function with a deep stack, and with the features of this thread."""
-    features = applying.features
+    features, schemas = applying.features, applying.schemas
 
     def run() -> T:
-        with using(features):
+        with using(features), using_schemas(schemas):
             return function()
 
     return run_deep(run, counted=features.counts_frames)

@@ -70,8 +70,8 @@ def apply_sets(
     if not changed:
         return 0, checksum
     with state.lock:
+        table.before_change()
         rows.update(written)
-        table.snapshot = None
         state.history.extend(commits)
     state.wake()
     return len(changed), store_rows(context, path, changed, checksum)

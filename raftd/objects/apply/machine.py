@@ -5,8 +5,10 @@ import logging
 import threading
 import time
 from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Any, Final
 
+from raftd.objects.apply import admission, recording
 from raftd.objects.apply.abilities import Abilities
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.executor import AppliedCommand, Executor
@@ -18,11 +20,11 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.format.batch import groups_in
 from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
-from raftd.objects.format.features import ROWS_VERSION, applying, features_at
+from raftd.objects.format.features import ROWS_VERSION, applying, features_at, using_schemas
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
-from raftd.objects.state.base import VIEWS, Stateful
+from raftd.objects.state.base import VIEWS, Stateful, attributes_of
 from raftd.objects.state.caches import note_initial_caches
-from raftd.objects.state.private import note_initial_private
+from raftd.objects.state.private import note_initial_private, note_replaced
 from raftd.objects.state.publish import replace
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
@@ -91,7 +93,11 @@ class ObjectMachine(StateMachine):
     # --- loading ------------------------------------------------------------------------------
 
     def open(self, reader: Reader) -> None:
-        """Load the state."""
+        """Load the state.
+
+        Raises:
+            CannotApply: The classes of this program do not fit the data.
+        """
         state, executor = self.state, self._executor
         if executor.has_failed_cleanly and reader is self._opened_with:
             executor.has_failed_cleanly = False
@@ -101,20 +107,32 @@ class ObjectMachine(StateMachine):
             state.initial_private.clear()
             note_initial_private(state)
             note_initial_caches(state)
+            for path, instance in state.objects.items():
+                for name, value in attributes_of(instance).items():
+                    if name in state.tables[path].rows:
+                        note_replaced(state, join(path, name), value)
+            recording.note_mangled(state)
             state.initial = state.tables
         self._recent_commands.clear()
-        self._opened_with = reader
+        is_new, self._opened_with = reader is not self._opened_with, reader
         try:
-            self._load(reader)
-        except RecursionError:
-            run_deep(lambda: self._load(reader))  # Earlier releases had no limit on nesting.
+            self._load(reader, is_new)
+        except RecursionError:  # Earlier releases had no limit on nesting.
+            run_deep(lambda: self._load(reader, is_new))
 
-    def _load(self, reader: Reader) -> None:
+    def _load(self, reader: Reader, is_new: bool) -> None:
         state = self.state
         if (record := reader.get(RECORD_KEY)) is None:
             revision, state.string_keys = load_header(reader)
             self._executor = Executor(state, self.costs, None, revision)
-            replace(state, self._raftd_preloader.load(reader), revision)
+            tables = self._raftd_preloader.load(reader)
+            schemas = recording.load_schemas(tables)
+            with using_schemas(schemas):
+                if is_new and (why := admission.obstacle(state, schemas, tables)):
+                    raise CannotApply(
+                        f"this program cannot serve {self.name}: {why}; nothing was changed"
+                    )
+            replace(state, tables, schemas, revision)
         else:
             self._executor = Executor(state, self.costs, record)
             self._publish_record(record, state.history.revision + 1)
@@ -126,7 +144,7 @@ class ObjectMachine(StateMachine):
 
     def _publish_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
-        replace(self.state, tables_of(self._kind, record), revision)
+        replace(self.state, tables_of(self._kind, record), {}, revision)
 
     # --- versions of the class ----------------------------------------------------------------
 
@@ -142,6 +160,18 @@ class ObjectMachine(StateMachine):
     def frees_space(self, command: bytes) -> bool:
         return self._abilities.frees_space(command)
 
+    def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
+        return self._abilities.shortfall(members, features)
+
+    def _raftd_blocks_caller(self, command: bytes) -> bool:
+        return self._abilities.blocks_caller(command)
+
+    def _raftd_next_command(self, members: Iterable[frozenset[str]]) -> bytes | None:
+        """Return a command that has become due, now that the members have these features."""
+        if not features_at(self.cluster_version).records_schemas:
+            return None
+        return recording.next_command(self.state, members)
+
     # --- applying -----------------------------------------------------------------------------
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
@@ -150,6 +180,7 @@ class ObjectMachine(StateMachine):
         self.costs.start()
         cluster_version = context.settings.cluster_version
         outer, applying.features = applying.features, features_at(cluster_version)
+        outer_schemas, applying.schemas = applying.schemas, self.state.schemas
         try:
             if cluster_version < ROWS_VERSION:
                 applied = self._apply_version_1(context, command)
@@ -172,7 +203,7 @@ class ObjectMachine(StateMachine):
                 " members may not have raised; make it raise a subclass of Exception"
             ) from error
         finally:
-            applying.features = outer
+            applying.features, applying.schemas = outer, outer_schemas
         if applied.groups:
             self._check_applied(applied, context.index, time.perf_counter() - started)
         return applied.result
@@ -243,9 +274,10 @@ class ObjectMachine(StateMachine):
         """Run a read-only method; for any other request, return the whole state as JSON."""
         if self.is_initializing and self.state.unstored and request.startswith(READ):
             raise CommandRefused("the cluster has not stored the object yet", reason=ASK_AGAIN)
-        if request.startswith((READ, CHUNK)):
-            return self._queries.answer(request)
-        return self._executor.record or self._whole_state(reader)
+        with using_schemas(self.state.schemas):
+            if request.startswith((READ, CHUNK)):
+                return self._queries.answer(request)
+            return self._executor.record or self._whole_state(reader)
 
     def _whole_state(self, reader: Reader) -> bytes:
         """Return the state as at cluster version 1, where added attributes appear once changed."""

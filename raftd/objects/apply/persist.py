@@ -11,8 +11,9 @@ from typing import Any, Final
 from zlib import crc32
 
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.codec import decode_given, is_typed, without_defaults
+from raftd.objects.format.codec import decode_given, is_typed, without_defaults, without_notes
 from raftd.objects.format.features import Features, applying
+from raftd.objects.format.instances import VERSION
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
@@ -113,9 +114,22 @@ def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: 
 def shapes_command(state: State, features: Features) -> bytes | None:
     """Return the command that records this member's nested objects; None if that is done."""
     parts = shapes.unrecorded(state) if features.records_shapes else []
-    if not parts:
-        return None
-    return initialize_command([], utf8=True, shapes=[part.as_utf8() for part in parts])
+    known = [part.as_utf8() for part in _as_known(parts, features)]
+    return initialize_command([], utf8=True, shapes=known) if known else None
+
+
+def _as_known(values: list[shapes.Initial], features: Features) -> list[shapes.Initial]:
+    """Return initial values in the form that the cluster version has, as far as it has one."""
+    if features.records_schemas:
+        return values
+
+    def plain(text: str) -> str:
+        return without_notes(text.encode()).decode()
+
+    found = (
+        shapes.Initial(path, plain(row), items and plain(items)) for path, row, items in values
+    )
+    return [value for value in found if VERSION not in (value.items or value.row)]
 
 
 def initial_values_command(state: State, features: Features) -> bytes | None:
@@ -125,6 +139,7 @@ def initial_values_command(state: State, features: Features) -> bytes | None:
         value = shapes.initial_value(state.tables, path, state.row(path) or DELETED)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
+    values = _as_known(values, features)
     return initialize_command(values, utf8=features.utf8_text) if values else None
 
 

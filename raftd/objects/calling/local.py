@@ -11,7 +11,7 @@ from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
 from raftd.objects.state.link import ObjectRoute, Pause
-from raftd.objects.state.private import duplicate, note_initial_private
+from raftd.objects.state.private import duplicate, note_initial_private, note_replaced
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state.state import State
@@ -44,6 +44,10 @@ def capture(state: State) -> None:
         if state.initial is None:
             transaction = ObjectTransaction(state, 0)
             absorb(transaction, state.objects[""], "")
+            for path, name in transaction.written:
+                owner = transaction.adopted.get(path, state.objects.get(path))
+                if owner is not None and name not in layout(type(owner)).item_tables:
+                    note_replaced(state, join(path, name), attributes_of(owner).get(name))
             commit(transaction, transaction.changed_drafts(), announce=False)
 
 

@@ -3,7 +3,7 @@
 import functools
 import inspect
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from dataclasses import replace
 from threading import get_ident, local
 from types import BuiltinFunctionType, MethodType
@@ -24,10 +24,11 @@ from raftd.objects.format.calls import MethodSpec, ObjectCall, join
 from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Part
 from raftd.objects.format.signatures import mismatch, signature_of, signature_text
-from raftd.objects.state.base import Scope, Stateful
+from raftd.objects.state.base import Place, Scope, Stateful
 from raftd.objects.state.link import ObjectRoute, Procedure
 from raftd.objects.state.private import copy_containers
 from raftd.objects.state.runner import listing_at, read_here
+from raftd.objects.state.views import RowView
 from raftwire.limits import KEY_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -459,6 +460,23 @@ def readonly(method: Callable[Concatenate[S, P], R]) -> ReadOnlyMethod[P, R]:
 def listing(part: Part) -> Callable[[Callable[Concatenate[S, P], R]], ReadOnlyMethod[P, R]]:
     """Mark a read-only method that returns this part of all ``items`` of a collection."""
     return lambda method: ReadOnlyMethod(method, _spec(method, readonly=True, listing=part))
+
+
+def iterate(collection: Any, part: Part, whole: Callable[[Any], Iterable[Any]]) -> Iterator[Any]:
+    """Return the keys or values that a collection has now; the first does not cost all of them.
+
+    Args:
+        whole: Returns all of them, wherever the collection is.
+    """
+    binding = collection._raftd
+    if type(binding) is Scope and isinstance(collection.items, RowView):
+        moment = collection.items.moment()
+        return moment.keys() if part == "keys" else moment.values()
+    if isinstance(binding, Place) and not binding.state.link.remote:
+        found = listing_at(binding.state, join(binding.path, "items"), part, lazy=True)
+        if found is not None:
+            return iter(found)
+    return iter(whole(collection))
 
 
 def waiting(

@@ -109,7 +109,8 @@ class Retries:
 
     def _was_in_batch(self, batch_key: str, position: int) -> None:
         self.batch_key, self._position = batch_key, position
-        checksum = crc32(self.call.name.encode() + self.call.args + self.call.kwargs)
+        call = self.call.without_notes()
+        checksum = crc32(call.name.encode() + call.args + call.kwargs)
         self.key = f"{batch_key}_{position}_{checksum}"
 
     def settle_batch(self, remembered: bytes | None, *, applied: bool) -> list[bytes | None]:
@@ -130,13 +131,15 @@ class Retries:
             call, (caller_version, *seen) = self.call, self._caller
             if cluster_version < ROWS_VERSION:
                 self.version, self._caller = 1, (1, *seen)
-                self._forms = [call.command_v1(seen)]
+                self._forms = [call.without_notes().command_v1(seen)]
                 return self._forms[0]
-            # The key may have been used with escaped text, before the cluster version was raised.
-            has_two = call.has_escapes and features_at(cluster_version).utf8_text
+            # The key may have been used in another form, before the cluster version was raised.
+            features, plain = features_at(cluster_version), call.without_notes()
+            forms = [(call, True)] if plain is not call and features.records_schemas else []
+            forms += [(plain, True)] if call.has_escapes and features.utf8_text else []
             self._forms = [
-                call.command(seen, self.version, caller_version, utf8=utf8)
-                for utf8 in ((True, False) if has_two else (False,))
+                each.command(seen, self.version, caller_version, utf8=utf8)
+                for each, utf8 in (*forms, (plain, False))
             ]
         return self._forms[0]
 

@@ -6,6 +6,7 @@ such as ``stock.set``. An ordinary call is the same bytes at both versions, so t
 key stays valid when the cluster is upgraded. From version 3 on, text need not be escaped as ASCII.
 """
 
+import copy
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,15 +17,18 @@ from typing import Any, Final, NamedTuple
 from raftd.objects.format.codec import (
     TAG,
     Need,
+    Unreadable,
     decode,
     decode_given,
     dump,
     encode,
+    has_notes,
     is_scalar,
     is_tagged,
     is_typed,
     parse,
     without_defaults,
+    without_notes,
 )
 from raftd.objects.format.failures import describe, rebuild
 from raftd.objects.format.listing import Part
@@ -33,6 +37,8 @@ INITIALIZE: Final = "@initialize"
 """Name of the command that stores the initial values from ``__init__``."""
 
 NO_KEYWORDS: Final = b"{}"
+
+NOT_A_CALL: Final = 'this is not a call of a method: write ["name", [args], {keywords}, []]'
 
 COMMAND_DEPTH_MAX: Final = 900
 """Levels of JSON in a command, which every supported version of Python can parse."""
@@ -121,6 +127,19 @@ class ObjectCall:
         """Whether its command is shorter in UTF-8."""
         return b"\\u" in self.args or b"\\u" in self.kwargs
 
+    @property
+    def has_notes(self) -> bool:
+        """Whether its command is another one below cluster version 4."""
+        return has_notes(self.args) or has_notes(self.kwargs)
+
+    def without_notes(self) -> "ObjectCall":
+        """Return the call as it is sent below cluster version 4."""
+        if not self.has_notes:
+            return self
+        call = copy.copy(self)
+        call.args, call.kwargs = without_notes(self.args), without_notes(self.kwargs)
+        return call
+
     def command_v1(self, seen: Sequence[int]) -> bytes:
         """Return the command for cluster version 1; one that it refuses if there is none."""
         if is_typed(self.args + self.kwargs):
@@ -187,6 +206,8 @@ def parse_command(data: bytes, *, is_read: bool = False) -> Command:
             and (not seen or (len(seen) == 3 and type(seen[1]) is int))
             and (not kwargs or all(type(keyword) is str for keyword in kwargs))
         )
+    except Unreadable:
+        raise
     except (ValueError, TypeError, LookupError, AttributeError):
         well_formed = False
     else:
@@ -202,7 +223,7 @@ def parse_command(data: bytes, *, is_read: bool = False) -> Command:
                 frozenset(needs),
                 exact,
             )
-    raise ValueError('this is not a call of a method: write ["name", [args], {keywords}, []]')
+    raise ValueError(NOT_A_CALL)
 
 
 def success(value: bytes) -> bytes:

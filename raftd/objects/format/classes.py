@@ -6,44 +6,73 @@ Stored data has the declared name of a class, and only a class that was declared
 import copy
 import dataclasses
 import enum
+import inspect
 import json
-from collections.abc import Callable, Iterable
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from types import MemberDescriptorType
-from typing import Any, Final, NoReturn, TypeVar, overload
+from typing import Any, ClassVar, Final, NoReturn, TypeVar, overload
 
-from raftd.objects.format import standard_types
+from raftd.objects.format import schemas, standard_types
 from raftd.objects.format.features import applying, lacking
+from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
 
 FEATURE_PREFIX: Final = "class "
+FIELDS_SET: Final = "$set"
+
+HOST_FAULTS: Final = (RecursionError, MemoryError, ImportError)
+"""What a hook may raise because of this host, whatever the value is."""
 
 BY_TYPE: Final[dict[type, "Form"]] = {}
 BY_NAME: Final[dict[str, "Form"]] = {}
 
 _EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _OWN_FORMS: Final = (*_EMPTY_FACTORIES, type(None))
-_FIELDS_SET: Final = "$set"
 _EXTRA: Final = "$extra"
+_MISSING: Final = dataclasses.MISSING
+
+_Hook = Callable[[Any], Any]
+_Text = Callable[[Any], str | None]
 
 
 class Form:
     """How the instances of one class are stored.
 
+    Args:
+        renamed: The stored names of fields or members, by their names in the class.
+
     Attributes:
-        names: Its fields or members, which a node announces.
+        names: The stored names of its fields or members.
         defaults: The fields whose default is a constant, with that value.
         is_enum: A value that it cannot read is then a newer member, rather than malformed.
+        schema: The schema of the class in this program, once `codec.own_schema` has made it.
+        follows_log: Its constructor takes the recorded defaults; see `defaults`.
     """
 
-    def __init__(self, kind: type, name: str) -> None:
+    family: ClassVar[str]
+    is_enum = False
+
+    def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         self.kind: Any = kind
-        self.is_enum = False
         self.name = name
         self.names: list[str] = []
         self.defaults: dict[str, Any] = {}
+        self.schema: Schema | None = None
+        self.follows_log = False
+        self._stored = dict(renamed)
+        self._own = {stored: own for own, stored in renamed.items()}
+
+    def stored_name(self, own: str) -> str:
+        return self._stored.get(own, own)
+
+    def own_name(self, stored: str) -> str:
+        return self._own.get(stored, stored)
 
     def write(self, value: Any) -> Any:
         """Return a storable value from which `read` makes an equal instance."""
@@ -53,111 +82,292 @@ class Form:
         raise NotImplementedError
 
     def needs(self, data: Any) -> Iterable[str]:
-        """Return the `names` that a member must know to read ``data`` without loss."""
+        """Return the parts of `feature` that a member must know to read ``data`` without loss."""
         return ()
 
     def feature(self) -> str:
-        return FEATURE_PREFIX + json.dumps([self.name, self.names])
+        return FEATURE_PREFIX + json.dumps([self.name, self._announced()])
+
+    def _announced(self) -> list[str]:
+        return self.names
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        """Describe the fields or members; ``text`` returns the JSON of a value, if it has any."""
+        return dict.fromkeys(self.names, Part())
 
 
-class _Hooks(Form):
-    def __init__(
-        self, kind: type, name: str, encode: Callable[[Any], Any], decode: Callable[[Any], Any]
-    ) -> None:
-        super().__init__(kind, name)
-        self._encode, self._decode = encode, decode
+class Hooks(Form):
+    """A class that the program converts itself.
 
-    def write(self, value: Any) -> Any:
-        data = self._encode(value)
-        self._decode(data)  # The call fails now, rather than every later one.
-        return data
+    Attributes:
+        versions: The functions ``encode`` and ``decode`` of each version, from 1 on.
+    """
 
-    def read(self, data: Any) -> Any:
-        return self._decode(data)
+    family = schemas.HOOKS
+
+    def __init__(self, kind: type, name: str, versions: list[tuple[_Hook, _Hook]]) -> None:
+        super().__init__(kind, name, {})
+        self.versions = versions
+        self.names = [version_name(number + 1) for number in range(len(versions))]
+
+    def write(self, value: Any, version: int = 1) -> Any:
+        return self.versions[version - 1][0](value)
+
+    def read(self, data: Any, version: int = 1) -> Any:
+        return self.versions[version - 1][1](data)
+
+    def _announced(self) -> list[str]:
+        return self.names[1:]
 
 
-class _Enum(Form):
-    """A member is stored by its name, and a combination of flags by its number."""
+def version_name(version: int) -> str:
+    return f"version {version}"
 
-    def __init__(self, kind: type[enum.Enum], name: str) -> None:
-        super().__init__(kind, name)
-        self.is_enum, self._is_flag = True, issubclass(kind, enum.Flag)
-        members = kind.__members__
-        if self._is_flag:
-            self.names = sorted(
-                {bit for each in members.values() for bit in self.needs(each.value)}
-            )
-        else:
-            self.names = list(members)
+
+class Enum(Form):
+    """A member is stored by its name."""
+
+    family = schemas.ENUM
+    is_enum = True
+
+    def __init__(self, kind: type[enum.Enum], name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
+        self._members = {self.stored_name(key): each for key, each in kind.__members__.items()}
+        self.names = list(self._members)
 
     def write(self, value: enum.Enum) -> Any:
-        return value.value if self._is_flag else value.name
+        return self.stored_name(value.name)
 
     def read(self, data: Any) -> Any:
-        return self.kind(data) if self._is_flag else self.kind[data]
+        return self._members[data]
 
     def needs(self, data: Any) -> Iterable[str]:
-        if self._is_flag:
-            return [f"flag {1 << bit}" for bit in range(data.bit_length()) if data >> bit & 1]
         return [data]
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        is_fixed = issubclass(self.kind, (int, float, str))
+        return {
+            self.write(each): Part(text(each.value) if is_fixed else None, is_fixed=is_fixed)
+            for each in self._members.values()
+        }
+
+
+class Flag(Form):
+    """A combination is stored as the names of its flags; below cluster version 4, as a number."""
+
+    family = schemas.FLAG
+    is_enum = True
+
+    def __init__(self, kind: type[enum.Flag], name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
+        self._bits = {
+            self.stored_name(key): each.value
+            for key, each in kind.__members__.items()
+            if each.value > 0 and each.value.bit_count() == 1
+        }
+        self.names = list(self._bits)
+        self._written = {self.stored_name(str(kind(bit).name)): bit for bit in self._bits.values()}
+
+    def write(self, value: enum.Flag) -> Any:
+        return value.value
+
+    def read(self, data: Any) -> Any:
+        return self.kind(data)
+
+    def split(self, number: int) -> list[Any]:
+        """Return the names of the flags in a number, and then its other bits if it has any."""
+        rest = number & ~sum(self._written.values())
+        names = sorted(name for name, bit in self._written.items() if number & bit)
+        return [*names, rest] if rest else [*names]
+
+    def number(self, flags: list[Any]) -> int:
+        """Return the number that this class has for the result of `split`."""
+        number = 0
+        for flag in flags:
+            number |= flag if type(flag) is int else self._bits[flag]
+        return number
+
+    def needs(self, data: Any) -> Iterable[str]:
+        return [f"flag {1 << bit}" for bit in range(data.bit_length()) if data >> bit & 1]
+
+    def _announced(self) -> list[str]:
+        members = self.kind.__members__.values()
+        return sorted({bit for each in members for bit in self.needs(each.value)}) + self.names
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        is_fixed = issubclass(self.kind, int)
+        return {name: Part(str(bit), is_fixed=is_fixed) for name, bit in self._written.items()}
 
 
 class Record(Form):
-    """An instance is stored as its fields, and made again without ``__init__`` or validation."""
+    """An instance is stored as its fields, and made again without ``__init__`` or validation.
 
-    def __init__(self, kind: type, name: str) -> None:
-        super().__init__(kind, name)
+    Attributes:
+        keeps_attributes: It stores other attributes than its fields, too.
+    """
+
+    keeps_attributes = False
+
+    def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
         self._factories: dict[str, Callable[[], Any]] = {}
+        self._validated: dict[str, Any] = {}  # The fields that pydantic converts, as it has them.
 
-    def _add_field(self, name: str, default: Any, factory: Any = None) -> None:
-        self.names.append(name)
+    def _add_field(self, own: str, default: Any, factory: Any = None) -> None:
+        self.names.append(name := self.stored_name(own))
         if any(factory is each for each in _EMPTY_FACTORIES):
             self.defaults[name] = factory()
         elif factory is not None:
             self._factories[name] = factory
-        elif default is not dataclasses.MISSING:
+        elif default is not _MISSING:
             self.defaults[name] = default
 
-    def _complete(self, data: dict[str, Any]) -> dict[str, Any]:
-        """Return all fields in their order; those that the class has gained get their default."""
-        return {name: data[name] if name in data else self._default(name) for name in self.names}
+    @cached_property
+    def name_set(self) -> frozenset[str]:
+        return frozenset(self.names)
+
+    def write(self, value: Any) -> Any:
+        data = self._fields_of(value)
+        return {self.stored_name(k): v for k, v in data.items()} if self._stored else data
+
+    def read(self, data: Any, kind: type | None = None) -> Any:
+        """Make an instance, or one of a subclass; fields that ``data`` lacks get their default."""
+        fields = {name: data[name] if name in data else self._default(name) for name in self.names}
+        others = {k: v for k, v in data.items() if k not in fields and k not in self._stored}
+        if self._own:
+            fields = {self.own_name(name): value for name, value in fields.items()}
+            others = {self.own_name(name): value for name, value in others.items()}
+        return self._make(kind or self.kind, fields, others)
+
+    def _fields_of(self, value: Any) -> dict[str, Any]:
+        raise NotImplementedError
+
+    def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
+        raise NotImplementedError
 
     def _default(self, name: str) -> Any:
         if name not in self._factories:
             return copy.deepcopy(self.defaults.get(name))
-        with suppress(TypeError):  # A factory of pydantic may want the other fields.
-            first, second = self._factories[name](), self._factories[name]()
-            if first == second:  # Otherwise it is a clock or a random id, and members would differ.
-                return first
-        return None
+        return _or_none(_constant_of(self._factories[name]))
+
+    def initial(self, name: str) -> Any:
+        """Return the value of a field in a new instance; None if it has none or a random one."""
+        return copy.deepcopy(_or_none(self._initials[name]))
+
+    @cached_property
+    def _initials(self) -> dict[str, Any]:
+        found = {}
+        for name in self.names:
+            value, factory = self.defaults.get(name, _MISSING), self._factories.get(name)
+            if (field := self._validated.get(name)) is not None:
+                value, factory = _default_of(field), field.default_factory
+            found[name] = value if factory is None else _constant_of(factory)
+            if field is not None and found[name] is not _MISSING:
+                found[name] = _converted(self.kind, self.own_name(name), field, found[name])
+        return found
 
     def needs(self, data: Any) -> Iterable[str]:
         return [name for name in data if name[:1] != "$"]
 
     def compared(self, value: Any) -> dict[str, Any]:
         """Return the fields that decide whether two instances are equal."""
-        return {name: item for name, item in self.write(value).items() if name != _FIELDS_SET}
+        return {name: item for name, item in self.write(value).items() if name != FIELDS_SET}
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        found = {}
+        for name, value in self._initials.items():
+            default = None if value is _MISSING else text(value)
+            field = self._validated.get(name)
+            is_optional = name in self.defaults or name in self._factories
+            found[name] = Part(
+                default,
+                default,
+                is_required=not is_optional if field is None else field.is_required(),
+                is_compared=self._is_compared(name),
+                is_implied=name in self.defaults and text(self.defaults[name]) is not None,
+                is_fixed=not self._is_argument(self.own_name(name)),
+                type="" if field is None else _type_name(field.annotation),
+            )
+        return found
+
+    def _is_compared(self, name: str) -> bool:
+        return True
+
+    def _is_argument(self, own: str) -> bool:
+        """Return whether the constructor can be given another value than the default."""
+        parameter = inspect.signature(self.kind).parameters.get(own)
+        return parameter is not None and parameter.kind is not parameter.POSITIONAL_ONLY
+
+
+def _or_none(value: Any) -> Any:
+    return None if value is _MISSING else value
+
+
+def _constant_of(factory: Callable[[], Any]) -> Any:
+    with suppress(Exception):  # A factory of pydantic may want the other fields.
+        first, second = factory(), factory()
+        if first == second:  # Otherwise it is a clock or a random id, and members would differ.
+            return first
+    return _MISSING
+
+
+def _default_of(field: Any) -> Any:
+    return _MISSING if type(field.default).__name__ == "PydanticUndefinedType" else field.default
+
+
+def _converted(kind: Any, name: str, field: Any, default: Any) -> Any:
+    """Return the default of a field of pydantic as a new instance has it."""
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    if not (field.validate_default or config.get("validate_default")):
+        return default
+    with suppress(Exception):  # The model is frozen, or its validators need other fields.
+        blank = kind.model_construct()
+        kind.__pydantic_validator__.validate_assignment(blank, name, copy.deepcopy(default))
+        return getattr(blank, name)
+    with suppress(Exception):
+        adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
+        return adapter.validate_python(default)
+    return default
+
+
+def _type_name(annotation: Any) -> str:
+    """Return a name that is the same on every Python, whether or not the type allows None."""
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return _type_name(arguments[0])
+    if origin is typing.Literal:
+        arguments, origin = tuple(map(type, arguments)), typing.Union
+    if origin in (typing.Union, types.UnionType):
+        return " | ".join(sorted({_type_name(each) for each in arguments} - {"NoneType"}))
+    kind = origin or annotation
+    name = BY_TYPE[kind].name if isinstance(kind, type) and kind in BY_TYPE else None
+    name = name or getattr(kind, "__name__", None) or getattr(kind, "__forward_arg__", "...")
+    return f"{name}[{', '.join(map(_type_name, arguments))}]" if arguments else str(name)
 
 
 class _NamedTuple(Record):
-    def __init__(self, kind: Any, name: str) -> None:
-        super().__init__(kind, name)
+    family = schemas.TUPLE
+
+    def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
         for field in kind._fields:
-            self._add_field(field, kind._field_defaults.get(field, dataclasses.MISSING))
+            self._add_field(field, kind._field_defaults.get(field, _MISSING))
 
-    def write(self, value: Any) -> Any:
-        return dict(zip(self.names, value, strict=True))
+    def _fields_of(self, value: Any) -> dict[str, Any]:
+        return dict(zip(self.kind._fields, value, strict=True))
 
-    def read(self, data: Any) -> Any:
-        return tuple.__new__(self.kind, self._complete(data).values())
+    def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
+        return tuple.__new__(kind, fields.values())
 
 
 class _Dataclass(Record):
     """Other attributes than fields are stored too, such as those of ``__post_init__``."""
 
-    def __init__(self, kind: Any, name: str) -> None:
-        super().__init__(kind, name)
-        self._has_dict = hasattr(object.__new__(kind), "__dict__")
+    family = schemas.DATACLASS
+
+    def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
+        self.keeps_attributes = hasattr(object.__new__(kind), "__dict__")
         members = {key: item for base in kind.__mro__[::-1] for key, item in vars(base).items()}
         self._slots = {k: v for k, v in members.items() if isinstance(v, MemberDescriptorType)}
         self._caches = {k for k, v in members.items() if isinstance(v, cached_property)}
@@ -166,69 +376,77 @@ class _Dataclass(Record):
             # A field that is a property keeps its value in another attribute.
             if field.name in self._slots or not hasattr(members.get(field.name), "__set__"):
                 factory = field.default_factory
-                self._add_field(
-                    field.name, field.default, None if factory is dataclasses.MISSING else factory
-                )
+                self._add_field(field.name, field.default, None if factory is _MISSING else factory)
+        validated = getattr(kind, "__pydantic_fields__", {})
+        self._validated = {self.stored_name(key): field for key, field in validated.items()}
+        self._own_defaults = {self.own_name(key): value for key, value in self.defaults.items()}
 
-    def write(self, value: Any) -> Any:
-        attributes = vars(value) if self._has_dict else {}
-        data = self.defaults | {k: v for k, v in attributes.items() if k not in self._caches}
+    def _fields_of(self, value: Any) -> dict[str, Any]:
+        attributes = vars(value) if self.keeps_attributes else {}
+        data = self._own_defaults | {k: v for k, v in attributes.items() if k not in self._caches}
         for name, slot in self._slots.items():
             with suppress(AttributeError):
                 data[name] = slot.__get__(value)
         return data
 
-    def read(self, data: Any) -> Any:
-        instance = object.__new__(self.kind)
-        for name, value in (self._complete(data) | data).items():
+    def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
+        instance = object.__new__(kind)
+        for name, value in (fields | others).items():
             if name in self._slots:
                 self._slots[name].__set__(instance, value)
-            elif self._has_dict:
+            elif self.keeps_attributes:
                 vars(instance)[name] = value
         return instance
 
     def needs(self, data: Any) -> Iterable[str]:
-        return [name for name in data if name in self.names or not self._has_dict]
+        return [name for name in data if name in self.names or not self.keeps_attributes]
 
     def compared(self, value: Any) -> dict[str, Any]:
         if not self.kind.__dataclass_params__.eq:
             return super().compared(value)
         fields = [field.name for field in dataclasses.fields(value) if field.compare]
-        return {name: getattr(value, name, None) for name in fields}
+        return {self.stored_name(name): getattr(value, name, None) for name in fields}
+
+    def _is_compared(self, name: str) -> bool:
+        field = self.kind.__dataclass_fields__[self.own_name(name)]
+        return bool(field.compare) or not self.kind.__dataclass_params__.eq
 
 
-class _Model(Record):
+class Model(Record):
     """A model of pydantic 2, which is not imported here."""
 
-    def __init__(self, kind: Any, name: str) -> None:
-        super().__init__(kind, name)
-        for key, field in (kind.model_fields | kind.__private_attributes__).items():
-            has_default = type(field.default).__name__ != "PydanticUndefinedType"
-            default = field.default if has_default else dataclasses.MISSING
-            self._add_field(key, default, field.default_factory)
+    family = schemas.MODEL
 
-    def write(self, value: Any) -> Any:
+    def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
+        super().__init__(kind, name, renamed)
+        for key, field in (kind.model_fields | kind.__private_attributes__).items():
+            self._add_field(key, _default_of(field), field.default_factory)
+        self._validated = {self.stored_name(key): field for key, field in kind.model_fields.items()}
+
+    def _fields_of(self, value: Any) -> dict[str, Any]:
         found = vars(value) | (value.__pydantic_private__ or {})
-        data = {name: found[name] for name in self.names if name in found}
-        data[_FIELDS_SET] = sorted(value.model_fields_set)
+        data = {name: found[name] for name in map(self.own_name, self.names) if name in found}
+        data[FIELDS_SET] = sorted(map(self.stored_name, value.model_fields_set))
         if value.model_extra:
             data[_EXTRA] = value.model_extra
         return data
 
-    def read(self, data: Any) -> Any:
-        values, kind = self._complete(data), self.kind
-        private = {name: values.pop(name) for name in kind.__private_attributes__}
+    def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
+        private = {name: fields.pop(name) for name in kind.__private_attributes__}
         allows_extra = kind.model_config.get("extra") == "allow"
         instance = kind.__new__(kind)
         instance.__setstate__(
             {
-                "__dict__": values,
-                "__pydantic_fields_set__": set(data.get(_FIELDS_SET, ())),
-                "__pydantic_extra__": data.get(_EXTRA, {}) if allows_extra else None,
+                "__dict__": fields,
+                "__pydantic_fields_set__": set(map(self.own_name, others.get(FIELDS_SET, ()))),
+                "__pydantic_extra__": others.get(_EXTRA, {}) if allows_extra else None,
                 "__pydantic_private__": private or None,
             }
         )
         return instance
+
+    def _is_argument(self, own: str) -> bool:
+        return own not in self.kind.__private_attributes__
 
 
 class Unknown:
@@ -238,16 +456,23 @@ class Unknown:
     reports the missing code.
     """
 
-    __slots__ = ("_raftd_payload",)
+    __slots__ = ("_raftd_damage", "_raftd_notes", "_raftd_payload")
     _raftd_payload: list[Any]
+    _raftd_notes: dict[str, Any]
+    _raftd_damage: str  # Set if no member can make it.
 
-    def __init__(self, payload: list[Any]) -> None:
+    def __init__(self, payload: list[Any], notes: dict[str, Any], damage: str = "") -> None:
         object.__setattr__(self, "_raftd_payload", payload)
+        object.__setattr__(self, "_raftd_notes", notes)
+        object.__setattr__(self, "_raftd_damage", damage)
 
     def _lack(self, *_: object) -> NoReturn:
+        if self._raftd_damage:
+            raise LookupError(self._raftd_damage)
         name = self._raftd_payload[0]
         if name in BY_NAME:
-            lacking(f"a version of the class {name} that can read it")
+            shown = str(self._raftd_payload[1])[:200]
+            lacking(f"a version of the class {name} that can read {shown}")
         lacking(f"the class {name}, declared with raftd.storable")
 
     __getattr__ = __setattr__ = __bool__ = __format__ = __iter__ = __len__ = _lack
@@ -284,6 +509,8 @@ def storable(
     name: str | None = None,
     encode: Callable[[T], Any] | None = None,
     decode: Callable[[Any], T] | None = None,
+    version: int = 1,
+    renamed: Mapping[str, str] | None = None,
 ) -> type[T]: ...
 @overload
 def storable(
@@ -291,9 +518,18 @@ def storable(
     name: str | None = None,
     encode: Callable[[Any], Any] | None = None,
     decode: Callable[[Any], Any] | None = None,
+    version: int = 1,
+    renamed: Mapping[str, str] | None = None,
 ) -> Callable[[type[T]], type[T]]: ...
 def storable(
-    kind: Any = None, /, *, name: Any = None, encode: Any = None, decode: Any = None
+    kind: Any = None,
+    /,
+    *,
+    name: Any = None,
+    encode: Any = None,
+    decode: Any = None,
+    version: int = 1,
+    renamed: Any = None,
 ) -> Any:
     """Declare that replicated objects may hold, take and return instances of a class.
 
@@ -315,18 +551,34 @@ def storable(
             old one if you rename the class.
         encode: Returns a storable value for an instance.
         decode: Makes the instance from such a value. Both must do the same on every member.
+        version: Of these two functions. To change what they store, keep the declaration, and add
+            another one after it with the next version.
+        renamed: The stored names of fields or members that were renamed: ``{"new": "old"}``.
 
     Raises:
         TypeError: The class needs ``encode`` and ``decode``, or cannot be stored as a value.
-        ValueError: Another class has this name.
+        ValueError: Another class has this name, or ``version`` or ``renamed`` does not fit it.
     """
     if kind is None:
-        return partial(storable, name=name, encode=encode, decode=decode)
+        return partial(
+            storable, name=name, encode=encode, decode=decode, version=version, renamed=renamed
+        )
     if not isinstance(kind, type):
         raise TypeError(f"raftd.storable takes a class, not {kind!r}")
     if name is not None and not (isinstance(name, str) and name):
         raise ValueError(f"the name of a storable class is a string, not {name!r}")
-    form = _form_of(kind, name or kind.__qualname__.rpartition("<locals>.")[2], encode, decode)
+    if version != 1 and kind in BY_TYPE:
+        name = name or BY_TYPE[kind].name
+    name = name or kind.__qualname__.rpartition("<locals>.")[2]
+    if hasattr(kind, "_raftd_marker"):
+        raise TypeError(f"{name} is a replicated class; it is stored in an attribute as it is")
+    if kind in _OWN_FORMS or kind in standard_types.BY_TYPE:
+        raise TypeError(f"{name} needs no declaration")
+    if encode is not None or decode is not None or version != 1:
+        form: Form = _hooks_of(kind, name, (encode, decode), version)
+    else:
+        form = _form_of(kind, name, _checked_names(renamed))
+    _check_renamed(form, renamed or {})
     other = BY_NAME.get(form.name)
     # A module may be loaded again, or be __main__ and be imported too. The newest class is made.
     modules = {kind.__module__, other.kind.__module__ if other else kind.__module__}
@@ -339,24 +591,51 @@ def storable(
     return kind
 
 
-def _form_of(kind: type, name: str, encode: Any, decode: Any) -> Form:
-    if hasattr(kind, "_raftd_marker"):
-        raise TypeError(f"{name} is a replicated class; it is stored in an attribute as it is")
-    if kind in _OWN_FORMS or kind in standard_types.BY_TYPE:
-        raise TypeError(f"{name} needs no declaration")
-    if encode is not None or decode is not None:
-        if not (callable(encode) and callable(decode)):
-            raise TypeError(f"{name} needs both encode= and decode=")
-        return _Hooks(kind, name, encode, decode)
+def _hooks_of(kind: type, name: str, hooks: tuple[Any, Any], version: int) -> Hooks:
+    if not all(map(callable, hooks)):
+        raise TypeError(f"{name} needs both encode= and decode=")
+    before = BY_TYPE.get(kind)
+    earlier = before.versions if isinstance(before, Hooks) and before.name == name else []
+    if type(version) is not int or not 1 <= version <= len(earlier) + 1:
+        raise ValueError(
+            f"the next version of {name} is {len(earlier) + 1}, not {version!r}; keep the"
+            " declarations of all earlier versions, because stored values need them"
+        )
+    return Hooks(kind, name, [*earlier[: version - 1], hooks])
+
+
+def _checked_names(renamed: Any) -> Mapping[str, str]:
+    names = {} if renamed is None else renamed
+    if isinstance(names, Mapping) and all(type(each) is str for each in (*names, *names.values())):
+        return names
+    raise ValueError(f'renamed= takes a dict such as {{"new": "old"}}, not {renamed!r}')
+
+
+def _check_renamed(form: Form, renamed: Mapping[str, str]) -> None:
+    kind = form.kind
+    lists = ("_fields", "model_fields", "__private_attributes__", "__dataclass_fields__")
+    own = {name for each in lists for name in getattr(kind, each, ())}
+    own |= {each.name for each in kind.__members__.values()} if form.is_enum else set()
+    for new, old in renamed.items():
+        is_mangled = getattr(form, "keeps_attributes", False) and new[:1] == "_" and "__" in new
+        if isinstance(form, Hooks) or not (new in own or is_mangled):
+            raise ValueError(f"{form.name} has no field or member {new!r} that could be renamed")
+        if list(map(form.stored_name, {*own, *renamed})).count(old) > 1:
+            raise ValueError(f"{form.name} would store two fields or members as {old!r}")
+
+
+def _form_of(kind: type, name: str, renamed: Mapping[str, str]) -> Form:
+    if issubclass(kind, enum.Flag):
+        return Flag(kind, name, renamed)
     if issubclass(kind, enum.Enum):
-        return _Enum(kind, name)
+        return Enum(kind, name, renamed)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return _NamedTuple(kind, name)
+        return _NamedTuple(kind, name, renamed)
     if hasattr(kind, "__pydantic_fields_set__") and hasattr(kind, "model_fields"):
-        return _Model(kind, name)
+        return Model(kind, name, renamed)
     if dataclasses.is_dataclass(kind):
         with suppress(TypeError):  # It is abstract, or extends a built-in type.
-            return _Dataclass(kind, name)
+            return _Dataclass(kind, name, renamed)
     raise TypeError(
         f"{name} is not an enum, a dataclass, a named tuple or a pydantic model; say how it is"
         f" stored with raftd.storable({name}, encode=..., decode=...), or put @raftd.storable above"

@@ -8,8 +8,9 @@ A value that plain JSON cannot restore is written as ``{"$raftd": [tag, ..., pay
     ["class", [name, data]]             a class of classes.py
     ["class", [name, fields, {"$raftd": ["defaults", "JSON text"]}]]
 
-The last form has the fields that equal their default apart from the others. Checksums leave them
-out, so members agree while a new field reaches them one by one.
+The last form is that of a class without a recorded schema, and of arguments. It has the fields that
+equal their default apart from the others: a member need not know them, and checksums leave them
+out. Further keys beside the tag are the notes of instances.py.
 
 Any other subclass of a JSON type, such as an undeclared IntEnum, becomes that type, with a warning.
 So does a tuple, as in earlier releases, unless it is inside a set or a declared class. Everything
@@ -29,9 +30,11 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects.format import classes, standard_types
-from raftd.objects.format.features import applying, using
+from raftd.objects.format import carried, classes, instances, standard_types
+from raftd.objects.format.features import OUTSIDE, applying, using
+from raftd.objects.format.instances import CARRIED, EXACT, NAMES, VERSION, Stored
 from raftd.objects.format.nesting import nesting, parse_without_stack
+from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
 TAG: Final = "$raftd"
@@ -46,10 +49,14 @@ Need = tuple[str, ...]
 """What a member needs to read a value: ``(tag,)``, ``("zone", key)``, ``("class", name)``, or the
 last with a field or member."""
 
+NEEDS_SCHEMAS: Final[Need] = ("notes",)
+
 _TAG_BYTES: Final = b'"$raftd"'
 _CLASS_BYTES: Final = b'"$raftd":["class"'
 _DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
 _DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
+_NOTE_BYTES: Final = b'"$raftd.'
+_EXACT_BYTES: Final = b',"%b":true' % EXACT.encode()
 _TYPED: Final = re.compile(rb'"\$raftd": ?\["(?!(?:dict|OrderedDict|Counter|defaultdict)")')
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _FACTORIES: Final[dict[str, Any]] = {
@@ -74,6 +81,10 @@ class Unstorable(TypeError):
     """A value cannot be stored; the text names the attribute or argument that holds it."""
 
     __module__ = "raftd.objects.codec"  # Part of results and digests, so it never changes.
+
+
+class Unreadable(ValueError):
+    """The ``decode`` of a class, as this member has it, fails on a value of a command."""
 
 
 class ItemView:
@@ -194,9 +205,9 @@ def decode_given(data: bytes, needs: set[Need], *, ordered: bool = False) -> Any
     """
     try:
         value = _Decoder(ordered, needs).parse(data.decode())
-    except (RecursionError, MemoryError, ImportError):
+    except (*classes.HOST_FAULTS, Unreadable):
         raise
-    except Exception as error:  # The hook of a class may raise anything.
+    except Exception as error:  # The hash of a class may raise anything.
         raise ValueError(error) from None
     if needs and not applying.features.typed_values:
         raise ValueError(needs)
@@ -209,8 +220,71 @@ def is_typed(data: bytes) -> bool:
 
 
 def without_defaults(data: bytes) -> bytes:
-    """Return JSON without the fields of declared classes that have their default."""
-    return _DEFAULTS_PART.sub(b"", data) if _DEFAULTS_BYTES in data else data
+    """Return JSON without the parts that members may write differently for the same value."""
+    if _TAG_BYTES not in data:
+        return data
+    if _DEFAULTS_BYTES in data:
+        data = _DEFAULTS_PART.sub(b"", data)
+    return data.replace(_EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
+
+
+def complete(row: bytes) -> bytes:
+    """Return stored JSON with all recorded fields, for a reader that has no schemas."""
+
+    def fill(found: dict[str, Any]) -> dict[str, Any]:
+        if TAG in found and found[TAG][0] == "class":
+            name, data, *rest = found[TAG][1]
+            if (schema := applying.schemas.get(name)) is not None:
+                defaults = read(rest[0][TAG][1]) if rest else {}
+                stored = Stored(name, data, instances.notes_in(found))
+                _, data, notes = instances.normalize(stored, defaults, schema, read)
+                return {TAG: ["class", [name, data]], **notes}
+        return found
+
+    read = json.JSONDecoder(object_hook=fill).decode
+    return dump(read(row.decode()), utf8=True) if _CLASS_BYTES in row else row
+
+
+def has_notes(data: bytes) -> bool:
+    return _NOTE_BYTES in data
+
+
+def without_notes(data: bytes) -> bytes:
+    """Return JSON as it is sent below cluster version 4; the version of hooks must stay."""
+
+    def strip(found: dict[str, Any]) -> dict[str, Any]:
+        if TAG in found and found[TAG][0] == "defaults":
+            return _defaults_part(without_notes(found[TAG][1].encode()).decode())
+        return {k: v for k, v in found.items() if TAG not in found or k not in (NAMES, CARRIED)}
+
+    if not has_notes(data):
+        return data
+    return dump(json.loads(data, object_hook=strip), utf8=not data.isascii())
+
+
+def text_of(value: Any) -> str | None:
+    """Return the JSON by which to compare a value; None if it cannot be stored."""
+    try:
+        converted = _Encoder("", False, True, True, True, math.inf, tries=False).convert(value)
+    except Unstorable:
+        return None
+    return _dumps(converted)
+
+
+def parse_text(text: str) -> Any:
+    return decode(text.encode())
+
+
+def own_schema(form: classes.Form) -> Schema:
+    """Return the schema of a class as this program has it."""
+    if form.schema is None:
+        outer, applying.version = applying.version, 0  # Its factories get no recorded defaults.
+        try:
+            with using(OUTSIDE):
+                form.schema = Schema(form.family, form.parts(text_of))
+        finally:
+            applying.version = outer
+    return form.schema
 
 
 def parse(data: bytes) -> Any:
@@ -271,13 +345,23 @@ class _Encoder:
         "_parents",
         "_quiet",
         "_string_keys",
+        "_tries",
         "_typed",
         "_where",
     )
 
     def __init__(
-        self, where: str, string_keys: bool, quiet: bool, exact: bool, typed: bool, depth_max: float
+        self,
+        where: str,
+        string_keys: bool,
+        quiet: bool,
+        exact: bool,
+        typed: bool,
+        depth_max: float,
+        *,
+        tries: bool = True,
     ) -> None:
+        self._tries = tries  # Whether it checks that the hooks can read what they have written.
         self._where = where
         self._string_keys = string_keys
         self._quiet = quiet
@@ -402,33 +486,80 @@ class _Encoder:
         outer, conversions = (self._exact, self._string_keys), self._conversions
         self._exact, self._string_keys = True, False
         if type(value) in _SETS:
-            tagged = [type(value).__name__, [self.convert(item) for item in in_order(value)]]
+            tagged = {TAG: [type(value).__name__, [self.convert(item) for item in in_order(value)]]}
         elif type(value) is classes.Unknown:
             name, data, *defaults = value._raftd_payload
-            tagged = ["class", [name, self.convert(data), *map(_defaults_part, defaults)]]
+            payload = [name, self.convert(data), *map(_defaults_part, defaults)]
+            tagged = {TAG: ["class", payload], **value._raftd_notes}
         else:
-            tagged = ["class", self._instance(classes.BY_TYPE[type(value)], value)]
+            tagged = self._instance(classes.BY_TYPE[type(value)], value)
         self._exact, self._string_keys = outer
         if self._conversions != conversions:
-            self._check_readable(value, {TAG: tagged})
-        return {TAG: tagged}
+            self._check_readable(value, tagged)
+        return tagged
 
-    def _instance(self, form: classes.Form, value: Any) -> list[Any]:
-        data = form.write(value)
-        if form.is_enum and not (type(data) is int or data in form.kind.__members__):
+    def _instance(self, form: classes.Form, value: Any) -> dict[str, Any]:
+        schema = instances.schema_for_writing(form.name)
+        name, data, notes = instances.write(form, value, schema, text_of, parse_text)
+        if isinstance(form, classes.Record):
+            fields = {key: self.convert(data[key]) for key in sorted(data)}
+            if schema is not None:
+                return {TAG: ["class", [name, fields]]}
+            return self._unrecorded(form, fields, carried.carried_by(value))
+        if VERSION in notes and not applying.features.records_schemas:
+            raise Unstorable(
+                f"{self._where} holds a {name} that only version {notes[VERSION]} of its hooks can"
+                " store, which needs cluster version 4"
+            )
+        if isinstance(form, classes.Enum) and data not in form.names:
             raise Unstorable(
                 f"{self._where} holds a value that is no member of {form.name}; to store those of"
                 " _missing_, declare the class with encode= and decode="
             )
-        if not isinstance(form, classes.Record):
-            return [form.name, self.convert(data)]
-        fields = {name: self.convert(data[name]) for name in sorted(data)}
+        conversions, converted = self._conversions, self.convert(data)
+        if isinstance(form, classes.Hooks) and self._tries:
+            features = applying.features
+            if features.in_entry and not features.records_schemas:
+                converted = self._as_released(form, data, converted)
+            elif conversions == self._conversions:  # Otherwise `_check_readable` follows.
+                version = notes.get(VERSION, 1)
+                # The call fails now, rather than every later one. The hook gets a copy.
+                again = form.write(form.read(_PLAIN.parse(_dumps(converted)), version), version)
+                is_exact = text_of(again) == _dumps(converted).replace(_EXACT_BYTES.decode(), "")
+                notes = {**notes, EXACT: True} if is_exact and features.in_entry else notes
+        return {TAG: ["class", [name, converted]], **notes}
+
+    def _unrecorded(
+        self, form: classes.Record, fields: dict[str, Any], kept: carried.Carried
+    ) -> dict[str, Any]:
+        """Convert an instance so that a reader need not know its defaults and carried fields."""
         defaults = {
             name: fields.pop(name)
             for name in list(fields)
             if name in form.defaults and _is_default(fields[name], form.defaults[name])
         }
-        return [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
+        payload = [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
+        foreign = sorted(kept.values.keys() - form.name_set)
+        if not foreign or applying.features.in_entry:
+            return {TAG: ["class", payload]}
+        values = {
+            name: fields.pop(name) if name in fields else self.convert(kept.values[name])
+            for name in foreign
+        }
+        return {TAG: ["class", payload], CARRIED: _dumps(values)}
+
+    def _as_released(self, form: classes.Hooks, data: Any, whole: Any) -> Any:
+        """Return what ``decode`` leaves of its argument, as 0.3.0 stores it, if it is readable."""
+        form.read(data)
+        left = self.convert(data)
+        try:
+            if left != whole:
+                form.read(_PLAIN.parse(_dumps(left)))
+        except classes.HOST_FAULTS:
+            raise
+        except Exception:
+            return whole
+        return left
 
 
 def _defaults_part(text: str) -> dict[str, Any]:
@@ -457,6 +588,10 @@ class _Decoder:
         self._containers = _ORDERED_CONTAINERS if ordered else _CONTAINERS
         self._needs = needs
 
+    def _value(self, text: str) -> Any:
+        """Decode a value that the command does not bring, such as a recorded default."""
+        return (_PLAIN if self._containers is _CONTAINERS else _ORDERED).parse(text)
+
     def restore(self, found: dict[str, Any]) -> Any:
         if TAG not in found:
             return found
@@ -470,7 +605,7 @@ class _Decoder:
         elif tag in _DICTS:
             return _DICTS[tag](_items(payload))
         elif tag == "class":
-            value = self._instance(payload)
+            value = self._instance(payload, found)
         elif tag == "defaults":
             value = str(payload)
         elif tag in self._containers:
@@ -484,32 +619,48 @@ class _Decoder:
                 self._needs.add(("zone", zone.key))
         return value
 
-    def _instance(self, payload: list[Any]) -> Any:
+    def _instance(self, payload: list[Any], found: dict[str, Any]) -> Any:
         name, data, *rest = payload
         if type(payload) is not list or {type(name), *map(type, rest)} != {str}:
             raise ValueError("this is not an instance of a class")
-        form = classes.BY_NAME.get(name)
+        form, schema = classes.BY_NAME.get(name), applying.schemas.get(name)
+        stored = Stored(name, data, instances.notes_in(found) if len(found) > 1 else {})
         if self._needs is not None:
             self._needs.add(("class", name))
-            if form is not None:
-                self._needs.update(("class", name, str(each)) for each in form.needs(data))
-        if form is None:
-            return classes.Unknown(payload)
+            if len(found) > 1:
+                self._needs.add(NEEDS_SCHEMAS)
+            self._needs.update(("class", name, each) for each in instances.needs(form, stored))
         try:
-            if rest:
-                defaults = self.parse(rest[0])
+            defaults = self.parse(rest[0]) if rest and (form or schema) else {}
+            if schema is not None:
+                if CARRIED in found:  # No member needs the classes in it.
+                    defaults |= self._value(found[CARRIED])
+                stored = instances.normalize(stored, defaults, schema, self._value)
+                payload = [name, stored.data]
+            elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data
-            for key, default in form.defaults.items():
-                if type(default) in _SETS and key not in data:  # A method needs it ordered, too.
-                    data = {**data, key: self._containers[type(default).__name__](default)}
-            return form.read(data)
+                stored = stored._replace(data=data)
+            if form is not None:
+                return self._read(form, stored, schema)
         except (RecursionError, MemoryError):
             raise
-        except Exception:
-            if self._needs is not None and not form.is_enum:
-                raise
-            # The class has changed. That must not keep a node from starting.
-            return classes.Unknown(payload)
+        except Exception as error:
+            # In stored data the class has changed, which must not keep a node from starting.
+            if self._needs is not None and not (form and form.is_enum):
+                if not isinstance(form, classes.Hooks) or isinstance(error, ImportError):
+                    raise
+                if not (applying.features.in_entry and applying.features.records_schemas):
+                    raise Unreadable(f"a decode= of {name} that can read it ({error!r})") from None
+            elif isinstance(error, instances.Damaged):
+                return classes.Unknown(payload, stored.notes, str(error))
+        return classes.Unknown(payload, stored.notes)
+
+    def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
+        for key, default in form.defaults.items():
+            if type(default) in _SETS and key not in stored.data:  # A method needs it ordered, too.
+                ordered = self._containers[type(default).__name__](default)
+                stored = stored._replace(data={**stored.data, key: ordered})
+        return instances.read(form, stored, schema, text_of, self._value)
 
 
 def _items(pairs: list[Any]) -> dict[Any, Any]:

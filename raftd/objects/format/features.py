@@ -1,19 +1,22 @@
 """The behaviour of objects at each cluster version, and the call that a thread is applying."""
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
+from raftd.objects.format.schemas import Schema
 from raftd.state_machine.interface import CannotApply
-from raftd.state_machine.stack import COUNTED_FRAMES_VERSION
 
 ROWS_VERSION: Final = 2
 """The cluster version that brings rows, nested objects, batches and initial values in the log."""
 
 TYPES_VERSION: Final = 3
 """The cluster version that brings the `Features` of release 0.3.0."""
+
+SCHEMAS_VERSION: Final = 4
+"""The cluster version that brings all of `Features`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +31,24 @@ class Features:
     compares_collections: bool  # Two replicated collections are equal if their items are.
     portable_digest: bool  # The digest leaves out what depends on the versions of Python and code.
     counts_frames: bool  # The limit of the stack is the same on every version of Python.
+    records_schemas: bool  # See `raftd.objects.format.schemas`.
+    follows_references: bool  # What leads back to the program's object acts within the call.
+    reads_lazily: bool  # The keys and values of a large dict are read when they are used.
+    in_entry: bool  # False for a caller, a reader, and an object without a node.
 
 
-_NONE: Final = Features(*[False] * len(fields(Features)))
 _ALL: Final = Features(*[True] * len(fields(Features)))
-_TYPES: Final = replace(_ALL, counts_frames=False)
+_NONE: Final = replace(Features(*[False] * len(fields(Features))), in_entry=True)
+_TYPES: Final = replace(
+    _ALL, counts_frames=False, records_schemas=False, follows_references=False, reads_lazily=False
+)
+
+OUTSIDE: Final = replace(_ALL, utf8_text=False, in_entry=False)
+"""Outside an entry text is escaped, so that arguments and initial values suit any version."""
 
 
 def features_at(cluster_version: int) -> Features:
-    if cluster_version >= COUNTED_FRAMES_VERSION:
+    if cluster_version >= SCHEMAS_VERSION:
         return _ALL
     return _TYPES if cluster_version >= TYPES_VERSION else _NONE
 
@@ -45,8 +57,13 @@ class _Applying(threading.local):
     version = 0
     """Version of the replicated method that this thread runs; 0: it runs none."""
 
-    features = replace(_ALL, utf8_text=False)
-    """Outside an entry text is escaped, so that arguments and initial values suit any version."""
+    features = OUTSIDE
+
+    schemas: Mapping[str, Schema] = {}
+    """Those of the object that this thread applies a command to, loads or reads."""
+
+    transaction: Any = None
+    """That of the replicated method that this thread runs."""
 
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
@@ -63,6 +80,16 @@ def using(features: Features) -> Iterator[None]:
         yield
     finally:
         applying.features = outer
+
+
+@contextmanager
+def using_schemas(schemas: Mapping[str, Schema]) -> Iterator[None]:
+    """Let this thread read values with these schemas."""
+    outer, applying.schemas = applying.schemas, schemas
+    try:
+        yield
+    finally:
+        applying.schemas = outer
 
 
 def lacking(what: str) -> NoReturn:

@@ -4,10 +4,15 @@ Only the table of encoded rows is copied between two calls. The rows are decoded
 reading thread, or sent to a client in chunks without being decoded.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager
+from itertools import islice
 from typing import Any, Final, Literal
+from weakref import WeakSet
 
-from raftd.objects.format.codec import TAG, decode, encode
+from raftd.objects.format.codec import TAG, complete, decode, encode, is_tagged
+from raftd.objects.format.features import using_schemas
+from raftd.objects.format.schemas import FLAG, Schema
 from raftd.objects.format.tables import DICT, STAMP, Table
 
 Part = Literal["items", "keys", "values"]
@@ -22,13 +27,34 @@ class Listing:
     Args:
         marker: Whether the table is a dict or a list.
         part: Which part of a dict to return.
+        lock: If given, the rows are copied only when more than the first is read, or one changes.
     """
 
-    def __init__(self, table: Table, marker: bytes, part: Part = "items") -> None:
-        self._rows = table.rows.copy()
+    def __init__(
+        self,
+        table: Table,
+        marker: bytes,
+        schemas: Mapping[str, Schema],
+        part: Part = "items",
+        lock: AbstractContextManager[object] | None = None,
+    ) -> None:
+        self._rows = table.rows
         self._first = table.first
         self._is_dict = marker == DICT
         self._part = part if self._is_dict else "values"
+        self._schemas = schemas
+        self._lock = lock
+        self._is_detached = False
+        if lock is None:
+            self.detach()
+        else:
+            table.listings = WeakSet() if table.listings is None else table.listings
+            table.listings.add(self)
+
+    def detach(self) -> None:
+        """Copy the rows; the state's lock is held."""
+        if not self._is_detached:
+            self._rows, self._is_detached = self._rows.copy(), True
 
     def _values(self) -> Iterator[bytes]:
         if self._is_dict:
@@ -39,21 +65,47 @@ class Listing:
         """Return the dict or list."""
         if self._part == "keys":
             return list(self._rows)
-        if self._part == "values":
-            return [decode(value) for value in self._values()]
-        return {key: decode(value) for key, value in zip(self._rows, self._values(), strict=True)}
+        with using_schemas(self._schemas):
+            values = [decode(value) for value in self._values()]
+        return values if self._part == "values" else dict(zip(self._rows, values, strict=True))
+
+    def __iter__(self) -> Iterator[Any]:
+        """Yield the keys or the values."""
+        assert self._lock is not None
+        with self._lock, using_schemas(self._schemas):
+            first = list(
+                islice(self._rows if self._part == "keys" else map(decode, self._values()), 1)
+            )
+        yield from first
+        with self._lock:
+            self.detach()
+        yield from islice(self.value(), 1, None)
+
+    def _completed(self) -> Iterator[bytes]:
+        """Yield the values for a client, which does not know what a missing field means."""
+        may_lack = any(
+            part.is_added or schema.family == FLAG
+            for schema in self._schemas.values()
+            for part in schema.parts.values()
+        )
+        for value in self._values():
+            completed = value
+            if may_lack and is_tagged(value):
+                with using_schemas(self._schemas):
+                    completed = complete(value)
+            yield completed
 
     def json(self) -> Iterator[bytes]:
         """Yield the same as JSON, in fragments."""
         keys = (encode(key, "") for key in self._rows)
         if self._part != "items":
-            start, end, elements = b"[", b"]", keys if self._part == "keys" else self._values()
+            start, end, elements = b"[", b"]", keys if self._part == "keys" else self._completed()
         elif TAG in self._rows:
             start, end = b'{"%b":["dict",[' % TAG.encode(), b"]]}"
-            elements = (b"[%b,%b]" % pair for pair in zip(keys, self._values(), strict=True))
+            elements = (b"[%b,%b]" % pair for pair in zip(keys, self._completed(), strict=True))
         else:
             start, end = b"{", b"}"
-            elements = map(b":".join, zip(keys, self._values(), strict=True))
+            elements = map(b":".join, zip(keys, self._completed(), strict=True))
         fragment, separator = bytearray(start), b""
         for element in elements:
             fragment += separator + element

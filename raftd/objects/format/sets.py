@@ -6,7 +6,9 @@ The order of Python's own sets depends on the hash seed of the process, and on t
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from raftd.objects.format import classes, standard_types
+from raftd.objects.format import classes, instances, standard_types
+from raftd.objects.format.features import applying
+from raftd.objects.format.instances import NAMES
 
 
 def order_key(value: Any) -> tuple[Any, ...]:
@@ -14,6 +16,8 @@ def order_key(value: Any) -> tuple[Any, ...]:
     kind = type(value)
     if kind is str:
         return 2, value
+    if applying.schemas and (recorded := _recorded_key(value)):
+        return recorded
     if kind is classes.Unknown:
         name, data, *_ = value._raftd_payload
         return 7, name, order_key(data)
@@ -37,6 +41,14 @@ def order_key(value: Any) -> tuple[Any, ...]:
     if isinstance(value, dict):
         return 5, *sorted(map(order_key, value.items()))
     return 0, kind.__name__
+
+
+def _recorded_key(value: Any) -> tuple[Any, ...]:
+    """Return the key of a value whose class is recorded, whichever version this member has."""
+    schema = instances.schema_of(value)
+    if schema is None or not (found := instances.identity(value, *schema.codec)):
+        return ()
+    return 7, found[1].name, order_key(found[1].data), order_key(found[1].notes.get(NAMES))
 
 
 def in_order(items: Iterable[Any]) -> list[Any]:

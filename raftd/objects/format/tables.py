@@ -5,14 +5,17 @@ for the one in that attribute. Each collection has a table of its items, such as
 attribute's row is its value as JSON, or a marker, which begins with ``@``.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from copy import copy
 from struct import Struct
 from typing import Any, Final, NoReturn
+from weakref import WeakSet
 
 DICT: Final = b"@dict"
 LIST: Final = b"@list"
 OBJECT: Final = b"@object "
 """Followed by the name of the built-in class that the object is an instance of."""
+SET: Final = OBJECT + b"ReplicatedSet"
 DELETED: Final = b"@deleted"
 """Without it, the value that ``__init__`` gives the attribute would return after a restart."""
 
@@ -23,13 +26,22 @@ STAMP: Final = Struct(">QI")
 class Table:
     """Committed rows. Those of a dict are in the order of insertion."""
 
-    __slots__ = ("first", "rows", "snapshot", "timers")
+    __slots__ = ("first", "listings", "rows", "snapshot", "timers")
 
     def __init__(self, rows: dict[str, bytes] | None = None) -> None:
         self.rows = {} if rows is None else rows
         self.first = 0  # A list's rows are numbered from here.
         self.snapshot: Any = None  # A cache of all items, decoded; cleared by each change.
         self.timers: Any = None  # Its `Timers`, if it has any.
+        self.listings: WeakSet[Any] | None = None  # Each `Listing` that has not copied the rows.
+
+    def before_change(self) -> None:
+        """Drop the cache, and let those who are reading the rows keep them as they are."""
+        self.snapshot = None
+        if self.listings is not None:
+            listings, self.listings = self.listings, None
+            for listing in list(listings):
+                listing.detach()
 
 
 class Draft:
@@ -84,9 +96,16 @@ class Draft:
             if key not in self.writes or not (self.writes[key] is None or key in self.added):
                 yield key
 
+    def copy(self) -> "Draft":
+        """Return a draft that the later changes of this one do not reach."""
+        other = copy(self)
+        other.writes, other.added = self.writes.copy(), self.added.copy()
+        return other
+
     def commit(self) -> Table:
         """Apply the changes to the base, and return it."""
         table = self.base
+        table.before_change()
         rows = table.rows
         for key, row in self.writes.items():
             if row is None or key in self.added:
@@ -96,7 +115,6 @@ class Draft:
         for key in self.added:
             rows[key] = self.writes[key] or b""
         table.first = self.first if rows else 0
-        table.snapshot = None
         return table
 
 
@@ -114,3 +132,20 @@ class ReadOnlyDraft(Draft):
 def is_below(path: str, parent: str) -> bool:
     """Return whether ``path`` is ``parent`` or inside it."""
     return not parent or path == parent or path.startswith(parent + ".")
+
+
+def row_at(tables: Mapping[str, Table], path: str) -> bytes | None:
+    """Return the row of the attribute at ``path``."""
+    parent, _, name = path.rpartition(".")
+    table = tables.get(parent)
+    return None if table is None else table.rows.get(name)
+
+
+def sets_in(tables: Mapping[str, Table], root_marker: bytes) -> list[str]:
+    """Return the paths of the tables that hold the items of a `ReplicatedSet`."""
+    found = []
+    for path in list(tables):
+        owner, _, name = path.rpartition(".")
+        if name == "items" and (row_at(tables, owner) if owner else root_marker) == SET:
+            found.append(path)
+    return found

@@ -75,6 +75,8 @@ class _Collector:
         if new and self._tracks_private and isinstance(binding, Scope):
             self._take_along(instance, binding, path)
         values = attributes_of(instance)
+        for name in layout(type(instance)).local:
+            values.pop(name, None)
         if isinstance(binding, Place):
             for name in layout(type(instance)).item_tables.keys() - values.keys():
                 if not new:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from threading import get_ident
 from types import MemberDescriptorType
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from raftd.objects.format.calls import MethodSpec, join
 from raftd.objects.format.codec import ItemView
@@ -13,6 +13,8 @@ from raftd.objects.format.listing import Listing
 from raftd.objects.format.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
 from raftd.objects.state.state import State
 from raftd.objects.state.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
+
+_Class = TypeVar("_Class", bound=type["Stateful"])
 
 VIEWS: Final[dict[bytes, type[RowView]]] = {DICT: DictView, LIST: ListView}
 
@@ -50,9 +52,10 @@ class Stateful:
     _raftd: Place | Scope | None = None
     _raftd_marker: ClassVar[bytes]
     _raftd_version: ClassVar[int] = 1
+    _raftd_local: ClassVar[frozenset[str]] = frozenset()
 
 
-def built_in(kind: Any) -> Any:
+def built_in(kind: _Class) -> _Class:
     """Register a class that stored state may name; no other is instantiated from data."""
     kind._raftd_marker = OBJECT + kind.__name__.encode()
     BUILT_IN[kind._raftd_marker] = kind
@@ -98,7 +101,7 @@ class ItemTable:
                 return VIEWS[self.marker](ReadOnlyDraft(table), path, _no_stamp, False)
             if isinstance(table.snapshot, ItemView):
                 return table.snapshot
-            listing = Listing(table, self.marker)
+            listing = Listing(table, self.marker, state.schemas)
             if state.initial is None:
                 # Without a node the program may change it, as in the set-up of a test.
                 items = Items(listing.value()) if self.marker == DICT else listing.value()
@@ -124,6 +127,7 @@ class Layout(NamedTuple):
     methods: dict[str, tuple[MethodSpec, Callable[..., Any]]]
     caches: set[str]
     has_own_getattr: bool  # It hides the one by which a working copy gets private attributes.
+    local: frozenset[str]  # The attributes that are declared to belong to the process.
 
 
 def layout(kind: type) -> Layout:
@@ -138,7 +142,8 @@ def layout(kind: type) -> Layout:
 def _inspect(kind: type) -> Layout:
     hook = getattr(kind, "__getattr__", None)
     has_own_getattr = hook is not None and getattr(hook, "__module__", "") != "raftd.objects.object"
-    found = Layout(kind, {}, {}, {}, set(), has_own_getattr)
+    local = frozenset(name for base in kind.__mro__ for name in vars(base).get("_raftd_local", ()))
+    found = Layout(kind, {}, {}, {}, set(), has_own_getattr, local)
     for base in reversed(kind.__mro__):
         for name, value in vars(base).items():
             found.caches.discard(name)

@@ -10,15 +10,20 @@ files and connections.
 import copy
 import dataclasses
 import enum
+import logging
+import operator
 import re
+import sys
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from types import MethodType, ModuleType
+from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final, NoReturn
 
 from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import Unstorable
+from raftd.objects.format.features import applying
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
 from raftd.objects.state.state import State
@@ -46,6 +51,26 @@ _SHARED_PROTOCOLS: Final = (
     ("acquire", "release"),
     ("debug", "info", "warning", "error"),
 )
+
+_log = logging.getLogger("raftd")
+
+
+@lru_cache(1024)
+def warn_of_guess(where: str, why: str) -> None:
+    """Say once that an attribute is taken to belong to the process."""
+    _log.warning(
+        "%s %s, so it is taken to belong to this process, and its changes are not stored; if that"
+        " is right, name it in local= of the class; otherwise keep the data in a public attribute",
+        where,
+        why,
+    )
+
+
+def warn_if_guessed(where: str, kind: type) -> None:
+    package = kind.__module__.partition(".")[0]
+    is_known = package in sys.stdlib_module_names or package in {*_SHARED_PACKAGES, "raftd"}
+    if not is_known and not issubclass(kind, (enum.Enum, type)):
+        warn_of_guess(where, f"holds a {kind.__name__}")
 
 
 @lru_cache(1024)
@@ -75,15 +100,22 @@ def class_values(kind: type) -> tuple[str, ...]:
     Those with names in capitals are taken to be constants, and are not copied for each call.
     """
     found = {name: value for base in kind.__mro__[::-1] for name, value in vars(base).items()}
-    return tuple(
-        name
-        for name, value in sorted(found.items())
-        if not name.startswith(("__", "_raftd", "_abc_"))
-        and not name.rpartition("__")[2].isupper()
-        and not hasattr(type(value), "__get__")
-        and type(value) not in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
-        and (isinstance(value, Stateful) or not _is_shared(type(value)))  # type: ignore[arg-type]
-    )
+    names = []
+    for name, value in sorted(found.items()):
+        held: Any = type(value)
+        if (
+            name.startswith(("__", "_raftd", "_abc_"))
+            or name.rpartition("__")[2].isupper()
+            or name in layout(kind).local
+            or hasattr(held, "__get__")
+            or held in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
+        ):
+            continue
+        if isinstance(value, Stateful) or not _is_shared(held):
+            names.append(name)
+        else:
+            warn_if_guessed(f"{kind.__name__}.{name}", held)
+    return tuple(names)
 
 
 def note_initial_private(state: State) -> None:
@@ -97,7 +129,7 @@ def note_initial_private(state: State) -> None:
         state.initial_private[path] = {
             name: Fingerprint(value, partial(is_in, state), identities=False)
             for name, value in values.items()
-            if name[0] == "_"
+            if name[0] == "_" and name not in layout(type(state.prototypes[path])).local
         }
 
 
@@ -111,6 +143,52 @@ def belongs_to_process(value: Any) -> bool:
     """Return whether a value is shared with methods, such as a lock or a callback."""
     kind: Any = type(value)
     return not issubclass(kind, (enum.Enum, Stateful)) and _is_shared(kind)
+
+
+def holds_shared(value: Any) -> bool:
+    """Return whether a value contains something that belongs to the process."""
+    return Fingerprint(value, lambda instance: True).has_shared
+
+
+def note_replaced(state: State, path: str, value: Any) -> None:
+    """Note the containers in a value of the program that a decoded one is about to replace."""
+    if isinstance(value, (dict, list, set)) and id(value) not in state.replaced:
+        state.replaced[id(value)] = path, value
+        for item in value.values() if isinstance(value, dict) else value:
+            note_replaced(state, path, item)
+
+
+def _bound_values(callback: Any) -> Iterator[Any]:
+    """Yield the objects that a callback was made with."""
+    if type(callback) is partial:
+        yield from (*_bound_values(callback.func), *callback.args, *callback.keywords.values())
+    elif type(callback) is FunctionType:
+        yield from (*(callback.__defaults__ or ()), *(callback.__kwdefaults__ or {}).values())
+        for cell in callback.__closure__ or ():
+            with suppress(ValueError):  # It is empty.
+                yield cell.cell_contents
+    elif isinstance(callback, (BuiltinMethodType, MethodType, MethodWrapperType)):
+        yield callback.__self__
+
+
+def _refusing_changes(callback: Any, where: str, containers: list[tuple[str, Any]]) -> Any:
+    """Return a callback that raises if it has changed a container that is no longer the state."""
+
+    def guarded(*args: Any, **kwargs: Any) -> Any:
+        before = [copy_containers(value) for _, value in containers]
+        try:
+            return callback(*args, **kwargs)
+        finally:
+            for (path, value), old in zip(containers, before, strict=True):
+                if value != old:
+                    value.clear()
+                    value.extend(old) if isinstance(value, list) else value.update(old)
+                    raise Unstorable(
+                        f"a callback in {where} changes the value that __init__ gave to {path},"
+                        f" which is not the stored one; let it use self.{path} instead"
+                    )
+
+    return guarded
 
 
 def _contents(instance: Stateful) -> dict[str, Any]:
@@ -152,17 +230,30 @@ class _Unusable:
         raise Unstorable(f"{self._where} holds an iterator, which cannot be stored; use a number")
 
 
-def duplicate(value: Any, where: str, own: Own, *, ordered: bool = True) -> Any:
+def duplicate(
+    value: Any,
+    where: str,
+    own: Own,
+    *,
+    ordered: bool = True,
+    replaced: Mapping[int, tuple[str, Any]] | None = None,
+) -> Any:
     """Return a copy of a value that shares only what belongs to the process.
 
     Args:
         ordered: The copy is for a replicated method, so its sets have a fixed order.
+        replaced: See `State.replaced`.
     """
-    return value if type(value) in _PLAIN else _Copier(where, own, ordered).copy(value)
+    if type(value) in _PLAIN:
+        return value
+    return _Copier(where, own, ordered, replaced or {}).copy(value)
 
 
 class _Copier:
-    def __init__(self, where: str, own: Own, ordered: bool) -> None:
+    def __init__(
+        self, where: str, own: Own, ordered: bool, replaced: Mapping[int, tuple[str, Any]]
+    ) -> None:
+        self._replaced = replaced
         self._where = where
         self._own = own
         self._ordered = ordered
@@ -198,10 +289,40 @@ class _Copier:
         if kind is MethodType or hasattr(kind, "_raftd_rebound"):
             return self._method(value)
         if _is_shared(kind):
-            return value
+            return self._shared(value)
         if self._ordered and issubclass(kind, Iterator):
             return _Unusable(self._where)
         return self._object(value)
+
+    def _shared(self, value: Any) -> Any:
+        if self._ordered:
+            warn_if_guessed(self._where, type(value))
+        if not applying.features.follows_references:
+            return value
+        result = self._partial(value) if type(value) is partial else value
+        bound = (self._replaced.get(id(each)) for each in _bound_values(value))
+        if containers := [each for each in bound if each]:
+            result = _refusing_changes(result, self._where, containers)
+        return self._note(value, result)
+
+    def _partial(self, value: "partial[Any]") -> Any:
+        """Bind a partial to the stand-ins of the object and its methods."""
+
+        def bind(part: Any) -> Any:
+            if isinstance(part, Stateful):
+                stand_in = self._own(part)
+                return part if stand_in is None else stand_in
+            is_method = type(part) is MethodType or hasattr(type(part), "_raftd_rebound")
+            return self._method(part) if is_method else part
+
+        parts = [value.func, *value.args, *value.keywords.values()]
+        bound = list(map(bind, parts))
+        if all(map(operator.is_, parts, bound)):
+            return value
+        count = 1 + len(value.args)
+        return partial(
+            bound[0], *bound[1:count], **dict(zip(value.keywords, bound[count:], strict=True))
+        )
 
     def _replicated(self, instance: Stateful) -> Any:
         if (stand_in := self._own(instance)) is not None:
@@ -225,7 +346,7 @@ class _Copier:
     def _object(self, value: Any) -> Any:
         parts = _parts(value)
         if parts is None or type(value) is object:
-            return value
+            return self._shared(value)
         factory, arguments, state, items, pairs = parts
         try:
             result = self._note(value, factory(*self.copy(arguments)))
@@ -238,7 +359,7 @@ class _Copier:
         except RecursionError:
             raise
         except Exception:
-            return self._note(value, value)  # What cannot be copied is no mere data.
+            return self._note(value, self._shared(value))  # What cannot be copied is no mere data.
         return result
 
 
@@ -264,7 +385,7 @@ class Fingerprint:
     def __init__(
         self, value: Any, is_own: Callable[[Stateful], bool], *, identities: bool = True
     ) -> None:
-        self._has_shared = self._has_data = False
+        self.has_shared = self._has_data = False
         self._is_own = is_own
         self._identities = identities
         self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
@@ -277,7 +398,7 @@ class Fingerprint:
         Locks and callbacks are always those of the process, and so are the places for them: a
         program may fill in None or an empty list on some members only.
         """
-        if not self._has_data and (self._has_shared or (initial and initial._has_shared)):
+        if not self._has_data and (self.has_shared or (initial and initial.has_shared)):
             return False
         return initial is None or bool(self.parts != initial.parts)
 
@@ -308,7 +429,7 @@ class Fingerprint:
     def _shared(self, value: Any) -> Any:
         if isinstance(value, type):  # The arguments of most objects name their class.
             return type, value
-        self._has_shared = True
+        self.has_shared = True
         return "shared", id(value) if self._identities else 0
 
 

@@ -11,7 +11,9 @@ from itertools import starmap
 from typing import Any
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import decode
+from raftd.objects.format.codec import decode, is_tagged
+from raftd.objects.format.features import applying
+from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.state.base import (
     VIEWS,
@@ -67,6 +69,28 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
     state.wake()
 
 
+def show(state: State, schemas: dict[str, Schema]) -> None:
+    """Let the program's objects show their rows with other schemas."""
+    with state.lock:
+        state.schemas = schemas
+        for table in state.tables.values():
+            table.snapshot = None
+        for path in state.objects:
+            rows = state.tables[path].rows
+            state.handed_out.update((path, name) for name, row in rows.items() if is_tagged(row))
+        restore(state)
+
+
+def restore(state: State) -> None:
+    """Undo what the program has changed in place; the state's lock is held."""
+    update = _Update(state)
+    for path, name in list(state.handed_out):
+        state.handed_out.discard((path, name))
+        if path in state.objects:
+            update.reset(path, name)
+    update.run()
+
+
 def _refresh(transaction: ObjectTransaction) -> None:
     """Undo what reads have left in the attributes that a call has reset."""
     state = transaction.state
@@ -104,13 +128,15 @@ def _update_objects(
     update.run()
 
 
-def replace(state: State, stored: dict[str, Table], revision: int) -> None:
+def replace(
+    state: State, stored: dict[str, Table], schemas: dict[str, Schema], revision: int
+) -> None:
     """Publish loaded tables; attributes that they lack get their initial values."""
     unstored: set[str] = set()
     _complete(state, stored, "", OBJECT, unstored)
     update = _Update(state)
     with state.lock:
-        state.tables, state.unstored = stored, unstored
+        state.tables, state.schemas, state.unstored = stored, schemas, unstored
         update.prune("")
         update.bind("", state.objects[""])
         update.run()
@@ -189,7 +215,8 @@ class _Update:
         state = self._state
         instance, row = state.objects[path], state.tables[path].rows[name]
         if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
-            state.shadowed[path][name] = self._value(instance, name)
+            own = state.untraced.pop((path, name), None)
+            state.shadowed[path][name] = self._value(instance, name) if own is None else own
         if row.startswith(OBJECT):
             at = join(path, name)
             kind = class_at(state, at, row)
@@ -206,7 +233,11 @@ class _Update:
         elif row == DELETED:
             self._set(instance, name)
         else:
-            self._set(instance, name, decode(row))
+            outer, applying.schemas = applying.schemas, state.schemas
+            try:
+                self._set(instance, name, decode(row))
+            finally:
+                applying.schemas = outer
 
     def reset(self, path: str, name: str) -> None:
         """Give an attribute its stored value, or empty it if it is a cache that a read filled."""
@@ -216,6 +247,9 @@ class _Update:
             if not row.startswith((OBJECT, *VIEWS)):
                 self.attribute(path, name)
             return
+        if (untraced := state.untraced.pop((path, name), None)) is not None:
+            state.last_read.pop((path, name), None)
+            self._set(instance, name, *untraced)
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (name[0] != "_" or is_from_read(state, path, name, *value)):
             self._set(instance, name)

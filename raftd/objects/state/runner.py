@@ -13,7 +13,17 @@ from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DELETED, OBJECT, is_below
 from raftd.objects.state.absorb import absorb
-from raftd.objects.state.base import BUILT_IN, PLAIN_OBJECT, VIEWS, Place, Stateful, layout
+from raftd.objects.state.access import Watch
+from raftd.objects.state.base import (
+    BUILT_IN,
+    PLAIN_OBJECT,
+    VIEWS,
+    Place,
+    Stateful,
+    is_built_in,
+    layout,
+)
+from raftd.objects.state.publish import restore
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
@@ -116,6 +126,7 @@ def run_call(transaction: ObjectTransaction, command: Command) -> bytes:
     """
     path, method = find_method(transaction.state, command)
     outer, applying.version = applying.version, command.version
+    outer_transaction, applying.transaction = applying.transaction, transaction
     outer_context = decimal.getcontext()
     if applying.features.fixed_limits:
         decimal.setcontext(DECIMAL_CONTEXT.copy())
@@ -127,7 +138,7 @@ def run_call(transaction: ObjectTransaction, command: Command) -> bytes:
         path = "" if "" in transaction.copies else path
         absorb(transaction, transaction.copies[path], path)
     finally:
-        applying.version = outer
+        applying.version, applying.transaction = outer, outer_transaction
         decimal.setcontext(outer_context)
         transaction.release()
         if applying.lacking and not outer:
@@ -144,20 +155,26 @@ def read_here(
         raise state.link.not_running()
     with state.lock:
         outer, state.reader = state.reader, get_ident()
+        outer_schemas, applying.schemas = applying.schemas, state.schemas
         try:
-            result = function(instance, *args, **kwargs)
+            if is_built_in(type(instance)):
+                result = function(instance, *args, **kwargs)
+            else:
+                with Watch(state):
+                    result = function(instance, *args, **kwargs)
             return result.copy() if isinstance(result, RowView) else result
         finally:
-            state.reader = outer
+            state.reader, applying.schemas = outer, outer_schemas
 
 
-def listing_at(state: State, path: str, part: Part) -> Listing | None:
+def listing_at(state: State, path: str, part: Part, *, lazy: bool = False) -> Listing | None:
     """Return the collection at ``path`` of a node's object; None if there is none."""
     with state.lock:
         marker = state.row(path)
         if state.initial is None or marker is None or marker not in VIEWS:
             return None
-        return Listing(state.tables[path], marker, part)
+        lock = state.lock if lazy else None
+        return Listing(state.tables[path], marker, state.schemas, part, lock)
 
 
 def find_read(state: State, name: str) -> tuple[Stateful, MethodSpec, Callable[..., Any]]:
@@ -175,11 +192,15 @@ def find_read(state: State, name: str) -> tuple[Stateful, MethodSpec, Callable[.
 
 
 def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    """Run the read-only method with this path."""
+    """Run the read-only method with this path, on what the log has made of the object."""
     instance, spec, method = find_read(state, name)
     if spec.listing and not args and not kwargs:
         return method(instance)  # It takes the lock only briefly.
-    return read_here(state, method, instance, *args, **kwargs)
+    if is_built_in(type(instance)) or spec.name in _BUILT_IN_READS:
+        return read_here(state, method, instance, *args, **kwargs)
+    with state.lock, Watch(state, is_fresh=True):
+        restore(state)
+        return read_here(state, method, instance, *args, **kwargs)
 
 
 def _place(instance: Stateful) -> Place:

@@ -8,7 +8,7 @@ unstored. Either way all members write the same rows.
 It also records the kinds of object that calls have put at each path. That tells a call for a
 collection that has been replaced from a call that needs newer code.
 
-Both are tables whose paths no attribute can have, and are stored and loaded like the others.
+These are tables whose paths no attribute can have, and are stored and loaded like the others.
 """
 
 import json
@@ -26,6 +26,9 @@ SHAPES: Final = ".@shapes"
 
 KINDS: Final = ".@kinds"
 """A row for each path and marker, with a space between them."""
+
+SCHEMAS: Final = ".@schemas"
+"""From cluster version 4 on: the `Schema` of each declared class, by its name."""
 
 
 class Initial(NamedTuple):

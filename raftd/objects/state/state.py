@@ -8,11 +8,15 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
+from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import Table
 from raftd.objects.state.history import History
 from raftd.objects.state.link import ObjectRoute, Pause
 
 _STATES: Final[WeakSet["State"]] = WeakSet()
+
+Attribute = tuple[str, str]
+"""The path of an object, and a name."""
 
 
 class State:
@@ -44,6 +48,16 @@ class State:
         self.unstored: set[str] = set()
         # The state began at cluster version 1, so its program expects keys to become strings.
         self.string_keys = False
+        # The recorded schemas by name; replaced, never changed in place.
+        self.schemas: dict[str, Schema] = {}
+        self.mangled: dict[str, Schema] = {}  # Those of its objects, as this program has them.
+        # Stored attributes whose value the program may have changed in place.
+        self.handed_out: set[Attribute] = set()
+        # The value, or none, that a private attribute had before a read or a setter changed it.
+        self.untraced: dict[Attribute, tuple[Any, ...]] = {}
+        self.last_read: dict[Attribute, tuple[Any, ...]] = {}  # A copy from the last read.
+        # By id: the path and value of containers that ``__init__`` made, and that rows replaced.
+        self.replaced: dict[int, tuple[str, Any]] = {}
         self._waiters: set[Callable[[], object]] = set()
         _STATES.add(self)
 
@@ -99,10 +113,10 @@ class State:
                 f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
                 " other processes reach it with raftd.ObjectClient"
             )
-        return {k: v for k, v in vars(self).items() if k not in ("lock", "_waiters")}
+        return {k: v for k, v in vars(self).items() if k not in ("lock", "_waiters", "replaced")}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
-        vars(self).update(attributes, lock=threading.RLock(), _waiters=set())
+        vars(self).update(attributes, lock=threading.RLock(), _waiters=set(), replaced={})
         _STATES.add(self)
 
 

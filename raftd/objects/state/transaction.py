@@ -7,9 +7,10 @@ from the program's objects, as copies.
 from typing import Any
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import decode
+from raftd.objects.format.codec import decode, hashable
 from raftd.objects.format.features import applying
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Draft, Table, is_below
+from raftd.objects.format.keys import key_of
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, SET, STAMP, Draft, Table, is_below
 from raftd.objects.state import caches, private, shapes
 from raftd.objects.state.base import (
     BUILT_IN,
@@ -65,7 +66,7 @@ class ObjectTransaction:
         """Return the drafts with changes, each after those of the objects that contain it."""
         return sorted([pair for pair in self.drafts.items() if pair[1].writes or pair[1].cleared])
 
-    def _stamp(self) -> bytes:
+    def stamp(self) -> bytes:
         self._count += 1
         return STAMP.pack(self.revision, self._count)
 
@@ -77,9 +78,7 @@ class ObjectTransaction:
         return f"{type(self.state.objects['']).__name__}.{path}"
 
     def _view(self, path: str, marker: bytes) -> Any:
-        view = VIEWS[marker](
-            self.draft(path), self.where(path), self._stamp, self.state.string_keys
-        )
+        view = VIEWS[marker](self.draft(path), self.where(path), self.stamp, self.state.string_keys)
         self.views[path] = view
         return view
 
@@ -130,14 +129,23 @@ class ObjectTransaction:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         original = self.state.objects[scope.path]
+        with self.state.lock:  # A read may be changing it.
+            self._borrow(instance, scope, original, name)
+
+    def _borrow(self, instance: Stateful, scope: Scope, original: Stateful, name: str) -> None:
         own = attributes_of(original)
+        if (untraced := self.state.untraced.get((scope.path, name))) is not None:
+            self.stale.append((scope.path, name))
+            own = {name: untraced[0]} if untraced else {}
         if name[:1] != "_" or name not in own or self.row(join(scope.path, name)) is not None:
             return
         if name in layout(type(original)).caches and caches.is_from_read(
             self.state, scope.path, name, own[name]
         ):
             return
-        if not applying.features.tracks_private:
+        if name in layout(type(original)).local:
+            assign(instance, name, own[name])
+        elif not applying.features.tracks_private:
             scope.borrowed[name] = own[name]
             assign(instance, name, private.copy_containers(own[name]))
         elif not (name in scope.borrowed or name in scope.assigned):
@@ -146,14 +154,15 @@ class ObjectTransaction:
     def _lend(self, instance: Stateful, name: str, value: Any) -> None:
         scope = instance._raftd
         assert isinstance(scope, Scope)
-        copy = private.duplicate(value, self.where(join(scope.path, name)), self._stand_in)
+        where = self.where(join(scope.path, name))
+        copy = private.duplicate(value, where, self.stand_in, replaced=self.state.replaced)
         scope.borrowed[name] = private.Fingerprint(copy, self.is_own).parts
         assign(instance, name, copy)
 
     def is_own(self, instance: Stateful) -> bool:
         return private.is_in(self.state, instance)
 
-    def _stand_in(self, instance: Stateful) -> Stateful | None:
+    def stand_in(self, instance: Stateful) -> Stateful | None:
         """Return the working copy of an object that a private attribute refers to."""
         if not self.is_own(instance):
             return None
@@ -180,10 +189,16 @@ class ObjectTransaction:
         self.written.append((parent, name))
         if row in VIEWS:
             view = self._view(path, row)
-            if row == DICT:
+            if row == DICT and applying.schemas and name == "items" and self._is_set(parent):
+                # They may be from ``__init__``, which has made their keys without a schema.
+                view.update({key_of(hashable(item)): item for item in items.values()})
+            elif row == DICT:
                 view.update(items)
             else:
                 view.extend(items)
             view.flush()
         elif row in BUILT_IN and self.copies and applying.features.records_shapes:
             self.draft(shapes.KINDS).put(shapes.kind_key(path, row), b"1")
+
+    def _is_set(self, path: str) -> bool:
+        return (self.row(path) if path else self.state.objects[""]._raftd_marker) == SET

@@ -2,11 +2,36 @@
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
 from typing import Any, Final, NoReturn
+from weakref import WeakSet
 
 from raftd.objects.format.codec import ItemView, decode, encode_row, is_scalar, string_key
 from raftd.objects.format.tables import STAMP, Draft
 
 _STAMP_BYTES: Final = STAMP.size
+
+
+class Moment:
+    """The items of a view at one moment, which are decoded only when they are used."""
+
+    __slots__ = ("__weakref__", "_draft", "_is_list", "_view", "held", "is_current", "size")
+
+    def __init__(self, view: "RowView") -> None:
+        self._view, self._draft, self._is_list = view, view.draft.copy(), isinstance(view, ListView)
+        self.size = view.draft.size
+        self.held: dict[str, Any] = {}  # Its values for the keys that were changed since.
+        self.is_current = True  # The view has all other keys, with the same values.
+
+    def keys(self) -> Iterator[str]:
+        first = self._draft.first
+        return map(str, range(first, first + self.size)) if self._is_list else iter(self._draft)
+
+    def values(self) -> Iterator[Any]:
+        for key in self.keys():
+            row = self._draft.get(key) or b""
+            if key in self.held:
+                yield self.held[key]
+            else:
+                yield self._view._read(key, row) if self.is_current else self._view._decode(row)
 
 
 class RowView(ItemView):
@@ -17,7 +42,7 @@ class RowView(ItemView):
         stamp: Returns a stamp that is greater than all before it.
     """
 
-    __slots__ = ("_mutable", "_stamp", "_string_keys", "_where", "draft")
+    __slots__ = ("_moments", "_mutable", "_stamp", "_string_keys", "_where", "draft")
 
     _prefix_bytes = 0
 
@@ -30,6 +55,24 @@ class RowView(ItemView):
         self._string_keys = string_keys
         # Lists and dicts that the method holds, and may change in place until it returns.
         self._mutable: dict[str, Any] = {}
+        self._moments: WeakSet[Moment] | None = None
+
+    def moment(self) -> Moment:
+        """Return the present items, which later changes of the view do not alter."""
+        moment = Moment(self)
+        self._moments = WeakSet() if self._moments is None else self._moments
+        self._moments.add(moment)
+        return moment
+
+    def _keep(self, key: str) -> None:
+        """Give the moments a value that is about to be replaced."""
+        row = self.draft.get(key)
+        for moment in self._moments or ():
+            if row is not None and key not in moment.held:
+                moment.held[key] = self._read(key, row)
+
+    def _decode(self, row: bytes) -> Any:
+        return decode(row[self._prefix_bytes :])
 
     def _read(self, key: str, row: bytes) -> Any:
         if key in self._mutable:
@@ -40,6 +83,8 @@ class RowView(ItemView):
         return value
 
     def _write(self, key: str, prefix: bytes, value: Any) -> None:
+        if self._moments:
+            self._keep(key)
         if is_scalar(value):
             self._mutable.pop(key, None)
             self.draft.put(key, prefix + encode_row(value, self._where, None, False))
@@ -49,6 +94,8 @@ class RowView(ItemView):
             self.draft.put(key, self.draft.get(key) or prefix + b"null")
 
     def _remove(self, key: str) -> None:
+        if self._moments:
+            self._keep(key)
         self._mutable.pop(key, None)
         self.draft.delete(key)
 
@@ -60,6 +107,9 @@ class RowView(ItemView):
             self.draft.put(key, row[:skip] + data)
 
     def clear(self) -> None:
+        for moment in self._moments or ():
+            moment.held, moment.is_current = self._mutable | moment.held, False
+        self._moments = None
         self._mutable.clear()
         self.draft.clear()
 

@@ -1,0 +1,165 @@
+"""Decides whether this member's classes can serve the stored data, before it does."""
+
+import json
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any, Final
+
+from raftd.objects.apply.recording import own_schemas
+from raftd.objects.format import classes, schemas
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import TAG, decode, parse, text_of
+from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normalize, notes_in
+from raftd.objects.format.schemas import Schema
+from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
+from raftd.objects.state.base import layout
+from raftd.objects.state.shapes import is_record
+from raftd.objects.state.state import State
+
+_SAMPLES: Final = 10
+"""Stored values on which the hooks of a class are tried."""
+
+_Found = tuple[str, Stored, bool]
+"""The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
+
+
+def obstacle(state: State, recorded: Mapping[str, Schema], tables: Mapping[str, Table]) -> str:
+    """Return why this program must not serve these tables, and what to do; empty if it may."""
+    return next(filter(None, _Admission(state, recorded, tables).obstacles()), "")
+
+
+class _Admission:
+    def __init__(
+        self, state: State, recorded: Mapping[str, Schema], tables: Mapping[str, Table]
+    ) -> None:
+        self._state = state
+        self._recorded = recorded
+        self._tables = tables
+
+    def obstacles(self) -> Iterator[str]:
+        for path, instance in {**self._state.prototypes, "": self._state.objects[""]}.items():
+            for name in sorted(layout(type(instance)).local):
+                if row_at(self._tables, join(path, name)) is not None:
+                    yield (
+                        f"{join(path, name)} is named in local=, but the cluster has stored it;"
+                        " give the attribute of this process another name"
+                    )
+        own = own_schemas(self._state) if self._recorded else {}
+        for name, schema in self._recorded.items():
+            if name not in own:
+                yield self._renamed_class(name, schema, own)
+                continue
+            yield schemas.conflict(name, schema, own[name])
+            for key, part in schema.parts.items():
+                if key not in own[name].parts and not part.is_retired:
+                    yield self._missing_part(name, schema, key)
+            if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
+                yield self._changed_hooks(form)
+
+    def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
+        in_use = {key for key, part in schema.parts.items() if not part.is_retired}
+        for other, new in own.items() if in_use and schema.family != schemas.OBJECT else ():
+            if other not in self._recorded and (new.family, {*new.parts}) == (
+                schema.family,
+                in_use,
+            ):
+                return (
+                    f"the class {name} is gone and {other} is new; if that is a rename, declare it"
+                    f" with raftd.storable(name={name!r}), otherwise run one change on all members"
+                    " before the other"
+                )
+        return ""
+
+    def _missing_part(self, name: str, schema: Schema, key: str) -> str:
+        part = schema.parts[key]
+        if schema.family == schemas.OBJECT:
+            return ""
+        if schema.family not in schemas.RECORDS:
+            if where := self._holder_of(name, schema, key):
+                return (
+                    f"{name} lacks {key}, which a value in {where} has; declare it again, and"
+                    " change those values before you remove it"
+                )
+        elif part.is_compared and not part.is_added:  # Code from before an added one may return.
+            default = json.loads(part.default or "null")
+            for where, stored, is_key in self._instances(name):
+                if is_key and stored.data.get(key, default) != default:
+                    return (
+                        f"{name} lacks the field {key}, by which {where} tells its items or keys"
+                        " apart; keep the field, or first give them its default"
+                    )
+        return ""
+
+    def _holder_of(self, name: str, schema: Schema, key: str) -> str:
+        """Return an attribute or a default that needs this member or version of a class."""
+
+        def has_it(stored: Stored) -> bool:
+            if schema.family == schemas.HOOKS:
+                return classes.version_name(stored.notes.get(VERSION, 1)) == key
+            notes = normalize(stored, {}, schema, json.loads).notes
+            return bool(key in notes[NAMES] if NAMES in notes else stored.data == key)
+
+        def is_in(text: str | None) -> bool:
+            return any(has_it(one) for one, _ in _walk(json.loads(text or "null"), name, False))
+
+        for owner, record in self._recorded.items():
+            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
+                older = (field not in one.data for _, one, _ in self._instances(owner))
+                if not part.is_retired and (
+                    is_in(part.default) or (is_in(part.first) and any(older))
+                ):
+                    return f"the default of {owner}.{field}"
+        return next((where for where, one, _ in self._instances(name) if has_it(one)), "")
+
+    def _changed_hooks(self, form: classes.Hooks) -> str:
+        exact = (each for each in self._instances(form.name, EXACT) if EXACT in each[1].notes)
+        for where, stored, _ in islice(exact, _SAMPLES):
+            data, version = json.dumps(stored.data).encode(), stored.notes.get(VERSION, 1)
+            try:
+                again = text_of(form.write(form.read(decode(data), version), version))
+            except classes.HOST_FAULTS:
+                raise
+            except Exception as error:
+                again = repr(error)
+            if again != (before := text_of(decode(data))):
+                return (
+                    f"encode= and decode= of {form.name} have changed: they turn {before:.200} in"
+                    f" {where} into {again or 'no value':.200}; restore them, and declare the new"
+                    f" ones after them with raftd.storable(version={len(form.versions) + 1})"
+                )
+        return ""
+
+    def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
+        """Yield the stored instances of a class, from rows that contain a text."""
+        start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
+        sets, more = (
+            sets_in(self._tables, self._state.objects[""]._raftd_marker),
+            containing.encode(),
+        )
+        for path, table in self._tables.items():
+            marker = row_at(self._tables, path)
+            for key, row in () if is_record(path) else table.rows.items():
+                if start in row and more in row:
+                    data = parse(row[STAMP.size :] if marker == DICT else row)
+                    is_item = marker is not None and not marker.startswith(b"@object")
+                    where = path if is_item else join(path, key)
+                    yield from ((where, *each) for each in _walk(data, name, path in sets))
+
+
+def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
+    """Yield the instances of a class in parsed JSON, and whether each is in a set or a key."""
+    if type(data) is dict and TAG in data:
+        tag, *_, payload = data[TAG]
+        if tag == "class":
+            if payload[0] == name:
+                yield Stored(name, payload[1], notes_in(data)), is_key
+            yield from _walk(payload[1], name, is_key)
+        elif tag.lower().endswith(("dict", "counter")):
+            for key, value in payload:
+                yield from _walk(key, name, True)
+                yield from _walk(value, name, is_key)
+        else:
+            yield from _walk(payload, name, is_key or tag.endswith("set"))
+    elif type(data) in (dict, list):
+        for item in data.values() if type(data) is dict else data:
+            yield from _walk(item, name, is_key)

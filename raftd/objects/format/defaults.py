@@ -1,0 +1,102 @@
+"""Lets a replicated method make instances with the defaults that the log has recorded.
+
+While members have different defaults, ``Job()`` must be the same on all, also when a member applies
+older calls with newer code. A class is touched only if its defaults differ from the recorded ones,
+and behaves as before outside replicated methods.
+"""
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from raftd.objects.format import classes
+from raftd.objects.format.codec import decode, own_schema
+from raftd.objects.format.features import applying
+from raftd.objects.format.schemas import Schema
+
+_MODEL_FACTORIES: Final = (
+    "model_validate",
+    "model_validate_json",
+    "model_validate_strings",
+    "model_construct",
+)
+
+
+def follow(schemas: dict[str, Schema]) -> None:
+    """Prepare the classes whose defaults differ from those of ``schemas``."""
+    forms = [form for form in list(classes.BY_TYPE.values()) if form.name in schemas]
+    differing = [form for form in forms if _differences(form, schemas[form.name])]
+    if any(isinstance(form, classes.Model) for form in differing):
+        # One model makes those in its fields without calling their constructors.
+        differing += [form for form in forms if isinstance(form, classes.Model)]
+    for form in differing:
+        if not form.follows_log:
+            form.follows_log = True
+            (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
+
+
+def _differences(form: classes.Form, schema: Schema) -> dict[str, bytes]:
+    """Return the recorded defaults that are not those of the class, by its names of the fields."""
+    if form not in schema.cache:
+        schema.cache[form] = {
+            form.own_name(name): recorded.default.encode()
+            for name, part in own_schema(form).parts.items()
+            if (recorded := schema.parts.get(name)) and recorded.default not in (None, part.default)
+        }
+    found: dict[str, bytes] = schema.cache[form]
+    return found
+
+
+def _in_effect(kind: type) -> dict[str, bytes]:
+    form = classes.BY_TYPE.get(kind)
+    schema = form and applying.version and applying.schemas.get(form.name)
+    return _differences(form, schema) if form and schema else {}
+
+
+def _wrap_constructor(form: classes.Form) -> None:
+    kind, signature = form.kind, inspect.signature(form.kind)
+    is_tuple = issubclass(kind, tuple)
+    original = kind.__new__ if is_tuple else kind.__init__
+
+    @functools.wraps(original)
+    def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if defaults := _in_effect(first if is_tuple else type(first)):
+            given = {*list(signature.parameters)[: len(args)], *kwargs}
+            kwargs |= {name: decode(text) for name, text in defaults.items() if name not in given}
+        return original(first, *args, **kwargs)
+
+    setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
+
+
+def _wrap_model(form: classes.Form) -> None:
+    kind = form.kind
+    kind.__init__ = _setting_defaults(kind.__init__)
+    for name in _MODEL_FACTORIES:
+        if hasattr(kind, name):
+            setattr(kind, name, classmethod(_setting_defaults(getattr(kind, name).__func__)))
+
+
+def _setting_defaults(original: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(original)
+    def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
+        result = original(first, *args, **kwargs)
+        if applying.version:
+            given = set(map(id, _models_in([args, kwargs])))
+            for model in list(_models_in(first if result is None else result)):
+                for name, text in {} if id(model) in given else _in_effect(type(model)).items():
+                    if name not in model.model_fields_set:
+                        vars(model)[name] = decode(text)
+        return result
+
+    return construct
+
+
+def _models_in(value: Any) -> Iterator[Any]:
+    if isinstance(form := classes.BY_TYPE.get(type(value)), classes.Record):
+        if isinstance(form, classes.Model):
+            yield value
+        value = form.write(value)
+    if issubclass(type(value), (dict, list, tuple, set, frozenset)):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _models_in(item)

@@ -1,0 +1,263 @@
+"""Converts between instances of declared classes and what is stored for them.
+
+The recorded schema decides which fields are written, and what a missing one means. A class that has
+none, as below cluster version 4, is written as this member has it.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from raftd.objects.format import carried, classes
+from raftd.objects.format.features import applying
+from raftd.objects.format.schemas import FLAG, RECORDS, Part, Schema
+
+# Keys beside the tag of an instance, which earlier releases pass over.
+NAMES: Final = "$raftd.names"
+"""The flags of a combination, and a number for its other bits. The data is then not used."""
+VERSION: Final = "$raftd.version"
+"""The version of the hooks, unless it is 1."""
+CARRIED: Final = "$raftd.carried"
+"""In an argument: the JSON text of the fields that the caller's class lacks."""
+EXACT: Final = "$raftd.exact"
+"""The hooks that wrote it gave the same data again after reading it."""
+
+Text = Callable[[Any], str | None]
+"""Returns the JSON text of a value; None if it cannot be stored."""
+Parse = Callable[[str], Any]
+"""Returns the value of JSON text."""
+
+
+class Stored(NamedTuple):
+    """An instance apart from its class. The values in ``data`` are not converted yet."""
+
+    name: str
+    data: Any
+    notes: dict[str, Any]
+
+
+def notes_in(tagged: dict[str, Any]) -> dict[str, Any]:
+    """Return the notes beside the tag of an instance; ValueError if they are malformed."""
+    notes: dict[str, Any] = {key: tagged[key] for key in (NAMES, VERSION, EXACT) if key in tagged}
+    flags, version = notes.get(NAMES, []), notes.get(VERSION, 2)
+    if not (type(flags) is list and {str, int} >= set(map(type, flags))):
+        raise ValueError(flags)
+    if type(version) is not int or version < 2 or notes.get(EXACT, True) is not True:
+        raise ValueError(notes)
+    return notes
+
+
+def needs(form: classes.Form | None, stored: Stored) -> Iterable[str]:
+    """Return the parts of a class that a member must have to read a value without loss."""
+    if NAMES in stored.notes:
+        return [flag for flag in stored.notes[NAMES] if type(flag) is str]
+    if VERSION in stored.notes:
+        return [classes.version_name(stored.notes[VERSION])]
+    return () if form is None else map(str, form.needs(stored.data))
+
+
+def schema_for_writing(name: str) -> Schema | None:
+    """Return the recorded schema; None outside an entry, where a caller says all that it knows."""
+    return applying.schemas.get(name) if applying.features.in_entry else None
+
+
+def write(
+    form: classes.Form, value: Any, schema: Schema | None, text: Text, parse: Parse
+) -> Stored:
+    """Take an instance apart."""
+    if isinstance(form, classes.Hooks):
+        version = _lowest_version(form, value, text)
+        return Stored(
+            form.name, form.write(value, version), {VERSION: version} if version > 1 else {}
+        )
+    data = form.write(value)
+    if isinstance(form, classes.Flag):
+        flags = form.split(data)
+        if schema is not None:
+            data = sum({_bit(flag, schema) or form.number([flag]) for flag in flags})
+        is_named = schema is not None or not applying.features.in_entry
+        return Stored(form.name, data, {NAMES: flags} if is_named else {})
+    if schema is not None and isinstance(form, classes.Record):
+        data = _recorded_fields(form, data, carried.carried_by(value), schema, text, parse)
+    return Stored(form.name, data, {})
+
+
+def _lowest_version(form: classes.Hooks, value: Any, text: Text) -> int:
+    """Return the first version that loses nothing, so that members without the later ones agree."""
+    newest = len(form.versions)
+    if newest == 1:
+        return 1
+    whole = text(form.write(value, newest))
+    for version in range(1, newest):
+        try:
+            if text(form.write(form.read(form.write(value, version), version), newest)) == whole:
+                return version
+        except classes.HOST_FAULTS:
+            raise
+        except Exception:  # noqa: S112 (These hooks cannot express it.)
+            continue
+    return newest
+
+
+def _recorded_fields(
+    form: classes.Record,
+    own: dict[str, Any],
+    kept: carried.Carried,
+    schema: Schema,
+    text: Text,
+    parse: Parse,
+) -> dict[str, Any]:
+    data = kept.values | own
+    for name, part in schema.parts.items():
+        if name not in data and name not in form.names:
+            data[name] = _value(part.default, parse)
+    for name in form.names:
+        # Members that lack a new field do not write it either.
+        is_new = name not in schema.parts and name not in kept.values and name in data
+        if is_new and text(data[name]) == text(form.initial(name)):
+            del data[name]
+            if classes.FIELDS_SET in data:
+                data[classes.FIELDS_SET] = [k for k in data[classes.FIELDS_SET] if k != name]
+    return data
+
+
+def _value(text: str | None, parse: Parse) -> Any:
+    return None if text is None else parse(text)
+
+
+def _bit(flag: str | int, schema: Schema) -> int:
+    part = schema.parts.get(flag) if isinstance(flag, str) else None
+    return int(part.first or 0) if part else 0
+
+
+def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: Parse) -> Stored:
+    """Return a value as the schema has it, whichever member or release has written it.
+
+    Args:
+        defaults: Further fields, which had their default where it was written.
+    """
+    name, data, notes = stored
+    if schema.family in RECORDS and (defaults or not schema.parts.keys() <= data.keys()):
+        missing = {
+            key: defaults[key] if key in defaults else _value(part.first, parse)
+            for key, part in schema.parts.items()
+            if key not in data
+        }
+        return Stored(name, data | missing, notes)
+    if schema.family == FLAG and NAMES not in notes:
+        names, rest = list[Any](), data
+        for key in schema.parts:
+            if rest & _bit(key, schema):
+                names, rest = [*names, key], rest & ~_bit(key, schema)
+        return Stored(name, data, {NAMES: sorted(names) + [rest] * bool(rest)})
+    return stored
+
+
+def read(
+    form: classes.Form, stored: Stored, schema: Schema | None, text: Text, parse: Parse
+) -> Any:
+    """Make an instance; any exception if this version of the class cannot."""
+    _, data, notes = stored
+    if isinstance(form, classes.Hooks):
+        return _read_by_hook(form, stored)
+    if isinstance(form, classes.Flag) and NAMES in notes:
+        return form.read(form.number(notes[NAMES]))
+    if not isinstance(form, classes.Record) or (schema is None and applying.features.in_entry):
+        return form.read(data)
+    if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
+        return form.read(data)
+    initial = {name: form.initial(name) for name in form.names if name not in data}
+    return carried.make(form, initial | data, _to_carry(form, data, schema, text, parse))
+
+
+def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
+    # The hook may change its argument, which a member that then fails must keep as it is.
+    try:
+        return form.read(_copy(stored.data), stored.notes.get(VERSION, 1))
+    except KeyError:
+        if type(stored.data) is dict and not stored.notes:
+            with suppress(KeyError):
+                form.read(_Popped(form.name, _copy(stored.data)))
+        raise
+
+
+def _copy(data: Any) -> Any:
+    if type(data) is dict:
+        return {key: _copy(value) for key, value in data.items()}
+    return [_copy(item) for item in data] if type(data) is list else data
+
+
+class Damaged(Exception):
+    """No member can read a stored value."""
+
+
+class _Popped(dict[Any, Any]):
+    """Finds the values that release 0.3.0 has damaged, so that they stop no member.
+
+    It stored what ``decode`` had left of its argument, and so never a key that ``decode`` removes.
+    """
+
+    def __init__(self, name: str, data: dict[Any, Any]) -> None:
+        super().__init__(data)
+        self._name = name
+
+    def pop(self, key: Any, /, *default: Any) -> Any:
+        if key not in self and not default:
+            raise Damaged(
+                f"a stored {self._name} lacks {key!r}, which its decode= has removed before an"
+                " earlier release stored it; replace or delete the value"
+            )
+        return super().pop(key, *default)
+
+    def __delitem__(self, key: Any) -> None:
+        self.pop(key)
+
+
+def _to_carry(
+    form: classes.Record, data: dict[str, Any], schema: Schema | None, text: Text, parse: Parse
+) -> carried.Carried:
+    parts = schema.parts if schema else {}
+    values, distinct = {}, list[tuple[str, Part]]()
+    for name, value in data.items():
+        part, is_own = parts.get(name), name in form.name_set
+        if part is None:
+            if (schema is not None) if is_own else not (name[:1] == "$" or form.keeps_attributes):
+                values[name] = value
+        elif not is_own:
+            is_default = text(value) == text(_value(part.default, parse))
+            if not (is_default and part.default == part.first):
+                values[name] = value
+            if part.is_compared and not is_default:
+                distinct.append((name, part))
+    names = tuple(sorted(name for name, _ in distinct))
+    return carried.Carried(values, names, any(not part.is_retired for _, part in distinct))
+
+
+def schema_of(value: Any) -> Schema | None:
+    """Return the recorded schema of a value's class, also of one that this member cannot make."""
+    if type(value) is classes.Unknown:
+        return applying.schemas.get(value._raftd_payload[0])
+    form = classes.BY_TYPE.get(type(value))
+    return None if form is None else applying.schemas.get(form.name)
+
+
+def identity(value: Any, text: Text, parse: Parse) -> tuple[Schema, Stored] | None:
+    """Take a value apart as an entry would; None unless its class is recorded."""
+    if (schema := schema_of(value)) is None:
+        return None
+    if type(value) is classes.Unknown:
+        return schema, Stored(value._raftd_payload[0], value._raftd_payload[1], value._raftd_notes)
+    return schema, write(classes.BY_TYPE[type(value)], value, schema, text, parse)
+
+
+def later_flags(stored: Stored, schema: Schema) -> tuple[int, list[str]]:
+    """Return the bits of a combination as they were first recorded, and the names of newer ones."""
+    bits, later = 0, []
+    for flag in stored.notes[NAMES]:
+        if isinstance(flag, int):
+            bits |= flag
+        elif flag in schema.parts and not schema.parts[flag].is_added:
+            bits |= _bit(flag, schema)
+        else:
+            later.append(flag)
+    return bits, later

@@ -1,0 +1,148 @@
+"""The keys of the items of a `ReplicatedSet`: one text for all values that are equal.
+
+The key of a declared class follows from its recorded schema, and stays the same when the class
+changes. Until the class first changes it is also the key that release 0.3.0 gives it.
+"""
+
+from collections.abc import Container
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, time
+from decimal import Decimal
+from typing import Any, Final
+
+from raftd.objects.format import classes, instances, schemas
+from raftd.objects.format.codec import (
+    Unstorable,
+    dump,
+    encode,
+    parse,
+    parse_text,
+    text_of,
+    without_defaults,
+)
+from raftd.objects.format.features import OUTSIDE, applying, using
+from raftd.objects.format.instances import NAMES, Stored
+from raftd.objects.format.schemas import Schema
+
+_WHERE: Final = "an item of a ReplicatedSet"
+_JSON_TYPES: Final = (tuple, list, dict, int, float, str, frozenset)
+_READING: Final = replace(OUTSIDE, utf8_text=True, in_entry=True)
+"""A reader looks for the key that an entry has made."""
+
+
+def key_of(item: Any) -> str:
+    """Return the key of an item; TypeError if it has no hash, or cannot be stored."""
+    if type(item) is not str and not applying.features.in_entry:
+        with using(_READING):
+            return _key(item)
+    return _key(item)
+
+
+def key_in(keys: Container[str], item: Any) -> str:
+    """Return the key that an item has among ``keys``, or would get."""
+    key = key_of(item)
+    if "\x7f" in key and key not in keys and applying.features.records_schemas:
+        escaped = dump(parse(key.encode()), utf8=False).decode()  # As at cluster version 2.
+        return escaped if escaped in keys else key
+    return key
+
+
+def _key(item: Any) -> str:
+    key = without_defaults(encode(_canonical(item), _WHERE, quiet=True))
+    # Stored keys have escaped text, at every cluster version.
+    return (key if key.isascii() else dump(parse(key), utf8=False)).decode()
+
+
+def _canonical(item: Any) -> Any:
+    """Return one form for all items that are equal, such as 1, 1.0 and True."""
+    kind: Any = type(item)
+    if kind is str:
+        return item
+    found = applying.schemas and kind.__hash__ and instances.identity(item, text_of, parse_text)
+    # A subclass of a JSON type equals a value of that type, which its key must then be.
+    if found and (found[0].family in schemas.RECORDS or not issubclass(kind, _JSON_TYPES)):
+        return _recorded(item, *found)
+    if isinstance(item, (tuple, list)):
+        return list(map(_canonical, item))
+    if isinstance(item, int) or (isinstance(item, float) and item.is_integer()):
+        return int(item)
+    if isinstance(item, dict):
+        raise TypeError("unhashable type: 'dict'")
+    return _canonical_typed(item) if applying.features.typed_values else item
+
+
+def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
+    name, data, notes = stored
+    if schema.family in schemas.RECORDS:
+        return _recorded_fields(item, schema, name, data)
+    if schema.family == schemas.FLAG:
+        if any(part.is_fixed for part in schema.parts.values()):
+            return data
+        data, later = instances.later_flags(stored, schema)
+        notes = {NAMES: later} if later else {}
+    elif schema.family == schemas.ENUM and (part := schema.parts.get(data)) and part.first:
+        return _canonical(parse_text(part.first))
+    return classes.Unknown([name, data], notes)
+
+
+def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any]) -> Any:
+    parts = schema.parts
+    is_tuple, fields = schema.family == schemas.TUPLE, {}
+    for field, value in data.items():
+        part = parts.get(field)
+        if part and part.is_compared and (part.is_added or not is_tuple):
+            key = _field_key(value)
+            if not part.is_implied or key != _first_key(schema, field):
+                fields[field] = key
+    if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
+        for field, value in form.compared(item).items():
+            if field not in parts and (field in data or field not in form.name_set):
+                fields[field] = _field_key(value)
+    fields = dict(sorted(fields.items()))
+    if is_tuple:  # It equals a plain tuple of its first fields.
+        values = [_canonical(data[field]) for field, part in parts.items() if not part.is_added]
+        return [*values, fields] if fields else values
+    return {"class": name, "fields": fields}
+
+
+def _first_key(schema: Schema, field: str) -> Any:
+    if field not in schema.cache:
+        schema.cache[field] = _field_key(parse_text(schema.parts[field].first or "null"))
+    return schema.cache[field]
+
+
+def _field_key(value: Any) -> Any:
+    try:
+        return parse(_key(value).encode())
+    except TypeError:  # The hash of its class may leave out a field that has none.
+        return without_defaults(encode(value, _WHERE, quiet=True)).decode()
+
+
+def _canonical_typed(item: Any) -> Any:
+    if type(item).__hash__ is None:
+        raise TypeError(f"unhashable type: {type(item).__name__!r}")
+    if isinstance(item, str):
+        return str.__str__(item)
+    if isinstance(item, frozenset):
+        return {"frozenset": sorted(map(_key, item))}
+    if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
+        fields = {name: _field_key(value) for name, value in sorted(form.compared(item).items())}
+        for name, default in form.defaults.items():  # So that a new field does not change the key.
+            with suppress(Unstorable):
+                if name in fields and fields[name] == _field_key(default):
+                    del fields[name]
+        return {"class": form.name, "fields": fields}
+    if type(item) is datetime and item.utcoffset() is not None:
+        return item.astimezone(UTC)
+    if type(item) is datetime or type(item) is time:
+        return item.replace(fold=0)
+    if type(item) is Decimal and not item.is_nan():
+        if item == item.to_integral_value() and item.is_finite() and item.adjusted() < 1000:
+            return int(item)
+        if item == float(item):
+            return float(item)
+        sign, digits, exponent = item.as_tuple()
+        kept = len("".join(map(str, digits)).rstrip("0"))
+        return Decimal((sign, digits[:kept], int(exponent) + len(digits) - kept))
+    return item

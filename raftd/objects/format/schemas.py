@@ -1,0 +1,166 @@
+"""The schema of a declared class: what a member announces, and what the log records.
+
+From cluster version 4 on, the recorded schema says what stored values mean, whichever version of
+the class a member has. A part is never removed from it, and `Part.first` never changes, so no row
+and no key of a set is ever rewritten.
+"""
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, Final
+
+FEATURE_PREFIX: Final = "schema "
+
+DATACLASS: Final = "dataclass"
+TUPLE: Final = "named tuple"
+MODEL: Final = "pydantic model"
+RECORDS: Final = frozenset({DATACLASS, TUPLE, MODEL})
+ENUM: Final = "enum"
+FLAG: Final = "flag"
+HOOKS: Final = "class with hooks"
+OBJECT: Final = "replicated object"
+"""The families of classes. The parts of an object are its attributes with mangled names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A field, a member of an enum, or a version of hooks. Values are JSON text."""
+
+    # Of a field: its value where none is stored. Of a member: its bit, or the value that it equals.
+    first: str | None = None
+    default: str | None = None  # For new instances; None if it has none, or a random one.
+    is_required: bool = False
+    is_compared: bool = True
+    is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
+    is_fixed: bool = False  # A member cannot follow another value than its own.
+    type: str = ""  # That to which the class converts the field.
+    is_added: bool = False  # The class was recorded without it.
+    is_retired: bool = False  # No member has it any longer.
+
+
+@dataclass(frozen=True)
+class Schema:
+    """The parts of a class by their stored names, in the order in which they were recorded.
+
+    Attributes:
+        number: Counts the changes of a recorded schema, so that a late proposal undoes none.
+        codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
+        cache: For values that are derived from it.
+    """
+
+    family: str
+    parts: dict[str, Part]
+    number: int = 0
+    codec: Any = field(default=None, compare=False, repr=False)
+    cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
+
+    def text(self) -> str:
+        parts = {name: asdict(part) for name, part in self.parts.items()}
+        return json.dumps([self.family, self.number, parts], separators=(",", ":"))
+
+    @classmethod
+    def parse(cls, text: str | bytes, codec: Any = None) -> "Schema":
+        """Return the schema of `text`; ValueError, TypeError or AttributeError if it is none."""
+        family, number, given = json.loads(text)
+        parts = {name: Part(**part) for name, part in given.items()}
+        if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
+            raise ValueError(text)
+        for part in parts.values():
+            values = [json.loads(each) for each in (part.first, part.default) if each is not None]
+            if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
+                raise ValueError(text)
+        return cls(family, parts, number, codec)
+
+
+def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
+    """Return the next schema to record, given those of all members; None if there is none."""
+    if recorded is None:
+        # Stored values may have any part that some member has.
+        parts = {key: part for member in members for key, part in member.parts.items()}
+        result = Schema(members[0].family, parts, 1)
+    else:
+        parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
+        for key, part in members[0].parts.items() if members else ():
+            if key not in parts and all(key in member.parts for member in members):
+                parts[key] = replace(part, is_added=True, is_implied=True)
+        if parts == recorded.parts:
+            return None
+        result = Schema(recorded.family, parts, recorded.number + 1)
+    return None if any(conflict(name, result, member) for member in members) else result
+
+
+def follows(schema: Schema, recorded: Schema | None) -> bool:
+    """Return whether a schema may be recorded next: it must leave stored values their meaning."""
+    if recorded is None:
+        return schema.number == 1
+    kept = [(key, part.first) for key, part in schema.parts.items() if key in recorded.parts]
+    return (schema.family, schema.number - 1) == (recorded.family, recorded.number) and kept == [
+        (key, part.first) for key, part in recorded.parts.items()
+    ]
+
+
+def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
+    found = [member.parts[key] for member in members if key in member.parts]
+    if len({(each.default, each.is_required) for each in found}) == 1:
+        part = replace(part, default=found[0].default, is_required=found[0].is_required)
+    return replace(part, is_retired=not found)
+
+
+def conflict(name: str, recorded: Schema, own: Schema) -> str:
+    """Return why a member with the class ``own`` cannot follow the log; empty if it can."""
+    if own.family != recorded.family:
+        return (
+            f"{name} is stored as a {recorded.family}, and is a {own.family} here; keep the class,"
+            " declare the new one under another name, and convert the values in a method"
+        )
+    lacked = [k for k, part in recorded.parts.items() if k not in own.parts and not part.is_retired]
+    new = [key for key in own.parts if key not in recorded.parts]
+    if own.family == OBJECT:
+        renamed = [
+            (a, b) for a in lacked for b in new if a.split("__", 1)[1] == b.split("__", 1)[1]
+        ]
+        return "".join(
+            f"the attribute {old} would begin anew as {key}, because its class has another name;"
+            f" write self.{old} in the class"
+            for old, key in renamed[:1]
+        )
+    if lacked and new:
+        return (
+            f"{name} has lost {lacked[0]} and gained {new[0]}; if that is a rename, declare it with"
+            f" raftd.storable(renamed={{{new[0]!r}: {lacked[0]!r}}}), otherwise run one change on"
+            " all members before the other"
+        )
+    if required := [key for key in lacked if recorded.parts[key].is_required]:
+        return (
+            f"{name} has lost the field {required[0]}, which has no default; give it one, and run"
+            " that on all members before you remove it"
+        )
+    if required := [key for key in new if own.parts[key].is_required]:
+        return f"the new field {name}.{required[0]} has no default for older values; give it one"
+    changes = (
+        _change(f"{name}.{key}", own.family, recorded.parts[key], part)
+        for key, part in own.parts.items()
+        if key in recorded.parts
+    )
+    return next(filter(None, changes), "")
+
+
+def _change(name: str, family: str, recorded: Part, own: Part) -> str:
+    if own.type != recorded.type:
+        return (
+            f"{name} has the type {own.type} instead of {recorded.type}, and pydantic would convert"
+            " it differently on each member; keep the field, and add another one"
+        )
+    if family not in RECORDS:
+        if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
+            return (
+                f"{name} equals {own.first or 'no value'} instead of {recorded.first or 'none'},"
+                " which stored keys rely on; give it its earlier value"
+            )
+    elif own.is_fixed and recorded.default is not None and own.default != recorded.default:
+        return (
+            f"{name} has another default than {recorded.default}, and is no argument of the"
+            " constructor; keep the default, and set the field in your methods"
+        )
+    return ""

@@ -1,0 +1,196 @@
+"""Guards the program's own copy of an object, which only a commit or a load may change for good.
+
+A method may reach that copy through a closure or another object; its stored attributes are then
+those of the working copy. Any other code may change a value in place, so a value that was handed
+out is decoded again before a linearizable read. What a read-only method or a setter does to a
+private attribute is hidden from calls and linearizable reads.
+"""
+
+import logging
+import threading
+from collections import deque
+from functools import lru_cache
+from typing import Any, Final
+
+from raftd.objects.format import classes
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import is_scalar
+from raftd.objects.format.features import applying
+from raftd.objects.format.tables import OBJECT
+from raftd.objects.state import private
+from raftd.objects.state.base import Place, Stateful, attributes_of, layout
+from raftd.objects.state.state import Attribute, State
+
+_CONTAINERS: Final = (dict, list, set, deque, bytearray)
+
+_own = object.__getattribute__
+_log = logging.getLogger("raftd")
+
+
+class _Current(threading.local):
+    watch: "Watch | None" = None
+
+
+_current: Final = _Current()
+
+
+class Watch:
+    """The context of a read-only method or a setter: finds the private attributes that it changes.
+
+    Args:
+        is_fresh: It is a linearizable read.
+        setter: The name of the property, for a warning.
+    """
+
+    __slots__ = ("_hidden", "_is_fresh", "_outer", "_setter", "_state", "_used")
+
+    def __init__(self, state: State, *, is_fresh: bool = False, setter: str = "") -> None:
+        self._state = state
+        self._is_fresh = is_fresh
+        self._setter = setter
+        self._used: dict[Attribute, Stateful] = {}
+        self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it sees instead of a trace.
+
+    def __enter__(self) -> None:
+        self._outer = outer = _current.watch
+        if outer is None or outer._state is not self._state:
+            _current.watch = self
+
+    def __exit__(self, *_: object) -> None:
+        _current.watch = self._outer
+        for key, instance in self._used.items():
+            before, values = self._state.untraced.get(key), attributes_of(instance)
+            after = (values[key[1]],) if key[1] in values else ()
+            if before is None or _are_equal(before, after) or _serves_process(before, after):
+                self._state.untraced.pop(key, None)
+            elif self._setter:
+                _warn_of_setter(_where(self._state, key[0], self._setter), key[1])
+
+    def get(self, instance: Stateful, key: Attribute) -> Any:
+        """Return a private attribute that is not stored."""
+        state = self._state
+        if self._hides(key):
+            if key not in self._hidden:
+                self._hidden[key] = private.copy_containers(state.untraced[key], declared=True)
+            if not self._hidden[key]:
+                raise AttributeError(key[1])
+            return self._hidden[key][0]
+        value = _own(instance, key[1])
+        is_data = isinstance(value, _CONTAINERS) or type(value) in classes.BY_TYPE
+        if is_data and key not in state.untraced and key[1] in attributes_of(instance):
+            # The copy is kept for later reads, because comparing is much faster.
+            if key not in state.last_read or not _are_equal(state.last_read[key], (value,)):
+                state.last_read[key] = private.copy_containers((value,), declared=True)
+            state.untraced[key], self._used[key] = state.last_read[key], instance
+        return value
+
+    def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:
+        """Note an assignment or a deletion; return whether that is all that must be done."""
+        if self._hides(key):
+            self._hidden[key] = value
+            return True
+        if key not in self._state.untraced:
+            values = attributes_of(instance)
+            self._state.untraced[key] = (values[key[1]],) if key[1] in values else ()
+            self._used[key] = instance
+        return False
+
+    def _hides(self, key: Attribute) -> bool:
+        return self._is_fresh and key in self._state.untraced and key not in self._used
+
+
+def _are_equal(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
+    try:
+        return one == other
+    except Exception:  # Such as the comparison of two arrays.
+        return False
+
+
+def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
+    """Return whether a change is about a lock or a callback, which methods must then get."""
+    return private.holds_shared(after) or (after in ((), (None,)) and private.holds_shared(before))
+
+
+def get_attribute(instance: Stateful, name: str) -> Any:
+    """The ``__getattribute__`` of the program's own classes."""
+    place = _own(instance, "_raftd")
+    if type(place) is not Place or name.startswith(("__", "_raftd")):
+        return _own(instance, name)
+    state, path = place
+    table = state.tables.get(path)
+    row = None if table is None else table.rows.get(name)
+    if applying.version and (copy := _working_copy(instance, state)) is not None:
+        is_new = row is None and name in copy._raftd.assigned
+        if is_new or (row is not None and not row.startswith(OBJECT)):
+            return getattr(copy, name)
+        if row is None and not is_scalar(own := attributes_of(instance).get(name)):
+            _warn_of_callback(instance, state, (path, name), own)
+    if row is None:
+        if name[:1] == "_" and (watch := _watch_of(instance, state, name)):
+            return watch.get(instance, (path, name))
+        return _own(instance, name)
+    value = _own(instance, name)
+    if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
+        state.handed_out.add((path, name))
+    return value
+
+
+def intercept(instance: Stateful, name: str, *value: Any) -> bool:
+    """Handle an assignment to the program's object, or a deletion; return whether it is done."""
+    place = instance._raftd
+    if not isinstance(place, Place):
+        return False
+    state, path = place
+    is_stored = state.row(join(path, name)) is not None
+    if applying.version and (copy := _working_copy(instance, state)) is not None:
+        if is_stored or name[0] != "_":
+            setattr(copy, name, *value) if value else delattr(copy, name)
+            return True
+        _warn_of_callback(instance, state, (path, name), *value)
+    if name[0] != "_" or state.initial is None:
+        return False
+    if is_stored:
+        state.handed_out.add((path, name))
+    elif watch := _watch_of(instance, state, name):
+        return watch.set(instance, (path, name), value)
+    else:
+        state.untraced.pop((path, name), None)  # The program means it.
+    return False
+
+
+def _working_copy(instance: Stateful, state: State) -> Any:
+    transaction = applying.transaction
+    if transaction is None or transaction.state is not state or _current.watch is not None:
+        return None
+    return transaction.stand_in(instance) if applying.features.follows_references else None
+
+
+def _watch_of(instance: Stateful, state: State, name: str) -> Watch | None:
+    watch = _current.watch
+    if watch is None or watch._state is not state or state.initial is None:
+        return None
+    declared = layout(type(instance))
+    return None if name in declared.local or name in declared.caches else watch
+
+
+def _where(state: State, path: str, name: str) -> str:
+    return f"{type(state.objects['']).__name__}.{join(path, name)}"
+
+
+def _warn_of_callback(instance: Stateful, state: State, key: Attribute, value: Any = None) -> None:
+    if key[1][:1] != "_" or key[1] in layout(type(instance)).local or isinstance(value, Stateful):
+        return
+    if private.belongs_to_process(value):
+        private.warn_if_guessed(_where(state, *key), type(value))
+    else:
+        private.warn_of_guess(_where(state, *key), "is used by a callback")
+
+
+@lru_cache(1024)
+def _warn_of_setter(where: str, name: str) -> None:
+    _log.warning(
+        "the setter of %s has changed %s outside a call, which no replicated method will see; set"
+        " it in a replicated method, or name it in local= of the class",
+        where,
+        name,
+    )

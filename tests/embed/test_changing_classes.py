@@ -1,0 +1,110 @@
+"""Nodes whose code differs: schemas in the log, refusals at the start, health and previews."""
+
+import collections
+import dataclasses
+import enum
+
+import pytest
+
+import raftd
+from raftctl.ports import free_port
+from raftd.objects.format import classes
+from tests.embed.test_versions import Shop, Shop2, refused
+from tests.harness.ctl import run_ctl
+from tests.harness.processes import wait_for
+
+
+@pytest.fixture(autouse=True)
+def _without_declared_classes(monkeypatch):
+    monkeypatch.setattr(classes, "BY_TYPE", {})
+    monkeypatch.setattr(classes, "BY_NAME", {})
+
+
+def declare(*fields, **options):
+    return raftd.storable(dataclasses.make_dataclass("Job", fields, frozen=True), **options)
+
+
+def missing_code(node):
+    return [each.text for each in node.client.health().health.reasons if "code" in each.cause]
+
+
+def test_a_change_that_is_not_safe_keeps_the_node_from_starting(start):
+    job = declare(("retries", int, 3))
+    cluster = start(raftd.ReplicatedSet)
+    cluster[1].add(job(4))
+    cluster.stop(1)
+    declare(("attempts", int, 3))
+    with pytest.raises(raftd.CannotApply, match=r"renamed=\{'attempts': 'retries'\}"):
+        cluster.restart(1)
+    job = declare(("attempts", int, 5), renamed={"attempts": "retries"})
+    cluster.restart(1)
+    cluster.sync()
+    with raftd.ObjectClient(cluster.socket(1)) as client:
+        for jobs in (cluster[1], client.connect(raftd.ReplicatedSet())):
+            assert (list(jobs), job(4) in jobs, job() in jobs) == ([job(4)], True, False)
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_call_with_flags_is_repeated_across_the_raise_of_the_version(start, version):
+    rights = raftd.storable(enum.Flag("Rights", "READ WRITE"))
+    cluster = start(raftd.ReplicatedSet, max_cluster_version=version)
+    assert cluster[1].add(rights.READ)
+    for _ in range(2):
+        with raftd.ObjectClient(cluster.socket(1)) as client:
+            for tags in (cluster[1], client.connect(raftd.ReplicatedSet())):
+                assert tags.add.options(idempotency_key="once")(rights.WRITE)
+        cluster.restart(1, max_cluster_version=4)
+        cluster.wait_for(lambda: cluster[1]._raftd.state.schemas)
+    assert (rights.READ in cluster[1], len(cluster[1])) == (True, 2)
+
+
+def test_a_barrier_undoes_what_a_read_has_changed(start):
+    class Jobs(raftd.Replicated):
+        def __init__(self):
+            self.by_owner = collections.defaultdict(list)
+
+    cluster = start(Jobs)
+    assert cluster[1].by_owner["nobody"] == []
+    cluster.node(1).read_barrier()
+    assert cluster[1].by_owner == {}
+
+
+def test_health_and_doctor_name_a_member_whose_code_makes_calls_be_refused(start):
+    cluster = start(Shop, 3)
+    cluster.restart(1, Shop2), cluster.restart(2, Shop2)
+    cluster.sync()
+    assert cluster[1].price() == 10
+    assert missing_code(cluster.node(1)) == []
+    refused(cluster[1].bonus)
+    text = "calls are refused: the code of node 3 lacks Shop2.bonus()"
+    for id in (1, 2, 3):
+        cluster.wait_for(lambda id=id: missing_code(cluster.node(id)) == [text])
+    assert text in run_ctl("-s", str(cluster.socket(2)), "--json", "doctor").out
+    cluster.restart(3, Shop2)
+    for id in (1, 2, 3):
+        cluster.wait_for(lambda id=id: missing_code(cluster.node(id)) == [])
+
+
+@pytest.mark.parametrize(
+    ("objects", "lacks"),
+    [({}, "the state machine 'shop'"), ({"shop": Shop}, "Shop2.bonus()"), ({"shop": Shop2}, "")],
+)
+def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_dir, objects, lacks):
+    cluster, address = start(objects={"shop": Shop2}), f"127.0.0.1:{free_port()}"
+    voter, own = cluster.node(1), {name: make() for name, make in objects.items()}
+    options = {"listen": address, "data_dir": short_dir / "2", "fsync": "unsafe-never"}
+    with raftd.BlockingNode(
+        2, join=[cluster.peers[1]], objects=own, state_machine="log", **options
+    ):
+
+        def is_previewed():
+            preview = voter.client.member_add_learner(2, address, dry_run=True)
+            warnings = [text for text in preview.warnings if "lacks" in text]
+            return preview.started and warnings == [expected] * bool(lacks)
+
+        expected = f"node 2 lacks {lacks}: calls that need it are refused while it is a member"
+        wait_for("the preview", is_previewed)
+        assert missing_code(voter) == []
+        if not objects:
+            voter.client.member_add_learner(2, address)
+            wait_for("health", lambda: lacks in "".join(missing_code(voter)))

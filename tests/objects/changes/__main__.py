@@ -1,0 +1,70 @@
+"""Changes declared classes in running clusters; a wrong case prints the command that repeats it."""
+
+import argparse
+import gc
+import logging
+import random
+import secrets
+import shlex
+import sys
+import traceback
+
+from tests.objects.changes import reach
+from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
+from tests.objects.changes.run import Run, combinations
+
+
+def _options():
+    parser = argparse.ArgumentParser(prog="python -m tests.objects.changes", description=__doc__)
+    add = parser.add_argument
+    add("--seeds", type=int, default=2000, help="random combinations, after the whole matrix")
+    add("--first", type=int, default=secrets.randbelow(10**9), help="by default a random seed")
+    add("--only", nargs="+", default=[], metavar="TEXT", help="cases with all these in their name")
+    add("--no-matrix", action="store_true", help="only the seeds")
+    return parser.parse_args()
+
+
+def _trials(options):
+    """Yield the name and seed of each trial, a function and its arguments."""
+    named = [(f"{case.name}, in {place}.", case, place) for case, place in combinations()]
+    if CLUSTER_VERSION < 4:  # These declarations are new.
+        named = [each for each in named if not _needs_version_4(each[1])]
+    named = [each for each in named if all(text in each[0] for text in options.only)]
+    if not options.no_matrix:
+        for name, function, arguments in reach.trials():
+            if all(text in name for text in options.only):
+                yield name, options.first, function, arguments
+        for name, case, place in named:
+            yield name, options.first, _run, (case, place, options.first)
+    for seed in range(options.first, options.first + options.seeds) if named else ():
+        name, case, place = random.Random(seed).choice(named)
+        yield name, seed, _run, (case, place, seed)
+
+
+def _needs_version_4(case):
+    return any(word in case.releases[-1] for word in ("renamed=", "version="))
+
+
+def _run(case, place, seed):
+    Run(case, place, seed).run()
+
+
+def main():
+    logging.disable()
+    gc.set_threshold(20_000)
+    options, count, wrong = _options(), 0, 0
+    for name, seed, function, arguments in _trials(options):
+        count += 1
+        try:
+            function(*arguments)
+        except Exception as error:
+            wrong += 1
+            text = error if isinstance(error, Wrong) else traceback.format_exc(limit=-4)
+            repeat = f"--seeds 0 --first {seed} --only {shlex.quote(name)}"
+            print(f"{name} {text}\n  repeat: python -m tests.objects.changes {repeat}", flush=True)
+    print(f"{count} trials from seed {options.first}: {wrong} wrong")
+    return bool(wrong)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,135 @@
+"""Three members without consensus, each with its own release of a program."""
+
+import sys
+import types
+from functools import lru_cache
+
+from raftd.objects.apply.persist import initial_values_command, shapes_command
+from raftd.objects.format import classes, features
+from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
+from raftd.state_machine.hosted import ApplyError, ApplyOutcome
+from raftd.state_machine.interface import CannotApply
+from tests.objects.members import Member
+
+CLUSTER_VERSION = getattr(features, "SCHEMAS_VERSION", 3)
+
+
+class Wrong(AssertionError):
+    """The oracle is violated."""
+
+
+class Refused(Exception):
+    """A node has not started, or has not proposed a call."""
+
+
+class Program:
+    """A release in a process of its own: it has its own declared classes."""
+
+    def __init__(self, source):
+        self._declared, self.module = ({}, {}), types.ModuleType("changing")
+        self.enter()
+        exec(_compiled(source), vars(self.module))
+
+    def enter(self):
+        classes.BY_TYPE, classes.BY_NAME = self._declared
+        sys.modules["changing"] = self.module
+        return self.module
+
+
+@lru_cache(64)
+def _compiled(source):
+    return compile(source, "<release>", "exec", dont_inherit=True)
+
+
+class Node(Member):
+    def __init__(self, program, cluster_version):
+        self.program, self.is_up, self.failure = program, True, ""
+        program.enter()
+        super().__init__(self._new_root, cluster_version)
+        self.saved = self.checkpoint()
+        self.announced = self.machine.features()
+
+    def _new_root(self):
+        def refuse(command):
+            raise RuntimeError("this member has no node")
+
+        root = self.program.module.Root()
+        root.attach(1, refuse)
+        return root
+
+    def start(self, program, disk):
+        """Start a release on a disk; Refused leaves the member down."""
+        self.program, self.is_up, self.failure = program, False, ""
+        program.enter()
+        try:
+            self.restart(disk.clone())
+        except CannotApply as error:
+            raise Refused(error) from None
+        self.is_up, self.announced = True, self.machine.features()
+
+
+class Cluster:
+    def __init__(self, source, cluster_version=CLUSTER_VERSION):
+        self.nodes = [Node(Program(source), cluster_version) for _ in range(3)]
+        self.cluster_version = cluster_version
+        self._log, self._results = [], []  # Commands; the digest and result of each.
+        self.prepare(self.nodes[0])
+
+    def running(self):
+        return [node for node in self.nodes if node.is_up]
+
+    def prepare(self, node):
+        """Propose what a node does when it has started."""
+        self.record(node)
+        for make in (shapes_command, initial_values_command):
+            node.program.enter()
+            if command := make(node.machine.state, features.features_at(self.cluster_version)):
+                self.propose(node, command)
+
+    def record(self, node):
+        """Propose what the leader does when the code of the members has changed."""
+        node.program.enter()
+        due = getattr(node.machine, "_raftd_next_command", lambda _: None)
+        if command := due([each.announced for each in self.nodes]):
+            self.propose(node, command)
+
+    def call(self, node, name, *args):
+        """Return the result of a call, whose arguments were made by the node's program."""
+        node.program.enter()
+        path, _, method = name.rpartition(".")
+        call = ObjectCall(MethodSpec(outcome, method, ""), path, args, {})
+        if self.cluster_version < 4 and hasattr(call, "without_notes"):
+            call = call.without_notes()
+        result = self.propose(node, call.command(utf8=True))
+        node.program.enter()
+        return outcome(result)
+
+    def propose(self, node, command):
+        for other in self.nodes:
+            try:
+                lacking = node.machine.lacks(command, other.announced)
+            except ValueError:
+                break
+            if lacking:
+                raise Refused(f"a member lacks {lacking}")
+        self._log.append(command)
+        for each in [node, *self.running()]:
+            self.catch_up(each)
+        if len(self._results) < len(self._log):
+            raise Wrong(f"all members have stopped: {node.failure}")
+        return self._results[-1][1]
+
+    def catch_up(self, node):
+        node.program.enter()
+        while node.is_up and (at := node.applied) < len(self._log):
+            try:
+                applied = node.apply(self._log[at])
+            except ApplyError as error:
+                node.is_up, node.failure = False, str(error)
+                return
+            if applied.outcome != ApplyOutcome.APPLIED:
+                raise Wrong(f"a member has skipped a call: {self._log[at]}: {applied.result}")
+            if at == len(self._results):
+                self._results.append((node.digest, applied.result))
+            if node.digest != self._results[at][0]:
+                raise Wrong(f"verify reports a difference after {self._log[at][:200]}")

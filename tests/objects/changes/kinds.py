@@ -1,0 +1,260 @@
+"""Writes the source of each release of a class called ``Item``.
+
+A release also defines three functions, which do not depend on raftd:
+
+``build(n)``    a value, as a method or a caller makes it; ``build(n, True)`` sets all that it can
+``bump(value)`` the value that a method stores in its place
+``meaning(v)``  a dict of what the value says, by names that no release changes
+"""
+
+from dataclasses import dataclass, field, replace
+from importlib.util import find_spec
+
+SAFE, REFUSED = "safe", "refused"
+IF_STORED = "refused while a stored value needs it"
+
+HEAD = """
+import collections, dataclasses, enum, typing
+from decimal import Decimal
+import raftd
+"""
+
+
+@dataclass(frozen=True)
+class Case:
+    """A change of one kind of class.
+
+    Attributes:
+        releases: The source of each; a member goes from one to the next, or back.
+        advice: A part of the message with which it may be refused.
+        defaults: For a name in ``meaning``: the value that it has where it was never given.
+    """
+
+    kind: str
+    change: str
+    releases: list
+    verdict: str = SAFE
+    advice: str = ""
+    is_hashable: bool = True
+    defaults: dict = field(default_factory=dict)
+
+    @property
+    def name(self):
+        return f"{self.kind}: {self.change}"
+
+
+# --- classes with fields ------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Field:
+    means: str
+    default: str = ""
+    factory: str = ""
+    name: str = ""
+    type: str = "int"
+    options: str = ""  # Those of pydantic.
+    other: str = "n + 50"  # A value that is not the default.
+
+
+_RECORDS = {
+    "dataclass": ("@dataclasses.dataclass", "", False),
+    "dataclass with slots": ("@dataclasses.dataclass(slots=True)", "", False),
+    "frozen dataclass": ("@dataclasses.dataclass(frozen=True)", "", True),
+    "frozen dataclass with slots": ("@dataclasses.dataclass(frozen=True, slots=True)", "", True),
+    "named tuple": ("", "typing.NamedTuple", True),
+    "pydantic model": ("", "pydantic.BaseModel", False),
+    "frozen pydantic model": ("", "pydantic.BaseModel, frozen=True", True),
+    "pydantic dataclass": ("@pydantic.dataclasses.dataclass(frozen=True)", "", True),
+}
+
+_A, _B, _C = Field("a"), Field("b", "2"), Field("c", "7")
+_COUNTS = Field("c", factory="collections.Counter", type="typing.Any", other="Counter(x=n + 1)")
+_PAIR = Field("b", factory="lambda: (1, 2)", type="tuple", other="(n,)")
+_PRICE = Field("c", "'1.5'", type="Decimal", options=", validate_default=True", other="Decimal(n)")
+
+
+def _record(kind, fields, declaration="", name="Item"):
+    decorator, bases, _ = _RECORDS[kind]
+    lines = [HEAD, "from collections import Counter", "import pydantic" * ("pydantic" in kind)]
+    lines += [f"@raftd.storable({declaration})", decorator, f"class {name}({bases}):"]
+    for each in fields:
+        value = each.default and f" = {each.default}"
+        if "pydantic" in kind and (each.default or each.factory):
+            given = f"default_factory={each.factory}" if each.factory else each.default
+            value = f" = pydantic.Field({given}{each.options})"
+        elif each.factory:
+            value = f" = dataclasses.field(default_factory={each.factory})"
+        lines.append(f"    {each.name or each.means}: {each.type}{value}")
+    names = {each.means: each.name or each.means for each in fields}
+    required = [f"{names[each.means]}=n" for each in fields if not (each.default or each.factory)]
+    others = [
+        f"{names[each.means]}={each.other}" for each in fields if each.default or each.factory
+    ]
+    first = next(iter(names.values())) if "a" not in names else names["a"]
+    bump = f"dataclasses.replace(value, {first}=value.{first} + 100)"
+    if "tuple" in kind:
+        bump = f"value._replace({first}=value.{first} + 100)"
+    elif "model" in kind:
+        bump = f"value.model_copy(update={{'{first}': value.{first} + 100}})"
+    plain = f"{name}({', '.join(required)})"
+    if kind == "pydantic model":
+        plain = f"{plain} if n % 2 else {name}.model_validate(dict({', '.join(required)}))"
+    full = f"{name}({', '.join(required + others)})"
+    lines += [
+        f"def build(n, full=False): return {full} if full else {plain}",
+        f"def bump(value): return {bump}",
+        f"def meaning(value): return {{k: getattr(value, name) for k, name in {names}.items()}}",
+        "def bumped(meant): return {**meant, 'a': meant['a'] + 100}",
+    ]
+    return "\n".join(lines)
+
+
+def _record_cases(kind):
+    def case(change, *releases, is_hashable=_RECORDS[kind][2], **more):
+        sources = [each if isinstance(each, str) else _record(kind, each) for each in releases]
+        return Case(kind, change, sources, is_hashable=is_hashable, **more)
+
+    first, renamed = [_A, _B], [_A, replace(_B, name="z")]
+    yield case("a field is added", first, [_A, _B, _C], defaults={"c": 7})
+    yield case("a field is added before another", first, [_A, _C, _B], defaults={"c": 7})
+    yield case("a default changes", first, [_A, replace(_B, default="3")])
+    yield case(
+        "a field is added, and then its default changes",
+        first,
+        [_A, _B, _C],
+        [_A, _B, replace(_C, default="8")],
+        defaults={"c": 7},
+    )
+    yield case("fields are reordered", [_A, _B, _C], [_A, _C, _B])
+    yield case("a field is removed", first, [_A], verdict=IF_STORED, advice="keep the field")
+    yield case("a field is renamed", first, _record(kind, renamed, "renamed={'z': 'b'}"))
+    yield case("the class is renamed", first, _record(kind, first, "name='Item'", "Thing"))
+    for change, second, advice in (
+        ("a field is renamed without a declaration", renamed, "renamed={'z': 'b'}"),
+        ("a field without a default is added", [_A, Field("c"), _B], "give it one"),
+        ("the class is renamed without a declaration", _record(kind, first, "", "Thing"), "name="),
+    ):
+        yield case(change, first, second, verdict=REFUSED, advice=advice)
+    yield case(
+        "a field without a default is removed",
+        [_A, Field("c"), _B],
+        first,
+        verdict=REFUSED,
+        advice="give it one",
+    )
+    other = "dataclass" if "tuple" in kind else "named tuple"
+    yield case("its kind changes", first, _record(other, first), verdict=REFUSED, advice="convert")
+    retyped = [_A, replace(_B, type="float")]
+    if "pydantic" in kind:
+        yield case("a type changes", first, retyped, verdict=REFUSED, advice="add another")
+        yield case("a type allows None", first, [_A, replace(_B, type="int | None")])
+        yield case("a validated default is added", first, [_A, _B, _PRICE], defaults={"c": 1.5})
+    else:
+        yield case("a type changes", first, retyped)
+    if "tuple" not in kind:
+        added = [_A, _B, _COUNTS]
+        yield case("a factory is added", first, added, is_hashable=False, defaults={"c": {}})
+        yield case("a factory changes", [_A, _PAIR], [_A, replace(_PAIR, factory="lambda: (3,)")])
+
+
+# --- enums --------------------------------------------------------------------------------------
+
+_ENUMS = ("Enum", "IntEnum", "StrEnum", "Flag", "IntFlag")
+
+
+def _enum(kind, members, declaration=""):
+    """Members are words such as ``A``, ``Z:B`` (Z means B) and ``Z:B=2`` (with that number)."""
+    lines, means = [HEAD, f"@raftd.storable({declaration})", f"class Item(enum.{kind}):"], {}
+    for at, word in enumerate(members.split()):
+        names, _, number = word.partition("=")
+        name, _, meant = names.partition(":")
+        means[name], position = meant or name, int(number or at)
+        value = {"StrEnum": repr(f"v{position}"), "Flag": 1 << position, "IntFlag": 1 << position}
+        lines.append(f"    {name} = {value.get(kind, position)}")
+    lines += [f"MEANS = {means}", "OF = {meant: Item[name] for name, meant in MEANS.items()}"]
+    if "Flag" in kind:
+        lines += [
+            "def build(n, full=False): return OF['AB'[n % 2]] | (OF[max(OF)] if full else Item(0))",
+            "def bump(value): return value ^ OF['A']",
+            "def meaning(value): return {'is': {key for key in OF if OF[key] in value}}",
+            "def bumped(meant): return {'is': meant['is'] ^ {'A'}}",
+        ]
+    else:
+        lines += [
+            "def build(n, full=False): return OF[max(OF) if full else 'AB'[n % 2]]",
+            "def bump(value): return OF['B'] if value is OF['A'] else value",
+            "def meaning(value): return {'is': MEANS[value.name]}",
+            "def bumped(meant): return {'is': 'B'} if meant['is'] == 'A' else meant",
+        ]
+    return "\n".join(lines)
+
+
+def _enum_cases(kind):
+    def case(change, members, declaration="", **more):
+        return Case(kind, change, [_enum(kind, "A B C"), _enum(kind, members, declaration)], **more)
+
+    stored = {"verdict": IF_STORED, "advice": "declare it again"}
+    renaming = {"verdict": REFUSED, "advice": "renamed={'Z': 'B'}"}
+    fixed = {} if kind in ("Enum", "Flag") else {"verdict": REFUSED, "advice": "its earlier value"}
+    yield case("a member is added", "A B C D", **stored)
+    yield case("a member is added before the others", "D A B C", **(fixed or stored))
+    yield case("a member is removed", "A B", **stored)
+    yield case("members are reordered", "C=2 B=1 A=0")
+    yield case("members get other values", "C A B", **fixed)
+    yield case("a member is renamed", "A Z:B C", "renamed={'Z': 'B'}")
+    yield case("a member gets an alias", "A B Z:B=1 C=2")
+    aliased = "a member is renamed, and its old name is an alias"
+    yield case(aliased, "A Z:B=1 B=1 C=2", "renamed={'Z': 'B'}")
+    yield case(f"{aliased}, without a declaration", "A Z:B=1 B=1 C=2", **renaming)
+    yield case("a member is renamed without a declaration", "A Z:B C", **renaming)
+
+
+# --- hooks --------------------------------------------------------------------------------------
+
+_DECODERS = {
+    "hooks": "lambda data: Item(**data)",
+    "hooks that change their argument": "lambda data: Item(data.pop('a'), **data)",
+    "hooks that ignore what they do not know": "lambda d: Item(*[d[k] for k in NAMES if k in d])",
+}
+
+
+def _hooks(kind, names, *versions):
+    parameters = ", ".join(["a", "b=2", "c=7"][: len(names)])
+    lines = [
+        HEAD,
+        f"NAMES = {names!r}",
+        "class Item:",
+        f"    def __init__(self, {parameters}):",
+        f"        vars(self).update(zip(NAMES, ({', '.join(names)})))",
+        "    def __eq__(self, other): return vars(self) == vars(other)",
+        "    def __hash__(self): return hash(self.a)",
+        "def build(n, full=False): return Item(*[n, n + 50, n + 50][: len(NAMES) if full else 1])",
+        "def bump(value): return Item(**{**vars(value), 'a': value.a + 100})",
+        "def meaning(value): return dict(vars(value))",
+        "def bumped(meant): return {**meant, 'a': meant['a'] + 100}",
+    ]
+    for number, stored in enumerate(versions, 1):
+        encode = f"lambda item: {{key: getattr(item, key) for key in {stored!r}}}"
+        version = f", version={number}" * (number > 1)
+        lines.append(f"raftd.storable(Item, encode={encode}, decode={_DECODERS[kind]}{version})")
+    return "\n".join(lines)
+
+
+def _hook_cases(kind):
+    first, more = _hooks(kind, "ab", "ab"), {"defaults": {"c": 7}}
+    yield Case(kind, "nothing changes", [first, first])
+    second = _hooks(kind, "abc", "ab", "abc")
+    yield Case(kind, "a version is added", [first, second], IF_STORED, "declare it again", **more)
+    second = _hooks(kind, "abc", "abc")
+    yield Case(kind, "they change without a version", [first, second], REFUSED, "version=2", **more)
+
+
+def cases():
+    """Return every change of every kind of class."""
+    records = [kind for kind in _RECORDS if "pydantic" not in kind or find_spec("pydantic")]
+    return [
+        *(case for kind in records for case in _record_cases(kind)),
+        *(case for kind in _ENUMS for case in _enum_cases(kind)),
+        *(case for kind in _DECODERS for case in _hook_cases(kind)),
+    ]

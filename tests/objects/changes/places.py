@@ -1,0 +1,80 @@
+"""The source of a replicated object with every place in which a value can be."""
+
+from typing import NamedTuple
+
+
+class Place(NamedTuple):
+    """Expressions for what a method does there. Values are kept in the order of insertion."""
+
+    initial: str
+    add: str
+    values: str = "list(self.held)"
+    clear: str = "self.held.clear()"
+    is_hashed: bool = False
+    is_ordered: bool = True
+
+
+_DICT = {"add": "self.held[str(len(self.held))] = value", "values": "list(self.held.values())"}
+
+PLACES = {
+    "attribute": Place("None", "self.held = value", "[self.held][self.held is None :]", "pass"),
+    "list": Place("[]", "self.held.append(value)"),
+    "dict": Place("{}", **_DICT),
+    "field of a class": Place(
+        "Outer([])", "self.held.inner.append(value)", "self.held.inner[:]", "self.held.inner = []"
+    ),
+    "set": Place("set()", "self.held.add(value)", is_hashed=True, is_ordered=False),
+    "key": Place("{}", "self.held[value] = 1", is_hashed=True),
+    "ReplicatedDict": Place("raftd.ReplicatedDict()", **_DICT),
+    "ReplicatedQueue": Place(
+        "raftd.ReplicatedQueue()", "self.held.put(value)", clear="self.held.items.clear()"
+    ),
+    "ReplicatedSet": Place("raftd.ReplicatedSet()", "self.held.add(value)", is_hashed=True),
+    "tuple in a ReplicatedSet": Place(
+        "raftd.ReplicatedSet()",
+        "self.held.add((1, value))",
+        "[value for _, value in self.held]",
+        is_hashed=True,
+    ),
+    "argument": Place("[]", "self.held.append(meaning(value).get('a', 0))", "[]"),
+    "result": Place("None", "self.held = build(0)", "[]", "pass"),
+}
+
+_ROOT = """
+@raftd.storable
+@dataclasses.dataclass
+class Outer:
+    inner: list
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.held = {place.initial}
+
+    @raftd.replicated
+    def put(self, value):
+        {place.add}
+        return value if {returns} else None
+
+    @raftd.replicated
+    def make(self, n):
+        return self.put(build(n))
+
+    @raftd.replicated
+    def change(self):
+        values = self.values()
+        {place.clear}
+        for value in values:
+            self.put(bump(value))
+
+    @raftd.replicated
+    def discard(self, value):
+        return self.held.discard(value)
+
+    @raftd.readonly
+    def values(self):
+        return {place.values}
+"""
+
+
+def source(name):
+    return _ROOT.format(place=PLACES[name], returns=name == "result")

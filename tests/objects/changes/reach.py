@@ -1,0 +1,246 @@
+"""The ways to a member's own copy of an object that pass by the log, and the cost of an item."""
+
+import itertools
+import logging
+import sys
+import tracemalloc
+from contextlib import contextmanager, suppress
+
+from raftd.objects.state.runner import run_read
+from tests.objects.changes.cluster import Cluster, Wrong
+
+_HEAD = """
+import collections, dataclasses, functools, weakref
+import raftd
+
+@raftd.storable
+@dataclasses.dataclass
+class Box:
+    items: list
+
+class Part(raftd.Replicated):
+    def __init__(self):
+        self.items = []
+
+class Helper:
+    def __init__(self, owner): self.owner = owner
+    def run(self): self.owner.act()
+
+class Callable(Helper):
+    __call__ = Helper.run
+
+class Seats:
+    def __init__(self): self.taken = []
+    def acquire(self): self.taken.append(1)
+    def release(self): pass
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        global ROOT
+        ROOT = self
+        self.number, self.items, self.box, self.part = 0, [], Box([]), Part()
+        self.lists, self.stock = collections.defaultdict(list), raftd.ReplicatedDict()
+        self._number, self._items, self._stored = 0, [], []
+        self._lists, self._seats = collections.defaultdict(list), Seats()
+        items = self.items
+        self._actions = {{"act": {route}}}
+
+    def act(self):
+        {change}
+
+    @raftd.replicated
+    def store(self):
+        self._stored = [0]
+
+    @raftd.replicated
+    def run(self):
+        self._actions["act"]()
+
+    @raftd.readonly
+    def read(self):
+        self.act()
+
+    @property
+    def setting(self):
+        return None
+
+    @setting.setter
+    def setting(self, value):
+        self.act()
+
+    def everything(self):
+        public = self.number, self.items, self.box, self.part.items, self.lists, dict(self.stock)
+        return repr([*public, self._number, self._items, self._stored, self._lists])
+
+    @raftd.readonly
+    def peek(self):
+        return self.everything()
+
+    @raftd.replicated
+    def look(self):
+        return self.everything()
+"""
+
+_ROUTES = {
+    "bound method": "self.act",
+    "partial": "functools.partial(self.act)",
+    "partial of a function": "functools.partial(Root.act, self)",
+    "closure": "lambda: self.act()",
+    "default argument": "lambda owner=self: owner.act()",
+    "method of a helper": "Helper(self).run",
+    "callable object": "Callable(self)",
+    "weak reference": "lambda owner=weakref.ref(self): owner().act()",
+    "global": "lambda: ROOT.act()",
+}
+_CAPTURED = {
+    "method of a list": "functools.partial(self.items.append, 1)",
+    "closure over a list": "lambda: items.append(1)",
+}
+_CHANGES = (
+    "self.number += 1",
+    "self.items.append(1)",
+    "self.box.items.append(1)",
+    "self.part.items.append(1)",
+    "self.lists['missing']",
+    "self.stock['a'] = 1",
+    "self._stored.append(1)",
+    "self._stored = [2]",
+    "self._number += 1",
+    "self._items.append(1)",
+    "self._lists['missing']",
+    "self._seats.acquire()",
+)
+_OUTSIDE = {
+    "a plain read": lambda node: node.root.read(),
+    "a linearizable read": lambda node: run_read(node.machine.state, "read", [], {}),
+    "a setter": lambda node: setattr(node.root, "setting", 1),
+}
+_FIRST_ITEMS = (
+    "next(iter(self.tags))",
+    "next(iter(self.stock))",
+    "next(iter(self.jobs))",
+    "next(iter(self.stock.items()))",
+)
+_FIRST_IN_CALLS = (
+    "next(iter(self.stock.values()))",
+    "self.stock.keys()[0]",
+    "[self.tags.discard(tag) for tag, _ in zip(self.tags, 'a')]",
+)
+
+
+@contextmanager
+def _warnings():
+    found, logger = [], logging.getLogger("raftd")
+    handler = logging.Handler()
+    handler.emit = lambda record: found.append(record.getMessage())
+    disabled, logger.propagate = logging.root.manager.disable, False
+    logging.disable(logging.NOTSET)
+    logger.addHandler(handler)
+    try:
+        yield found
+    finally:
+        logger.removeHandler(handler)
+        logger.propagate = True
+        logging.disable(disabled)
+
+
+def _started(route, change):
+    cluster = Cluster(_HEAD.format(route=route, change=change))
+    node = cluster.nodes[0]
+    cluster.call(node, "store")
+    return cluster, node
+
+
+def _in_a_call(route, change):
+    """A change is acknowledged and stored, or refused; or a warning says that it is not stored."""
+    with suppress(AttributeError):  # It warns once in a process.
+        sys.modules["raftd.objects.state.private"].warn_of_guess.cache_clear()
+    with _warnings() as warnings:
+        cluster, node = _started(route, change)
+        before = node.root.peek()
+        try:
+            cluster.call(node, "run")
+        except (TypeError, RuntimeError, AttributeError):
+            if node.root.peek() != before:
+                raise Wrong("a refused call has changed the object") from None
+            return
+    node.start(node.program, node.checkpoint())
+    name = change.split(".")[1].split()[0].split("[")[0]
+    is_told = name not in ("_stored", name.lstrip("_")) and any(name in each for each in warnings)
+    if node.root.peek() == before and not is_told:
+        raise Wrong("an acknowledged change is gone after a restart")
+
+
+def _outside_a_call(way, change):
+    cluster, node = _started("None", change)
+    before = node.root.peek()
+    for _ in range(2):
+        with _warnings(), suppress(AttributeError, TypeError, RuntimeError):
+            _OUTSIDE[way](node)
+    if run_read(node.machine.state, "peek", [], {}) != before:
+        raise Wrong("a linearizable read sees a trace")
+    if cluster.call(node, "look") != before:
+        raise Wrong("a call sees a trace")
+
+
+_LARGE = """
+import raftd
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.tags, self.stock = raftd.ReplicatedSet(), raftd.ReplicatedDict()
+        self.jobs = raftd.ReplicatedQueue()
+
+    @raftd.replicated
+    def fill(self, start, end):
+        self.tags.update(range(start, end)), self.jobs.put_many(range(start, end))
+        self.stock.update({str(n): [n] for n in range(start, end)})
+
+    @raftd.replicated
+    def call(self, code):
+        eval(code, {"self": self})
+
+    @raftd.readonly
+    def read(self, code):
+        eval(code, {"self": self})
+"""
+
+
+def _cost(function, *args):
+    """Return the calls of functions, and the most memory, that a function needs."""
+    calls = itertools.count()
+    function(*args)
+    tracemalloc.start()
+    sys.setprofile(lambda *_: next(calls))
+    try:
+        function(*args)
+        return next(calls), tracemalloc.get_traced_memory()[1]
+    finally:
+        sys.setprofile(None)
+        tracemalloc.stop()
+
+
+def _first_items(sizes):
+    cluster, costs = Cluster(_LARGE), []
+    node = cluster.nodes[0]
+    cluster.nodes = [node]
+    for start, end in itertools.pairwise((0, *sizes)):
+        cluster.call(node, "fill", start, end)
+        found = {f"{code} in a read": _cost(node.root.read, code) for code in _FIRST_ITEMS}
+        for code in (*_FIRST_ITEMS, *_FIRST_IN_CALLS):
+            found[code] = _cost(cluster.call, node, "call", code)
+        costs.append(found)
+    for code, (calls, memory) in costs[0].items():
+        if costs[1][code][0] > 1.5 * calls or costs[1][code][1] > memory + 20_000:
+            raise Wrong(f"the cost of {code} grows from {costs[0][code]} to {costs[1][code]}")
+
+
+def trials(sizes=(2000, 20_000)):
+    """Yield the name of each trial, a function that raises Wrong, and its arguments."""
+    for (name, route), change in itertools.product(_ROUTES.items(), _CHANGES):
+        yield f"{name}: {change}", _in_a_call, (route, change)
+    for name, route in _CAPTURED.items():
+        yield name, _in_a_call, (route, _CHANGES[1])
+    for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1]):
+        yield f"{way}: {change}", _outside_a_call, (way, change)
+    yield "first items", _first_items, (sizes,)

@@ -1,0 +1,228 @@
+"""One change in one place, with the calls, upgrades, rollbacks, restarts and snapshots of a seed.
+
+The oracle: members have the same digests and records, each reads what a model says, and a set finds
+exactly what it lists. Or else the change is refused with advice, and the cluster goes on as it was.
+"""
+
+import random
+from contextlib import suppress
+
+from tests.objects.changes import kinds, places
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+
+STEPS = 6
+
+
+def combinations():
+    return [
+        (case, name)
+        for case in kinds.cases()
+        for name, place in places.PLACES.items()
+        if case.is_hashable or not place.is_hashed
+    ]
+
+
+class Run:
+    def __init__(self, case, place, seed):
+        self._case, self._name, self._place = case, place, places.PLACES[place]
+        self._chance = random.Random(f"{case.name} {place} {seed}")
+        self._sources = [release + places.source(place) for release in case.releases]
+        self._cluster = Cluster(self._sources[0])
+        self._releases = dict.fromkeys(self._cluster.nodes, 0)
+        self._model = []  # The meaning of each value that is held.
+        self._count = 0
+        self.refusals = 0
+
+    def run(self):
+        chance, nodes, last = self._chance, self._cluster.nodes, len(self._sources) - 1
+        self._put(nodes[0], full=chance.random() < 0.5)
+        self._make(nodes[0])
+        # All the way up, and back, and up again; in between, anything.
+        for goal in (*range(1, last + 1), *range(last - 1, -1, -1), 1):
+            waiting = chance.sample(nodes, 3)
+            for _ in range(chance.randint(2, STEPS)):
+                if waiting and chance.random() < 0.5:
+                    self._deploy(waiting.pop(), goal)
+                else:
+                    chance.choice(self._moves())(chance.choice(self._cluster.running()))
+                self._look()
+            for node in waiting:
+                self._deploy(node, goal)
+                if chance.random() < 0.5:
+                    self._change(node)
+            self._cluster.record(chance.choice(nodes))
+            self._put(chance.choice(nodes), full=chance.random() < 0.5)
+            self._look()
+            if set(self._releases.values()) != {goal}:
+                break
+        stores = self._name != "argument" or "hooks" not in self._case.kind
+        if self._case.verdict == kinds.REFUSED and stores and not self.refusals:
+            raise Wrong("the change was not refused")
+        return self
+
+    def _moves(self):
+        moves = [self._put, self._put_all, self._make, self._change, self._cluster.record]
+        moves += [self._crash, self._save, self._lag]
+        return moves + [self._discard] * (self._name == "ReplicatedSet")
+
+    # --- calls ----------------------------------------------------------------------------------
+
+    def _next(self):
+        self._count += 1
+        return self._count
+
+    def _call(self, node, *call):
+        result = self._cluster.call(node, *call)
+        self._revive()
+        return result
+
+    def _put(self, node, full=False):
+        module = node.program.enter()
+        value = module.build(self._next(), full)
+        try:
+            result = self._call(node, "put", value)
+        except Refused:
+            is_mixed = len(set(self._releases.values())) > 1
+            if not is_mixed:
+                raise Wrong("a call is refused although all members have its code") from None
+            return
+        meant = module.meaning(value)
+        is_returned = self._name == "result" and node.program.module is module
+        if is_returned and module.meaning(result) != meant:
+            raise Wrong(f"the result {result} is not the argument {value}")
+        self._add({**self._case.defaults, **meant})
+
+    def _put_all(self, node):
+        self._put(node, full=True)
+
+    def _make(self, node):
+        number = self._next()
+        self._call(node, "make", number)
+        module = node.program.enter()
+        meant = module.meaning(module.build(number))
+        # Its defaults may be those of any release, but the same on every member and for ever.
+        self._add({key: meant[key] for key in ("a", "is") if key in meant})
+
+    def _add(self, meant):
+        if self._name in ("argument", "result"):
+            return
+        if self._name == "attribute":
+            self._model.clear()
+        if not (self._place.is_hashed and meant in self._model):
+            self._model.append(meant)
+
+    def _change(self, node):
+        self._call(node, "change")
+        before, self._model = self._model, []
+        for meant in before:
+            self._add(node.program.module.bumped(meant))
+
+    def _discard(self, node):
+        node.program.enter()
+        if values := node.root.values():
+            at = self._chance.randrange(len(values))
+            with suppress(Refused):  # Another member lacks a field or a version that it has.
+                if not self._call(node, "discard", values[at]):
+                    raise Wrong(f"a set lists {values[at]}, and cannot remove it")
+                del self._model[at]
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def _start(self, node, release, disk):
+        """Start a member; if that is refused, start the release that it had."""
+        try:
+            node.start(Program(self._sources[release]), disk)
+        except Refused as refusal:
+            self.refusals += 1
+            is_advised = self._case.advice and self._case.advice in str(refusal)
+            if not is_advised or release == self._releases[node]:
+                raise Wrong(f"it is refused: {refusal}") from None
+            node.start(Program(self._sources[self._releases[node]]), disk)
+        else:
+            self._releases[node] = release
+        self._cluster.catch_up(node)
+        self._revive()
+
+    def _revive(self):
+        """A member may stop at a value that only other code can read, and go on with that code."""
+        for node in self._cluster.nodes:
+            if node.failure:
+                if self._case.verdict == kinds.SAFE or "this program lacks" not in node.failure:
+                    raise Wrong(f"a member has stopped: {node.failure}")
+                self.refusals += 1
+                self._releases[node] = 1 - self._releases[node]
+                node.start(Program(self._sources[self._releases[node]]), node.saved)
+                self._cluster.catch_up(node)
+                if node.failure:
+                    raise Wrong(f"a member has stopped with every release: {node.failure}")
+
+    def _deploy(self, node, release):
+        chance = self._chance
+        if chance.random() < 0.5:
+            node.is_up = False
+            self._make(next(other for other in self._cluster.running()))
+        # What can only be found in the data is found if the member has saved that data.
+        if self._case.verdict != kinds.SAFE or chance.random() < 0.5:
+            node.saved = node.checkpoint()
+        self._start(node, release, node.saved)
+        if chance.random() < 0.7:
+            self._cluster.prepare(node)
+
+    def _save(self, node):
+        node.saved = node.checkpoint()
+
+    def _crash(self, node):
+        self._start(node, self._releases[node], node.saved)
+
+    def _lag(self, node):
+        """Let a member miss a call, and get a snapshot."""
+        node.is_up = False
+        other = self._chance.choice(self._cluster.running())
+        self._chance.choice([self._put, self._make, self._change])(other)
+        node.program.enter()
+        node.install(other.checkpoint())
+        node.is_up, node.saved = True, node.checkpoint()
+
+    # --- the oracle -----------------------------------------------------------------------------
+
+    def _look(self):
+        nodes = self._cluster.running()
+        for node in nodes:
+            module = node.program.enter()
+            try:
+                values = node.root.values()
+                meanings = [module.meaning(value) for value in values]
+            except LookupError as error:
+                raise Wrong(f"a member cannot read a value: {error}") from None
+            self._compare(meanings)
+            if self._name in ("set", "key", "ReplicatedSet"):
+                self._check_set(module, node.root.held, values)
+        if CLUSTER_VERSION > 3 and any(node.records() != nodes[0].records() for node in nodes):
+            raise Wrong("verify agrees on different records")
+
+    def _compare(self, meanings):
+        model = self._model
+        if not self._place.is_ordered:
+            meanings, model = (sorted(each, key=_order) for each in (meanings, model))
+        if len(meanings) != len(model):
+            raise Wrong(f"verify agrees, and a member has {meanings} instead of {model}")
+        for found, meant in zip(meanings, model, strict=True):
+            if any(meant.setdefault(key, value) != value for key, value in found.items()):
+                raise Wrong(f"verify agrees, and a member reads {found} instead of {meant}")
+
+    def _check_set(self, module, held, values):
+        if missing := [value for value in values if value not in held]:
+            raise Wrong(f"a set lists {missing}, and does not find it")
+        for number in range(max(self._count - 3, 0), self._count + 1):
+            for value in (module.build(number), module.build(number, True)):
+                meant = module.meaning(value)
+                same = [each for each in self._model if meant.items() <= each.items()]
+                # An item is another one if it has a field, unknown here, that is not the default.
+                hidden = [v for each in same for k, v in each.items() if k not in meant]
+                is_plain = all(each in (2, *self._case.defaults.values()) for each in hidden)
+                if (value in held and not same) or (same and is_plain and value not in held):
+                    raise Wrong(f"a set of {values} is wrong about {value}")
+
+
+def _order(meant):
+    return meant.get("a", 0), sorted(meant.get("is", ()))

@@ -1,0 +1,320 @@
+"""Declared classes change without harm; `make class-changes` is the long run of the generator."""
+
+import copy
+import dataclasses
+import enum
+import heapq
+import json
+import logging
+import pickle
+import random
+import re
+import subprocess
+import threading
+
+import pytest
+
+import raftd
+from raftd.objects.format import classes
+from raftd.objects.format.calls import outcome
+from raftd.objects.format.codec import encode, without_notes
+from raftd.objects.state.lazy import LAZY_ITEMS_LEAST
+from raftd.state_machine.hosted import ApplyOutcome
+from tests.objects.changes import kinds, places, reach
+from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.run import Run, combinations
+from tests.releases import FOURTH
+from tests.releases.build import build
+from tests.repo.tree import ROOT
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+# The first words of each row of the manual's table, with the cases that test it.
+ROWS = {
+    "a new field with a default": ["dataclass with slots: a field is added"],
+    "a default or its factory changes": [
+        "named tuple: a default changes",
+        "pydantic model: a default changes",
+        "frozen dataclass: a factory changes",
+    ],
+    "a field with a default is removed": ["frozen pydantic model: a field is removed"],
+    "a field without a default": [
+        "dataclass: a field without a default is added",
+        "dataclass: a field without a default is removed",
+    ],
+    "a field or member is renamed": [
+        "pydantic dataclass: a field is renamed",
+        "Enum: a member is renamed",
+        "Flag: a member is renamed without a declaration",
+    ],
+    "fields or members are reordered": [
+        "named tuple: fields are reordered",
+        "Flag: members get other values",
+    ],
+    "a field has another type": ["dataclass: a type changes", "pydantic model: a type changes"],
+    "a member of an enum is added": ["Enum: a member is added"],
+    "a member of an enum is removed": ["StrEnum: a member is removed"],
+    "a member of an `IntEnum`": ["IntEnum: members get other values"],
+    "the class is renamed": [
+        "dataclass: the class is renamed",
+        "dataclass: the class is renamed without a declaration",
+    ],
+    "it becomes another kind": ["named tuple: its kind changes"],
+    "`encode` stores something else": [
+        "hooks that change their argument: a version is added",
+        "hooks: they change without a version",
+    ],
+}
+
+
+def test_each_row_of_the_manual_holds():
+    page = (ROOT / "man/raftd-embed.7.md").read_text()
+    table = re.search(r"\| Change of the class .*?\n\n", page, re.DOTALL)[0].splitlines()[2:-1]
+    by_name, chance = {case.name: case for case in kinds.cases()}, random.Random(1)
+    for line, (start, names) in zip(table, ROWS.items(), strict=True):
+        assert line.startswith(f"| {start}")
+        for case in map(by_name.get, names):
+            assert ("refused" if case.verdict != kinds.SAFE else "safe") in line.lower()
+            place = "ReplicatedSet" if case.is_hashable else "ReplicatedDict"
+            Run(case, place, chance.randrange(1000)).run()
+
+
+@pytest.mark.parametrize("place", places.PLACES)
+def test_a_change_in_each_place(place):
+    cases = [case for case, name in combinations() if name == place]
+    Run(random.Random(place).choice(cases), place, 1).run()
+
+
+@pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 7])
+def test_nothing_passes_by_the_log(share):
+    *trials, costs = reach.trials(sizes=(1000, 5000))
+    for _, function, arguments in [*trials[::share], costs]:
+        function(*arguments)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize(
+    ("only", "fault"),
+    [
+        ("hooks: they change without a version, in argument.", "has skipped a call"),
+        ("named tuple: a field is added, in ReplicatedSet.", "does not find it"),
+        ("dataclass: a default changes, in ReplicatedDict.", "verify agrees"),
+        ("dataclass: a factory is added, in list.", "verify reports a difference"),
+        ("hooks that change their argument: nothing changes, in list.", "stopped|cannot read"),
+        ("partial: self.items", "gone after a restart"),
+        ("a plain read: self.lists", "sees a trace"),
+        ("a setter: self._number", "sees a trace"),
+        ("first items", "grows"),
+    ],
+)
+def test_the_generator_finds_the_faults_of_release_0_3_0(only, fault):
+    start = f"import sys, runpy; sys.path.append({str(ROOT)!r})"
+    start += "; runpy.run_module('tests.objects.changes', run_name='__main__')"
+    options = ["--only", only, "--first", "1", "--seeds", "10"]
+    command = [build(FOURTH).program("python"), "-P", "-c", start, *options]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert re.search(fault, done.stdout), done.stdout + done.stderr
+
+
+# --- what the generator does not make -----------------------------------------------------------
+
+
+def releases(name, place):
+    case = next(case for case in kinds.cases() if case.name == name)
+    return [release + places.source(place) for release in case.releases]
+
+
+def deploy(cluster, source, nodes=None):
+    for node in nodes or cluster.nodes:
+        node.start(Program(source), node.checkpoint())
+        cluster.prepare(node)
+    return cluster.nodes[0].program.enter()
+
+
+@pytest.mark.parametrize("kind", ["frozen dataclass with slots", "named tuple", "pydantic model"])
+def test_a_value_keeps_unknown_fields_outside_a_call(kind):
+    old, new = releases(f"{kind}: a field is added", "attribute")
+    cluster = Cluster(new)
+    node = cluster.nodes[0]
+    cluster.call(node, "put", node.program.module.Item(a=1, c=9))
+    item = deploy(cluster, old).Item
+    value = node.root.held
+    assert isinstance(value, item)
+    assert (value, repr(value)) == (item(a=1), repr(item(a=1)))
+    copied = pickle.loads(pickle.dumps(copy.deepcopy(copy.copy(value))))
+    cluster.call(node, "put", node.program.module.bump(copied))
+    assert deploy(cluster, new).meaning(node.root.held) == {"a": 101, "b": 2, "c": 9}
+
+
+def test_a_client_gets_the_meaning_of_a_missing_field():
+    sources = releases(
+        "dataclass: a field is added, and then its default changes", "ReplicatedDict"
+    )
+    cluster = Cluster(sources[0])
+    node = cluster.nodes[0]
+    cluster.call(node, "make", 1)
+    deploy(cluster, sources[1]), deploy(cluster, sources[2])
+    answer = node.machine.query(None, b'?["held.values", [], {}, []]')
+    assert [item.c for item in outcome(answer)] == [7]
+
+
+def test_a_new_field_that_a_method_sets_is_stored_before_it_is_recorded():
+    old, new = releases("named tuple: a field is added", "ReplicatedSet")
+    cluster = Cluster(old)
+    for node in cluster.nodes:
+        node.start(Program(new.replace("put(build(n))", "put(build(n, True))")), node.checkpoint())
+    cluster.call(node, "make", 1)
+    cluster.record(node)
+    assert list(node.root.held) == [(1, 51, 51)]
+    assert node.program.enter().Item(1, 51, 51) in node.root.held
+
+
+def test_the_first_items_of_a_set_get_the_keys_of_the_schema():
+    old, new = releases("frozen dataclass: a default changes", "list")
+    cluster = Cluster(old)
+    more = "self.held, self.more = [], raftd.ReplicatedSet([Item(1)])"
+    item = deploy(cluster, new.replace("self.held = []", more)).Item
+    more = cluster.nodes[0].root.more
+    assert (item(1, 3) in more, item(1, 2) in more) == (True, False)
+
+
+def test_a_renamed_object_does_not_lose_its_mangled_attributes():
+    source = (
+        "import raftd\nclass {0}(raftd.Replicated):\n    name = 'Old'\n"
+        "    def __init__(self): self.{1} = 0\n"
+        "    @raftd.replicated\n    def add(self): self.{1} += 1; return self.{1}\nRoot = {0}"
+    )
+    cluster = Cluster(source.format("Old", "__count"))
+    cluster.call(cluster.nodes[0], "add")
+    with pytest.raises(Refused, match=r"write self\._Old__count"):
+        deploy(cluster, source.format("New", "__count"))
+    deploy(cluster, source.format("New", "_Old__count"))
+    assert cluster.call(cluster.nodes[0], "add") == 2
+
+
+def test_a_command_that_no_hook_can_read_is_not_proposed():
+    cluster = Cluster(releases("hooks: nothing changes", "list")[0])
+    command = b'["put", [{"$raftd": ["class", ["Item", {"x": 1}]]}], {}, [], {"tagged": true}]'
+    with pytest.raises(Refused, match="a decode= of Item that can read it"):
+        cluster.propose(cluster.nodes[0], command)
+
+
+@pytest.mark.parametrize(
+    "keywords",
+    [
+        {"schemas": 1},
+        {"schemas": {"A": "1"}},
+        {"schemas": {"": '["enum",1,{}]'}},
+        {"schemas": {"A": '["flag",1,{"X":{}}]'}},
+        {"schemas": {"A": '["dataclass",1,{"x":{"first":"{"}}]'}},
+        {"keys": [1]},
+        {"keys": [[[], []]]},
+    ],
+)
+def test_malformed_schemas_stop_no_member(member, keywords):
+    one = member(raftd.ReplicatedSet, 4)
+    before = one.records()
+    applied = one.apply(json.dumps(["@schemas", [], keywords, []]).encode())
+    assert applied.outcome == ApplyOutcome.REFUSED or one.records() == before
+    assert one.restarted().call("add", 1)
+
+
+def test_below_version_4_flags_are_sent_as_release_0_3_0_sends_them():
+    rights = raftd.storable(enum.Flag("Rights", "READ WRITE"))
+    grant = raftd.storable(dataclasses.make_dataclass("Grant", [("rights", rights, rights.READ)]))
+    assert without_notes(encode([rights.WRITE, grant()], "")) == (
+        b'[{"$raftd":["class",["Rights",2]]},{"$raftd":["class",["Grant",{},{"$raftd":["defaults",'
+        rb'"{\"rights\":{\"$raftd\":[\"class\",[\"Rights\",1]]}}"]}]]}]'
+    )
+
+
+@pytest.mark.parametrize(("first", "then"), [(2, 4), (3, 3), (4, 4)])
+def test_a_tuple_with_a_control_character_is_in_its_set(member, first, then):
+    one = member(raftd.ReplicatedSet, first)
+    one.call("add", ("\x7f",))
+    one.raise_version(then)
+    assert ("\x7f",) in one.root
+    assert not one.call("add", ("\x7f",))
+
+
+def test_declarations_that_cannot_work_are_refused():
+    point = dataclasses.make_dataclass("Point", ["x", "y"])
+    for options, words in (
+        ({"renamed": {"z": "x"}}, "no field or member 'z'"),
+        ({"renamed": {"y": "x"}}, "two fields or members as 'x'"),
+        ({"renamed": ["x"]}, "takes a dict"),
+        ({"version": 2, "encode": str, "decode": str}, "next version of Point is 1"),
+    ):
+        with pytest.raises(ValueError, match=words):
+            raftd.storable(point, **options)
+    assert not classes.BY_NAME
+    with pytest.raises(ValueError, match="begin with _"):
+        type("Shop", (raftd.Replicated,), {}, local=["public"])
+
+
+class Meter:
+    count = 0
+
+    def __call__(self):
+        self.count += 1
+
+
+class Shop(raftd.Replicated, local=["_seen", "__last"]):
+    def __init__(self):
+        self.stock = raftd.ReplicatedDict()
+        self._seen, self.__last, self._meter = [], None, Meter()
+
+    @raftd.replicated
+    def run(self, code):
+        self._seen.append(threading.Lock())
+        self.__last = code
+        return eval(code, {"self": self, "copy": copy, "heapq": heapq, "json": json})
+
+
+def test_a_local_attribute_belongs_to_the_process_and_a_guess_is_named(member, caplog):
+    shop = member(Shop, 4)
+    before = shop.records()
+    with caplog.at_level(logging.WARNING, "raftd"):
+        shop.call("run", "self._meter()"), shop.call("run", "self._meter()")
+    assert (len(shop.root._seen), shop.root._Shop__last) == (2, "self._meter()")
+    assert shop.records() == before
+    guesses = [record.getMessage() for record in caplog.records if "local=" in record.getMessage()]
+    assert [text.split(",")[0] for text in guesses] == ["Shop._meter holds a Meter"]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "[len(v), v[0], v[-1], v[1:3], [1] + v == [1, *v], v == list(v), v + v == [*v, *v]]",
+        "[isinstance(v, list), json.dumps(v), sorted(v)[5], v.pop(), len(v), copy.copy(v)[2]]",
+        "[d.pop('0'), d.pop('1').append(1), d.update({'2': 0, 'new': 1}), [*v][:3], len(v)]",
+        "[d['3'].append(1), d.clear(), [*v][:5]]",
+        "[[each.append(0) for each in v][:0], d['7']]",
+        "[d.pop(key) for key in d][:2] + [len(d)]",
+        "v",
+    ],
+)
+def test_the_values_of_a_large_dict_behave_as_a_list(member, code):
+    plain, shop = {str(n): [n] for n in range(LAZY_ITEMS_LEAST)}, member(Shop, 4)
+    shop.call("stock.update", plain)
+    function = f"(lambda d, v: {code})"
+    expected = eval(function.replace("in d]", "in list(d)]"))(plain, list(plain.values()))
+    assert shop.call("run", f"{function}(self.stock, self.stock.values())") == expected
+    assert shop.root.stock == plain
+
+
+def test_code_that_passes_over_a_lazy_list_fails_clearly(member):
+    shop = member(Shop, 4)
+    shop.call("stock.update", {str(n): n for n in range(LAZY_ITEMS_LEAST)})
+    with pytest.raises(TypeError, match=r"pass list\(\.\.\.\)"):
+        shop.call("run", "heapq.heapify(self.stock.values())")
+
+
+def test_an_iterator_outside_a_call_has_the_items_of_one_moment(member):
+    one = member(raftd.ReplicatedDict, 4)
+    one.call("update", dict.fromkeys("abc"))
+    begun, fresh = iter(one.root), iter(one.root)
+    assert next(begun) == "a"
+    one.call("set", "d", 1), one.call("delete", "b")
+    assert (list(begun), list(fresh), list(one.root)) == (["b", "c"], [*"abc"], [*"acd"])
