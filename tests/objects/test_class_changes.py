@@ -101,7 +101,7 @@ def test_nothing_passes_by_the_log(share):
         ("named tuple: a field is added, in ReplicatedSet.", "does not find it"),
         ("dataclass: a default changes, in ReplicatedDict.", "verify agrees"),
         ("dataclass: a factory is added, in list.", "verify reports a difference"),
-        ("hooks that change their argument: nothing changes, in list.", "stopped|cannot read"),
+        ("hooks that change their argument: nothing changes, in list.", "skipped|stopped"),
         ("partial: self.items", "gone after a restart"),
         ("a plain read: self.lists", "sees a trace"),
         ("a setter: self._number", "sees a trace"),

@@ -167,6 +167,8 @@ class Run:
         self._start(node, release, node.saved)
         if chance.random() < 0.7:
             self._cluster.prepare(node)
+        if chance.random() < 0.5:
+            self._put(node, full=chance.random() < 0.5)
 
     def _save(self, node):
         node.saved = node.checkpoint()
