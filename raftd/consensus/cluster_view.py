@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
 from raft.eraftpb import ConfState
+from raftd.consensus.causes import Cause
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus, Refusal
 from raftd.consensus.health import in_words, outvoted_reason, why_no_leader
@@ -387,13 +388,17 @@ class ClusterView:
         """Return the refusal of a request that no leader has received."""
         facts = self.facts()
         reason = why_no_leader(facts)
-        code = Code.NO_QUORUM if reason.cause in ("no_quorum", "first_start") else Code.NO_LEADER
+        code = (
+            Code.NO_QUORUM
+            if reason.cause in (Cause.NO_QUORUM, Cause.FIRST_START)
+            else Code.NO_LEADER
+        )
         text = reason.text
-        if reason.cause == "no_leader" and facts.leader and self.id in facts.lagging:
+        if reason.cause is Cause.NO_LEADER and facts.leader and self.id in facts.lagging:
             text = f"node {self.id} {facts.lagging[self.id].text}"
-        elif reason.cause == "no_leader" and facts.leader == self.id:
+        elif reason.cause is Cause.NO_LEADER and facts.leader == self.id:
             text = f"node {self.id} leads, but could not serve the request in time"
-        elif reason.cause == "no_leader" and facts.leader and facts.leader not in facts.missing:
+        elif reason.cause is Cause.NO_LEADER and facts.leader and facts.leader not in facts.missing:
             text = f"node {self.id} could not pass the request to leader {facts.leader}"
         return AdminError(code, text, hint=reason.advice, details=_unreachable(facts.missing))
 

@@ -14,6 +14,7 @@ from enum import StrEnum
 
 from raft import majority
 from raft.eraftpb import member_ids
+from raftd.consensus.causes import Cause
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.tolerance import (
     DISPUTE_ADVICE,
@@ -46,9 +47,9 @@ _ORDER = tuple(State)
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """One problem. ``cause`` is its stable name, such as ``no_quorum``."""
+    """One problem."""
 
-    cause: str
+    cause: Cause
     state: State
     text: str
     advice: str
@@ -96,7 +97,7 @@ def why_not_serving(facts: Facts) -> Reason | None:
         return why_no_leader(facts)
     lag = facts.lagging.get(facts.node_id)
     if lag is not None and lag.blocks_commits and _working_leader(facts) not in (0, facts.node_id):
-        return next(one for one in _lag_reasons(facts) if one.cause == "catching_up")
+        return next(one for one in _lag_reasons(facts) if one.cause is Cause.CATCHING_UP)
     return None
 
 
@@ -109,7 +110,7 @@ def knows_its_lag(facts: Facts) -> bool:
 def outvoted_reason(node_id: int, index: int) -> Reason:
     """Return why this node serves nothing, after a majority has contradicted it at ``index``."""
     problem = outvoted_problem(node_id, index)
-    return Reason("outvoted", State.UNHEALTHY, f"node {node_id} {problem.text}", problem.advice)
+    return Reason(Cause.OUTVOTED, State.UNHEALTHY, f"node {node_id} {problem.text}", problem.advice)
 
 
 def can_roll_back(facts: Facts) -> bool:
@@ -175,14 +176,14 @@ def _commit_blocker(facts: Facts) -> Reason | None:
             problems = own_problems(facts)
             why = problems_in_words({k: problems[k] for k in sorted(lagging | (voters & lost))})
             return Reason(
-                "no_quorum",
+                Cause.NO_QUORUM,
                 State.UNHEALTHY,
                 f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed; {why}",
                 _way_out(facts),
             )
     if facts.stalled_index:
         return Reason(
-            "commit_stalled",
+            Cause.COMMIT_STALLED,
             State.UNHEALTHY,
             f"leader {facts.leader} has not committed entry {facts.stalled_index} for seconds",
             "a majority is connected but does not store entries: `raftctl progress` shows which "
@@ -198,7 +199,7 @@ def _lag_reasons(facts: Facts) -> Iterator[Reason]:
         if refusal is not None and not own:
             continue  # `_refusal_reasons` names the cause of its lag.
         yield Reason(
-            "catching_up" if own else "member_lagging",
+            Cause.CATCHING_UP if own else Cause.MEMBER_LAGGING,
             State.UNHEALTHY if own else State.DEGRADED,
             f"node {member} {lag.text}",
             # A member that takes no writes does not catch up, however long one waits.
@@ -210,7 +211,7 @@ def _link_reasons(facts: Facts) -> Iterator[Reason]:
     voters = frozenset(facts.future_voters).union(*facts.voter_sets)
     for one, other in broken_links(facts, voters | {*facts.config.awaiting_promotion}):
         text = f"node {other} has no link with node {one}"
-        yield Reason("link_down", State.DEGRADED, text, link_advice(one, other))
+        yield Reason(Cause.LINK_DOWN, State.DEGRADED, text, link_advice(one, other))
 
 
 def _non_member_reason(facts: Facts) -> Reason:
@@ -218,7 +219,7 @@ def _non_member_reason(facts: Facts) -> Reason:
     since = f"since entry {config.config_index} the voters are {ids_in_prose(config.voters)}"
     if facts.status is MemberStatus.REMOVED:
         return Reason(
-            "removed",
+            Cause.REMOVED,
             State.UNHEALTHY,
             f"node {node} has been removed from the cluster: {since}",
             "stop this node; to use the host again, add a node with a new id and an empty data "
@@ -226,23 +227,23 @@ def _non_member_reason(facts: Facts) -> Reason:
         )
     if facts.status is MemberStatus.LEFT_OUT:
         return Reason(
-            "left_out",
+            Cause.LEFT_OUT,
             State.UNHEALTHY,
             f"node {node} is not a member any more: {since}",
             f"add it again, on a member: raftctl member add {node}; or stop it",
         )
     if refusal := facts.refusals.get(node):
         text = f"node {node} takes no writes: {refusal.text}"
-        return Reason("joining", State.UNHEALTHY, text, refusal.advice)
+        return Reason(Cause.JOINING, State.UNHEALTHY, text, refusal.advice)
     if facts.leader:  # A leader speaks only to its members.
         return Reason(
-            "joining",
+            Cause.JOINING,
             State.UNHEALTHY,
             f"node {node} has been added, and waits for a snapshot from leader {facts.leader}",
             "follow it on a member: raftctl member status",
         )
     return Reason(
-        "joining",
+        Cause.JOINING,
         State.UNHEALTHY,
         f"node {node} waits to be added to a cluster",
         f"on a member: raftctl member add {node}",
@@ -253,10 +254,10 @@ def _data_reasons(facts: Facts) -> Iterator[Reason]:
     for member, index in sorted(facts.outvoted.items()):
         reason = outvoted_reason(member, index)
         is_own = member == facts.node_id
-        yield reason if is_own else replace(reason, cause="data_differs", state=State.DEGRADED)
+        yield reason if is_own else replace(reason, cause=Cause.DATA_DIFFERS, state=State.DEGRADED)
     for member in facts.differing:
         yield Reason(
-            "data_differs",
+            Cause.DATA_DIFFERS,
             State.DEGRADED,
             f"the data of node {member} differs from that of node {facts.node_id}, and neither has "
             "a majority",
@@ -274,11 +275,11 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield from _link_reasons(facts)
         for member in facts.incomplete:
             text = f"node {member} {INCOMPLETE.text}"
-            yield Reason("log_incomplete", State.DEGRADED, text, INCOMPLETE.advice)
+            yield Reason(Cause.LOG_INCOMPLETE, State.DEGRADED, text, INCOMPLETE.advice)
     yield from _missing_reasons(facts, leader)
     if facts.config.voters_outgoing:
         yield Reason(
-            "joint",
+            Cause.JOINT,
             State.DEGRADED,
             f"a membership change is not finished, since entry {facts.config.begin_index}",
             "`raftctl member status` says what it waits for, and how to finish or to undo it",
@@ -293,7 +294,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         )
     if 0 < facts.apply_lag_max < facts.apply_lag:
         yield Reason(
-            "apply_lag",
+            Cause.APPLY_LAG,
             State.DEGRADED,
             f"{facts.apply_lag} entries are committed and not applied on node {facts.node_id}",
             "it catches up by itself, unless its disk or processor is too slow for the load",
@@ -301,7 +302,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
     for what, seconds in facts.expiring.items():
         when = f"expires in {time_left(seconds)}; after that" if seconds > 0 else "has expired:"
         yield Reason(
-            "certificate",
+            Cause.CERTIFICATE,
             State.DEGRADED,
             f"the {what} of node {facts.node_id} {when} connections are refused",
             f"where the CA's key is: {RENEWAL[what].format(node=facts.node_id)}; copy the "
@@ -318,7 +319,9 @@ def _missing_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         changing = facts.config.voters_outgoing or facts.future_voters
         if not problem.advice and leader and not changing:
             advice += f"; if its data is lost: raftctl member replace {member} NEW_ID=HOST:PORT"
-        yield Reason("member_unreachable", State.DEGRADED, f"node {member} {problem.text}", advice)
+        yield Reason(
+            Cause.MEMBER_UNREACHABLE, State.DEGRADED, f"node {member} {problem.text}", advice
+        )
 
 
 def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
@@ -331,10 +334,10 @@ def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
     for member, refusal in sorted(full.items()):
         if stopped:
             text = f"writes are refused: on node {member}, {refusal.text}"
-            yield Reason("writes_refused", State.READ_ONLY, text, refusal.advice)
+            yield Reason(Cause.WRITES_REFUSED, State.READ_ONLY, text, refusal.advice)
         else:
             text = f"node {member} takes no writes: {refusal.text}"
-            yield Reason("member_full", State.DEGRADED, text, refusal.advice)
+            yield Reason(Cause.MEMBER_FULL, State.DEGRADED, text, refusal.advice)
 
 
 def in_words(missing: Mapping[int, str]) -> str:
@@ -350,7 +353,7 @@ def _waits_for_all_voters(facts: Facts) -> Reason | None:
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
             return Reason(
-                "log_incomplete",
+                Cause.LOG_INCOMPLETE,
                 State.UNHEALTHY,
                 "no leader is elected: "
                 + ", ".join(f"node {voter} {INCOMPLETE.text}" for voter in restricted)
@@ -371,7 +374,7 @@ def why_no_leader(facts: Facts) -> Reason:
         waits_for = {peer: facts.missing.get(peer, "connected") for peer in facts.unmet}
         remedies = (facts.remedies[peer] for peer in facts.unmet if peer in facts.remedies)
         return Reason(
-            "first_start",
+            Cause.FIRST_START,
             State.UNHEALTHY,
             f"a new cluster starts when all its first members have met; missing: "
             f"{in_words(waits_for)}",
@@ -392,7 +395,7 @@ def why_no_leader(facts: Facts) -> Reason:
         if facts.leader in facts.missing:
             text = f"leader {facts.leader} is not reachable: {facts.missing[facts.leader]}"
         return Reason(
-            "no_leader", State.UNHEALTHY, text, _way_out(facts) or _election_advice(facts)
+            Cause.NO_LEADER, State.UNHEALTHY, text, _way_out(facts) or _election_advice(facts)
         )
     missing = {
         member: why
@@ -411,7 +414,7 @@ def why_no_leader(facts: Facts) -> Reason:
     )
     if joint and without_quorum == majorities[:1]:
         text += "; the new voters of a membership change are missing"
-    return Reason("no_quorum", State.UNHEALTHY, text, _way_out(facts))
+    return Reason(Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts))
 
 
 def _election_advice(facts: Facts) -> str:
