@@ -14,6 +14,7 @@ from itertools import chain, islice
 from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TextIO
 
 from raftctl.errors import CtlError, ExitCode
+from raftwire.errors import lines_of
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -293,9 +294,9 @@ class Output:
             return
         color = self.color and self.stderr.isatty()
         name = f"\x1b[1;31merror\x1b[0m ({error.code})" if color else f"error ({error.code})"
-        self.message(f"raftctl: {name}: {error.message}")
+        self.message(f"raftctl: {name}: " + "\n  ".join(lines_of(error.message)))
         if error.hint:
-            self.message(f"  hint: {error.hint}")
+            self.message("  hint: " + "\n        ".join(lines_of(error.hint)))
 
     def message(self, text: str) -> None:
         """Write a line to standard error; a failure to write does not change the exit code."""
@@ -308,6 +309,20 @@ class Output:
     def line(self, text: str = "", style: str = "") -> None:
         """Write one line of text, with the given style or else its own."""
         self.stdout.write(safe(self.style(text, style).replace("\n", "\\n")) + "\n")
+
+    def lines(self, head: str, text: str, style: str = "", shown: set[str] | None = None) -> None:
+        """Write a text of several lines, such as advice, after ``head`` and aligned with it.
+
+        Args:
+            shown: Collects the lines. After a text's first line, those in it are left out.
+        """
+        first, *more = lines_of(text) or [""]
+        if shown is not None:
+            more = list(dict.fromkeys("see above" if line in shown else line for line in more))
+            shown.update(lines_of(text))
+        self.line(f"{head}{first}", style)
+        for line in more:
+            self.line(f"{'':{len(head)}}{line}", style)
 
     def clear(self) -> None:
         """Clear the screen; the new content appears when the output is flushed."""

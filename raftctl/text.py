@@ -53,9 +53,10 @@ def health_text(health: admin_pb2.Health) -> Styled:
 
 def print_reasons(out: Output, health: admin_pb2.Health) -> None:
     """Write each problem of the cluster with its advice."""
+    shown: set[str] = set()
     for reason in health.reasons:
-        out.line(f"  {reason.text}", HEALTH_STYLES.get(reason.state, ""))
-        out.line(f"    {reason.advice}", "dim")
+        out.lines("  ", reason.text, HEALTH_STYLES.get(reason.state, ""))
+        out.lines("    ", reason.advice, "dim", shown)
 
 
 def yes(value: bool, *, good: bool | None = None) -> Styled:

@@ -31,6 +31,7 @@ from raftd.telemetry.logger import Log
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftd.version import __version__
+from raftwire.errors import SORT_OUT, in_lines
 from raftwire.peer import Expectations
 
 
@@ -67,10 +68,12 @@ async def _open_data(
             return store
     if config.bootstrap == "never":
         raise StartRefused(
-            f"{directory} holds no data, and --bootstrap never makes none: is it the right "
-            "--data-dir, and is its disk mounted? If the data is lost, this id must not vote "
-            f"again: replace the member, with raftctl member replace {config.node_id} "
-            "NEW=HOST:PORT on another node"
+            in_lines(
+                f"{directory} holds no data, and --bootstrap never makes none",
+                "if --data-dir is wrong or its disk is not mounted, correct that and start the "
+                "node again",
+                SORT_OUT,
+            )
         )
     if config.join:
         return await _join(config, directory, incarnation, security, log, machine_named)

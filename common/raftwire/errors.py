@@ -10,6 +10,7 @@
     LockLost                  a lock is no longer held
 
 Each ``Code`` has defaults for the outcome of a write, for whether a retry may help, and for a hint.
+A hint has one step on a line.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import IntEnum, StrEnum
 from functools import cached_property
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 
 class WireError(Exception):
@@ -167,6 +168,52 @@ def _unknown(code: str, hint: str) -> tuple[str, CodeFacts]:
     return code, CodeFacts(ExitCode.OUTCOME_UNKNOWN, Outcome.UNKNOWN, True, 0, hint)
 
 
+SEPARATOR: Final = ";\n"
+"""Ends each line of advice but the last, so that it also reads well where line breaks are lost."""
+
+
+def lines_of(text: str) -> list[str]:
+    """Return the lines of a text that `in_lines` has made."""
+    return text.split(SEPARATOR) if text else []
+
+
+def in_lines(*texts: str) -> str:
+    """Join texts, each on lines of its own. Steps that several of them share come once, last."""
+    lines = [line for text in texts for line in lines_of(text)]
+    return SEPARATOR.join(reversed(dict.fromkeys(reversed(lines))))
+
+
+# No node can tell alone whose data is the right one: a node that is refused may have the only copy
+# of acknowledged writes. So all advice about lost data and different histories has the same steps.
+# None of them changes a data directory without keeping a copy.
+_COMPARE: Final = (
+    "keep every data directory, and find out who has the newest data: on each node, `raftctl "
+    "offline info --read-only --data-dir DIR`"
+)
+REPLACE: Final = (
+    "if a majority serves the data that you want (`raftctl health`), replace each other node under "
+    "a new id: stop it, start `raftd --id NEW --join MEMBER --listen HOST:PORT`, and on a member "
+    "run `raftctl member replace OLD NEW=HOST:PORT`"
+)
+_RECOVER: Final = (
+    "otherwise stop all nodes, on each run `raftctl recover collect --data-dir DIR --out ID.json`, "
+    "and then `raftctl recover plan *.json --out plan.json`"
+)
+
+SORT_OUT: Final = in_lines(_COMPARE, REPLACE, _RECOVER)
+"""Finds the data to continue with, and makes a cluster of it."""
+
+SALVAGE: Final = (
+    "if damaged data is the last copy, save its readable part: `raftctl offline salvage --data-dir "
+    "DIR --to NEW_DIR`"
+)
+
+RESTORE_ALL: Final = (
+    "only to go back to a backup, and give up all later writes: stop all nodes, on each run `mv "
+    "DIR DIR.old` and `raftctl snapshot restore FILE --id ID --data-dir DIR --peers PEERS`, and "
+    "start them"
+)
+
 _FAILED = ExitCode.FAILED
 _REJECTED = ExitCode.PRECONDITION
 _LEADERLESS = ExitCode.NO_LEADER
@@ -293,7 +340,8 @@ class Code(StrEnum):
         "REMOVED_MEMBER",
         _REJECTED,
         None,
-        "an id that has left cannot be used again: start the node with new data under another id",
+        "an id that has left cannot be used again: start the node with a new id and a new data "
+        "directory",
     )
     NOT_MEMBER = _refused(
         "NOT_MEMBER",
@@ -320,7 +368,7 @@ class Code(StrEnum):
         "SNAPSHOT_BUSY", _OVERLOADED, 1000, "another snapshot is being made: try again"
     )
     CORRUPT = _refused(
-        "CORRUPT", ExitCode.CORRUPT, None, "do not restart it: replace the member under a new id"
+        "CORRUPT", ExitCode.CORRUPT, None, in_lines("do not restart it", SORT_OUT, SALVAGE)
     )
     OUTVOTED = _refused(
         "OUTVOTED",
@@ -333,8 +381,12 @@ class Code(StrEnum):
         "CLUSTER_MISMATCH",
         _REJECTED,
         None,
-        "the two nodes belong to different clusters: check addresses and data directories; on the "
-        "first start, --peers and --cluster-token must be the same on all nodes",
+        in_lines(
+            "check addresses and data directories; on the first start, --peers and --cluster-token "
+            "must be the same on all nodes",
+            "after a restore or recovery of some nodes, each side may have writes of its own",
+            SORT_OUT,
+        ),
     )
     WRONG_NODE = _refused(
         "WRONG_NODE",
@@ -347,16 +399,16 @@ class Code(StrEnum):
         "SAME_ID",
         _REJECTED,
         None,
-        "two nodes carry one id: stop one; to keep both, start it with a new id and an empty data "
+        "two nodes carry one id: stop one; to keep both, start it with a new id and a new data "
         "directory, and add it",
     )
     DATA_LOST = _refused(
         "DATA_LOST",
         _REJECTED,
         None,
-        "if the disk with its data is not mounted, mount it and start the node again; if the data "
-        "is lost, start a node with a new id (raftd --id NEW --join ...), and put it in the place "
-        "of the old one: `raftctl member replace OLD NEW=HOST:PORT` on another node",
+        in_lines(
+            "if the disk with its data is not mounted, mount it and start the node again", SORT_OUT
+        ),
     )
     CERTIFICATE_MISMATCH = _refused(
         "CERTIFICATE_MISMATCH",

@@ -175,6 +175,9 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         code, reply.message = refusal
         reply.code = code.value
         reply.hint = code.facts.hint
+        if code is Code.NOT_MEMBER and mine.timeline.origin:
+            # Restored with the same cluster id, perhaps alone.
+            reply.hint = Code.CLUSTER_MISMATCH.facts.hint
         if code is Code.CLUSTER_MISMATCH:
             # Do not reveal this cluster's id to a foreign node.
             reply.cluster_id = reply.timeline = b""
@@ -280,7 +283,7 @@ def _reply_error(reply: HelloReply, mine: Expectations, to_node_id: int) -> tupl
         return Code.SAME_ID, _duplicate_process(node_id)
     known = mine.data_known.get(node_id, 0)
     if known and reply.data_made_ms not in (0, known):
-        return Code.DATA_LOST, f"node {node_id} has lost its data: replace it"
+        return Code.DATA_LOST, f"node {node_id} has other data than it had in this cluster"
     return None
 
 

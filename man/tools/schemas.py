@@ -280,7 +280,13 @@ INFO: Final = record(
     snapshots=array(record(file=TEXT, bytes=UINT, index=UINT, term=UINT, created_ms=UINT)),
     recovered_from=or_null(HEX),
     recovered_ms=or_null(UINT),
-    optional={"log_time_ms": UINT, "timeline": or_null(TEXT), "damaged": TEXT},
+    optional={
+        "log_time_ms": UINT,
+        "timeline": or_null(TEXT),
+        "damaged": TEXT,
+        "history": TEXT,
+        "outvoted_at": UINT,
+    },
 )
 REPORT: Final = record(
     cluster_id=HEX,
@@ -307,6 +313,7 @@ REPORT: Final = record(
     format=UINT,
     file=or_null(TEXT),
     report=TEXT,
+    optional={"timeline": TEXT, "birth": TEXT, "history": TEXT, "outvoted_at": UINT},
 )
 PLAN: Final = record(
     old_cluster_id=HEX,

@@ -35,7 +35,7 @@ from raftctl.launch import command_line, run_tool
 from raftctl.session import Session, why_stopped
 from raftwire import admin, paths
 from raftwire.credentials import credentials_of
-from raftwire.errors import Code
+from raftwire.errors import Code, lines_of
 
 if TYPE_CHECKING:
     from raftctl.output import Output
@@ -88,11 +88,15 @@ def doctor(
 
 def _print(out: Output, findings: list[Finding], state: str) -> None:
     width = max(len(finding.check) for finding in findings)
+    indent, shown = " " * (width + 9), set[str]()
     for finding in findings:
         mark = out.style(f"[{finding.state:^4}]", STYLES[finding.state])
-        out.line(f"{mark} {finding.check:<{width}}  {finding.text}")
+        first, *more = lines_of(finding.text) or [""]
+        out.line(f"{mark} {finding.check:<{width}}  {first}")
+        for line in more:
+            out.line(f"{indent}{line}")
         if finding.advice and finding.state != OK:
-            out.line(f"{'':{width + 9}}{finding.advice}", "dim")
+            out.lines(indent, finding.advice, "dim", shown)
     counts = {s: sum(f.state == s for f in findings) for s in (OK, WARN, FAIL)}
     words = f"{counts[OK]} ok, {counts[WARN]} with a warning, {counts[FAIL]} failed"
     out.line(words, STYLES[state])

@@ -17,6 +17,7 @@ from raftctl.commands.snapshot_size import near_limit
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
 from raftctl.text import time_left
+from raftwire.errors import SALVAGE, SORT_OUT, in_lines, lines_of
 from raftwire.limits import SNAPSHOT_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -543,29 +544,25 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
     stopped = facts.stopped
     if stopped is not None and stopped["status"]:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(stopped["time_ms"] / 1000))
-        yield Finding(
-            "stopped",
-            FAIL,
-            f"raftd stopped at {when}: {stopped['reason']}",
-            stopped["advice"] or f"correct that; then {start}",
-        )
+        reason, steps = _split(stopped["reason"])
+        advice = stopped["advice"] or steps or f"correct that; then {start}"
+        yield Finding("stopped", FAIL, f"raftd stopped at {when}: {reason}", advice)
         return
     if facts.data_code == "MISSING":
-        yield Finding(
-            "data",
-            FAIL,
-            f"there is no data in {facts.data_dir}",
-            "if the node has run before: mount its disk, or name the right --data-dir; if the data "
-            "is lost, run this on another member: raftctl member replace ID NEW=HOST:PORT. "
-            f"Only if it has never run: {start}",
+        advice = in_lines(
+            "if the node has run before: mount its disk, or name the right --data-dir",
+            SORT_OUT,
+            f"only if it has never run: {start}",
         )
+        yield Finding("data", FAIL, f"there is no data in {facts.data_dir}", advice)
     elif facts.data_code == "CORRUPT":
-        yield Finding(
-            "data",
-            FAIL,
-            facts.data_text,
-            "keep the directory, and run this on another member: raftctl member replace ID "
-            "NEW=HOST:PORT; if no majority is left, see raftctl-recover(1)",
-        )
+        reason, steps = _split(facts.data_text)
+        yield Finding("data", FAIL, reason, in_lines(steps, SORT_OUT, SALVAGE))
     elif facts.data_code:
         yield Finding("data", FAIL, facts.data_text, f"correct that, then {start}")
+
+
+def _split(error: str) -> tuple[str, str]:
+    """Return the first line of an error, and the advice in its further lines."""
+    first, *steps = lines_of(error) or [""]
+    return first, in_lines(*steps)

@@ -123,7 +123,7 @@ def _print_status(out: Output, reply: MemberStatusReply) -> None:
         ]
         out.table(["CATCHING UP", "ADDR", "STATE", "MATCH", "LAG"], cells)
     if reply.advice:
-        out.line(f"next: {reply.advice}", "dim")
+        out.lines("next: ", reply.advice, "dim")
 
 
 _MEMBER = {"member": argument("ID", NODE_ID)}
@@ -485,7 +485,7 @@ def _print_difference(out: Output, reply: MemberChangeReply) -> None:
         items.append(("new majority", quorum_text(reply.quorum_after)))
     out.pairs(items)
     for warning in reply.warnings:
-        out.line(f"warning: {warning}", "yellow")
+        out.lines("warning: ", warning, "yellow")
 
 
 def _members(config: Configuration) -> set[int]:

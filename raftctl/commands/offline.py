@@ -47,6 +47,9 @@ def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     yield "cluster", found["cluster_id"]
     if found["timeline"]:
         yield "timeline", found["timeline"]
+    yield "holds", found["history"]
+    if found["outvoted_at"]:
+        yield "outvoted", Styled(f"its data differed after entry {found['outvoted_at']}", "red")
     yield "state machine", found["state_machine"]
     yield "format", found["format"]
     yield "opened", f"{found['opens']} times"

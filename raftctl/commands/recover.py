@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 from raftctl.command import Group, argument, command, option
@@ -58,13 +59,15 @@ def plan(
         NODE_ID,
     ),
     force: bool = option(
-        "--force", "Proceed even if a majority survives, or another survivor has more data."
+        "--force",
+        "Proceed even if a majority survives, or the chosen survivor lacks data or is outvoted.",
     ),
 ) -> None:
     """Choose the survivor to continue with, and show what may be lost. Changes nothing.
 
     REPORTS are the files that `collect` wrote on all survivors. A node without a report counts as
-    lost.
+    lost. A survivor that is outvoted is chosen only if all are. If the survivors hold different
+    histories, as after a restore of only some nodes, it lists them and leaves the choice to you.
     """
     texts = {str(path): read_text(path) for path in reports}
     found = run_offline(
@@ -75,14 +78,14 @@ def plan(
         with new_file(Path(file), 0o644) as stream:
             stream.write(text.encode())
     human: list[str] = [
-        Styled(f"- {words}", "red" if words.startswith("MAY BE LOST") else "")
+        Styled(f"- {words}", "red" if words.startswith("MAY BE") else "")
         for words in found["words"]
     ]
     if file is None:
         human.append("next: repeat the command with --out FILE")
     else:
         human.append(f"next, on the host of node {found['node_id']}:")
-        human.append(f"  raftctl recover apply {file} --data-dir DIR")
+        human.append(f"  raftctl recover apply {shlex.quote(file)} --data-dir DIR")
     session.out.result({**found, "file": file, "plan": text}, human)
 
 
@@ -123,7 +126,7 @@ def verify(session: Session, data_dir: str = DATA_DIR) -> None:
         f" {format_bytes(found['state_bytes'])} of state, cluster {found['cluster_id']}",
         "next:",
         f"  {start}",
-        "then, for each new member, with a new id and an empty data directory:",
+        "then, for each new member, with a new id and a new data directory:",
         f"  raftd --id NEW --join {address} --listen HOST:PORT",
         "  raftctl member add NEW HOST:PORT",
     ]

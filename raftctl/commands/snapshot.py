@@ -334,9 +334,15 @@ def restore(
     human = [
         f"restored node {node_id} in {folder}: index {done['index']}, cluster"
         f" {done['cluster_id']} (was {done['old_cluster_id']})",
-        f"next: restore nodes {others} on their hosts, then start all:"
-        if len(peers) > 1
-        else "next:",
-        f"  {start}",
     ]
+    if len(peers) > 1:
+        human += [
+            f"if nodes {others} still have data, it may be newer than this backup; to bring back"
+            " one member while they serve, replace it instead: raftctl member replace",
+            f"next: stop nodes {others}, move their data directories away, restore them on their"
+            " hosts, then start all:",
+        ]
+    else:
+        human.append("next:")
+    human.append(f"  {start}")
     session.out.result({**done, "next": start}, human)

@@ -14,7 +14,7 @@ from raft.eraftpb import ConfState
 from raftd.consensus.causes import Cause
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus, Refusal
-from raftd.consensus.health import in_words, outvoted_reason, why_no_leader
+from raftd.consensus.health import REMOVED_ADVICE, in_words, outvoted_reason, why_no_leader
 from raftd.consensus.sync import Sync
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -273,7 +273,7 @@ class ClusterView:
             self.reports.report_soon()
 
     def _warn_removed(self) -> None:
-        self._context.log.warning(REMOVED_EVENT, advice="stop this node; its data may be deleted")
+        self._context.log.warning(REMOVED_EVENT, advice=REMOVED_ADVICE)
 
     def update(self) -> bool:
         """Update `outside`; return whether it has just become true."""

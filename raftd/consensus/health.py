@@ -11,6 +11,7 @@ the member commands, the probes, the metrics and the live page all show its resu
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from typing import Final
 
 from raft import majority
 from raft.eraftpb import member_ids
@@ -30,6 +31,7 @@ from raftd.consensus.tolerance import (
     repairs,
 )
 from raftd.transport.tls import RENEWAL, time_left
+from raftwire.errors import in_lines
 
 
 class State(StrEnum):
@@ -43,6 +45,12 @@ class State(StrEnum):
 
 
 _ORDER = tuple(State)
+
+REMOVED_ADVICE: Final = (
+    "stop this node, and keep its data directory unless you know that the cluster has all its "
+    "writes; to use the host again, add a node with a new id and a new data directory"
+)
+"""A node that was replaced because its log contradicted the leader's has writes of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,11 +144,13 @@ def _way_out(facts: Facts) -> str:
         short = [both]
     if not short:
         return ""
-    repair = repairs(dict(sorted(item for one in short for item in one.problems.items())))
+    problems = dict(sorted(item for one in short for item in one.problems.items()))
+    unexplained = {member: problem for member, problem in problems.items() if not problem.advice}
+    repair = in_lines(repairs(unexplained), *(problem.advice for problem in problems.values()))
     if can_roll_back(facts):
         return f"undo the change with `raftctl member abort`, or {repair}"
     if any(len(up) < majority(len(voters)) for voters, up in _majorities(facts)):
-        return f"{repair}; only if a majority is lost permanently, follow raftctl-recover(1)"
+        return in_lines(repair, "only if a majority is lost permanently, follow raftctl-recover(1)")
     return repair
 
 
@@ -222,8 +232,7 @@ def _non_member_reason(facts: Facts) -> Reason:
             Cause.REMOVED,
             State.UNHEALTHY,
             f"node {node} has been removed from the cluster: {since}",
-            "stop this node; to use the host again, add a node with a new id and an empty data "
-            "directory",
+            REMOVED_ADVICE,
         )
     if facts.status is MemberStatus.LEFT_OUT:
         return Reason(

@@ -30,7 +30,7 @@ from raftwire.proto.peer_pb2 import Condition, RollCall, Sighting
 
 _SMOOTHING: Final = 0.25
 """Weight of the newest sample in the moving average of the round-trip time."""
-_TEXT_MAX: Final = 500
+_TEXT_MAX: Final = 1000
 _CHECK_SECONDS: Final = 1.0
 _EXTRA_REPORT_SECONDS: Final = 0.05
 """First delay between the extra reports after a change; it doubles each time."""

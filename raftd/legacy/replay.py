@@ -25,6 +25,7 @@ from raftd.state_machine.interface import CommandRefused, MachineError
 from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL
+from raftwire.errors import SORT_OUT, in_lines
 from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo
 
 _LINK: Final = Struct(">16sQQBBII")
@@ -261,6 +262,9 @@ def _refused(reason: str) -> StoredOutcome:
 
 def _unreadable(index: int, why: str) -> ApplyError:
     return ApplyError(
-        f"committed entry {index}, of release {RELEASE}, cannot be applied: {why}; skipping it"
-        " would make this node differ from the others; replace this member"
+        in_lines(
+            f"committed entry {index}, of release {RELEASE}, cannot be applied: {why}; skipping it"
+            " would make this node differ from the others",
+            SORT_OUT,
+        )
     )

@@ -11,17 +11,22 @@ An entry is acknowledged once a majority has stored it. If the lost nodes could 
 on their own, the survivor with the highest (last term, last index) has every acknowledged entry
 (Raft 5.4.1). Otherwise the lost nodes may have acknowledged entries that no survivor knows about.
 
+That holds within one history. Survivors of different histories each have writes that the others
+lack, and only the operator can choose between them.
+
 The lost nodes cannot rejoin: handshakes fail because the cluster id differs, and their node ids are
 recorded as removed. The survivor begins a new timeline at its first start, so no index, revision or
 term is reused.
 """
 
-from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass, fields
+import shlex
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import MISSING, asdict, dataclass, fields
 from typing import Final, Self
 
 from raft import majority
 from raft.eraftpb import EntryNormal
+from raftd.offline.history import history_of
 from raftd.storage import keys
 from raftd.storage.identity import (
     decode_json,
@@ -29,6 +34,8 @@ from raftd.storage.identity import (
 )
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
+from raftd.storage.standing import load_standing
+from raftwire.errors import REPLACE, RESTORE_ALL, SALVAGE, in_lines
 
 _FORMAT: Final = 1
 """Format version of reports and plans."""
@@ -52,7 +59,8 @@ class _Document:
         kind = known["kind"].default
         if values.get("kind") != kind:
             raise RecoveryRefused(f"{what} is not a {kind}")
-        if values.get("format") != _FORMAT or values.keys() != known.keys():
+        required = {name for name, field in known.items() if field.default is MISSING}
+        if values.get("format") != _FORMAT or not required <= values.keys() <= known.keys():
             raise RecoveryRefused(f"{what} was made by another version of raftd; make it again")
         return cls(**values)
 
@@ -86,6 +94,11 @@ class Report(_Document):
     learners: list[int]
     addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
     collected_ms: int  # Unix time in milliseconds.
+    # See `raftd.offline.history`. Reports of earlier releases have none of these four.
+    timeline: str = ""
+    birth: str = ""
+    history: str = ""
+    outvoted_at: int = 0  # An index at which a majority had other data; 0: none.
     kind: str = "raftd recovery report"
     format: int = _FORMAT
 
@@ -121,7 +134,7 @@ def collect(store: LogStore, now_ms: int) -> Report:
     """Summarize a survivor's data."""
     identity, hard_state, conf_state = store.identity, store.hard_state, store.conf_state
     addresses = store.load_addresses()
-    last = store.last_index()
+    last, history = store.last_index(), history_of(store)
     return Report(
         cluster_id=identity.cluster_id.hex(),
         node_id=identity.node_id,
@@ -147,6 +160,10 @@ def collect(store: LogStore, now_ms: int) -> Report:
         learners=sorted({*conf_state.learners, *conf_state.learners_next}),
         addresses={str(node): addresses[node] for node in sorted(addresses)},
         collected_ms=now_ms,
+        timeline=history.timeline,
+        birth=history.birth,
+        history=history.text,
+        outvoted_at=load_standing(store, opened_before=0).outvoted_at,
     )
 
 
@@ -157,14 +174,16 @@ def make_plan(
     *,
     chosen: int = 0,
     force: bool = False,
+    files: Mapping[int, str] | None = None,
 ) -> Plan:
     """Choose the survivor to continue with, and explain what may be lost.
 
     Args:
-        chosen: The operator's choice; 0 selects the survivor with the most recent log.
-        force: Recover even if a majority survives, or if ``chosen`` lacks entries.
+        chosen: The operator's choice; 0 selects the most recent log that is not outvoted.
+        force: Recover even if a majority survives, or if ``chosen`` lacks entries or is outvoted.
+        files: The file of each node's report, for the commands that a refusal advises.
     """
-    _check_reports(reports)
+    _check_reports(reports, files or {})
     # The newest applied configuration determines whose acknowledgements counted last.
     newest = max(reports, key=lambda report: (report.config_index, report.applied))
     members = {*newest.voters, *newest.voters_outgoing, *newest.learners}
@@ -173,25 +192,13 @@ def make_plan(
     lost = sorted(set().union(*voter_sets) - alive)
     if all(len(voters & alive) >= majority(len(voters)) for voters in voter_sets) and not force:
         raise RecoveryRefused(
-            f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start them,"
-            " and the cluster continues by itself without losing anything; replace the others with"
-            " raftctl member replace"
-        )
-    best = max(
-        reports,
-        key=lambda report: (*_log_end(report), report.commit, report.node_id in newest.voters),
-    )
-    if chosen:
-        found = [report for report in reports if report.node_id == chosen]
-        if not found:
-            raise RecoveryRefused(f"there is no report of node {chosen}")
-        if _log_end(found[0]) < _log_end(best) and not force:
-            raise RecoveryRefused(
-                f"node {best.node_id} holds more than node {chosen} (up to entry"
-                f" {best.last_index} of term {best.last_term}, not {found[0].last_index} of term"
-                f" {found[0].last_term}); going on with node {chosen} would lose that"
+            in_lines(
+                f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start"
+                " them, and the cluster continues by itself with all the data that they have",
+                REPLACE,
             )
-        best = found[0]
+        )
+    best = _choose(reports, newest, chosen, force=force)
     risks = list(_risks(best, reports, newest, lost))
     others = sorted(alive - {best.node_id})
     removed = sorted({*members, *map(int, newest.addresses), *alive} - {best.node_id})
@@ -212,6 +219,43 @@ def make_plan(
         may_lose=bool(risks),
         words=list(_explain(best, reports, lost, others, new_cluster_id.hex(), risks)),
         planned_ms=now_ms,
+    )
+
+
+def _choose(reports: Sequence[Report], newest: Report, chosen: int, *, force: bool) -> Report:
+    """Return the survivor to continue with. Wrong data would spread to the whole new cluster."""
+    best = max(
+        reports,
+        key=lambda one: (
+            not one.outvoted_at,
+            *_log_end(one),
+            one.commit,
+            one.node_id in newest.voters,
+        ),
+    )
+    if not chosen:
+        return best
+    found = next((report for report in reports if report.node_id == chosen), None)
+    if found is None:
+        raise RecoveryRefused(f"there is no report of node {chosen}")
+    if found.outvoted_at and not best.outvoted_at and not force:
+        raise RecoveryRefused(
+            f"{_outvoted(found)}; continue with node {best.node_id}, or give --force if you know"
+            " that the majority was wrong"
+        )
+    if _log_end(found) < _log_end(best) and not force:
+        raise RecoveryRefused(
+            f"node {best.node_id} holds more than node {chosen} (up to entry"
+            f" {best.last_index} of term {best.last_term}, not {found.last_index} of term"
+            f" {found.last_term}); going on with node {chosen} would lose that"
+        )
+    return found
+
+
+def _outvoted(report: Report) -> str:
+    return (
+        f"node {report.node_id} is outvoted: after entry {report.outvoted_at} its data differed"
+        " from that of the majority"
     )
 
 
@@ -239,29 +283,76 @@ def _risks(
         yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
 
 
-def _check_reports(reports: Sequence[Report]) -> None:
+def _check_reports(reports: Sequence[Report], files: Mapping[int, str]) -> None:
+    """Raise RecoveryRefused unless all reports have data, and are of one history."""
     if not reports:
         raise RecoveryRefused("there is no report to plan from")
-    clusters = {report.cluster_id for report in reports}
-    if len(clusters) > 1:
-        raise RecoveryRefused(
-            f"the reports are of different clusters: {', '.join(sorted(clusters))}"
-        )
     ids = [report.node_id for report in reports]
     if len(set(ids)) != len(ids):
         raise RecoveryRefused("two reports are of the same node; give one of each survivor")
-    for report in reports:
-        if not report.voters:
-            raise RecoveryRefused(
-                f"node {report.node_id} has never been part of the cluster: it has no data to"
-                " recover from; leave its report out"
-            )
-        # Counted as a survivor, it would hide the writes that its lost data had acknowledged.
-        if _log_end(report) <= (FIRST_APPLIED.term, FIRST_APPLIED.index):
-            raise RecoveryRefused(
-                f"node {report.node_id} has never received an entry, or has lost its data and"
-                " started empty: it has no data to recover from; leave its report out"
-            )
+    empty = [
+        f"node {report.node_id} {why}: it has no data to recover from; leave its report out"
+        for report in reports
+        if (why := _why_empty(report))
+    ]
+    histories = _histories([report for report in reports if not _why_empty(report)])
+    if not histories:
+        raise RecoveryRefused(
+            in_lines(*empty, "look for other survivors, and unmounted disks", SALVAGE, RESTORE_ALL)
+        )
+    if not empty and len(histories) == 1:
+        return
+    choices = []
+    for history in histories:
+        members = sorted(report.node_id for report in history)
+        names = shlex.join(files.get(member, f"{member}.json") for member in members)
+        held = history[0].history or f"the entries up to {history[0].last_index}"
+        choices.append(
+            f"to continue with node{'s' if len(members) > 1 else ''} {_ids(members)} ({held}):"
+            f" `raftctl recover plan {names} --out plan.json`"
+        )
+    if len(histories) > 1:
+        clusters = sorted({history[0].cluster_id for history in histories})
+        kind = f"clusters ({', '.join(clusters)})" if len(clusters) > 1 else "histories"
+        choices.insert(
+            0,
+            f"the reports are of different {kind}, and each may have writes that the others lack;"
+            " keep every data directory, and choose one",
+        )
+    raise RecoveryRefused(in_lines(*empty, *choices))
+
+
+def _why_empty(report: Report) -> str:
+    if not report.voters:
+        return "has never been part of the cluster"
+    # Counted as a survivor, it would hide the writes that its lost data had acknowledged.
+    if _log_end(report) <= (FIRST_APPLIED.term, FIRST_APPLIED.index):
+        return "has never received an entry, or has lost its data and started empty"
+    return ""
+
+
+def _histories(reports: Sequence[Report]) -> list[list[Report]]:
+    """Group reports by history. The first of each group has its most recent log."""
+    groups: list[list[Report]] = []
+    for report in sorted(reports, key=_log_end, reverse=True):
+        for group in groups:
+            if all(_continues(later, report) for later in group):
+                group.append(report)
+                break
+        else:
+            groups.append([report])
+    return sorted(groups, key=lambda group: min(report.node_id for report in group))
+
+
+def _continues(later: Report, earlier: Report) -> bool:
+    """Return whether the more recent of two logs can have all that the other has committed."""
+    marks = (later.timeline, earlier.timeline), (later.birth, earlier.birth)
+    return (
+        later.cluster_id == earlier.cluster_id
+        and all(one == other for one, other in marks if one and other)
+        # Otherwise members with old copies of their data have elected a leader among themselves.
+        and common_prefix(later, earlier) >= earlier.commit
+    )
 
 
 def _explain(
@@ -288,6 +379,14 @@ def _explain(
             f"nothing that was acknowledged is lost: nodes {_ids(lost)} were no majority without a"
             " survivor"
         )
+    for report in sorted(reports, key=lambda report: report.node_id):
+        if report.outvoted_at and report is best:
+            yield (
+                f"MAY BE WRONG: {_outvoted(report)}; the new cluster takes that data as right, so"
+                " compare it with a backup before you let clients in"
+            )
+        elif report.outvoted_at:
+            yield f"{_outvoted(report)}; it is not chosen"
     for index in best.conf_unapplied:
         yield f"entry {index}, a change of the old membership, becomes an empty one"
     for report in sorted(reports, key=lambda report: report.node_id):
@@ -299,8 +398,8 @@ def _explain(
         if dropped and _log_end(report) <= _log_end(best):
             beyond += " that were never committed"
         yield (
-            f"node {report.node_id} agrees with it up to entry {common}{beyond}; add it again, with"
-            " an empty data directory and a new id"
+            f"node {report.node_id} agrees with it up to entry {common}{beyond}; keep its data"
+            " directory, and add it again with a new id and a new data directory"
         )
     gone = sorted({*lost, *others})
     yield f"ids {_ids(gone)} may not return; the new cluster refuses the old nodes"

@@ -45,7 +45,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
         if Plan.decode(marker, "recovering.json") != plan:
             raise RecoveryRefused(
                 "a recovery by another plan was begun here and not finished; finish that one, or"
-                " put the backup back"
+                " move this directory away and put its copy, *.before-recovery, in its place"
             )
         new = _new_identity(kv, plan)
         store = LogStore.open_for_recovery(kv, new)

@@ -13,9 +13,10 @@ from raftd.offline.opening import check_node_id, opened
 from raftd.offline.protocol import Arguments, Result, conversion_progress
 from raftd.offline.recover import Plan, RecoveryRefused, Report
 from raftd.storage.data_dir import check_data_dir
-from raftd.storage.kvstore import LAST_COPY, UNREADABLE, CorruptionError
+from raftd.storage.kvstore import UNREADABLE, CorruptionError
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.telemetry.timing import now_ms
+from raftwire.errors import SALVAGE, in_lines
 
 D = TypeVar("D", Report, Plan)
 
@@ -26,7 +27,7 @@ def collect(arguments: Arguments) -> Result:
         try:
             check_database(arguments, store)
         except CorruptionError as error:
-            advice = f"recover from another survivor; {LAST_COPY}"
+            advice = in_lines("keep this directory, and recover from another survivor", SALVAGE)
             raise CorruptionError(error.what, advice) from error
         report = recover.collect(store, now_ms())
     return {"report": report.encode().decode("ascii"), **asdict(report)}
@@ -39,7 +40,10 @@ def plan(arguments: Arguments) -> Result:
         for name, text in arguments["reports"].items()
     ]
     chosen, force = arguments["survivor"], arguments["force"]
-    made = recover.make_plan(reports, os.urandom(16), now_ms(), chosen=chosen, force=force)
+    files = {one.node_id: name for one, name in zip(reports, arguments["reports"], strict=True)}
+    made = recover.make_plan(
+        reports, os.urandom(16), now_ms(), chosen=chosen, force=force, files=files
+    )
     return {"plan": made.encode().decode("ascii"), **asdict(made)}
 
 

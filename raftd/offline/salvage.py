@@ -26,7 +26,13 @@ from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.data_dir import DB_DIR, bytes_in, exists
 from raftd.storage.identity import SIDE_IDENTITY, Identity
-from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, KeyValueStore
+from raftd.storage.kvstore import (
+    NOT_SALVAGEABLE,
+    ColumnFamily,
+    CorruptionError,
+    DataDirError,
+    KeyValueStore,
+)
 from raftd.storage.records import AppliedState, decode_addresses, decode_entry
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore, Hole
@@ -55,7 +61,7 @@ def run(arguments: Arguments) -> Result:
         if target.resolve().is_relative_to(source.resolve()):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
         if not exists(source / DB_DIR):
-            raise CorruptionError(f"{source / DB_DIR} is gone", "restore a backup")
+            raise CorruptionError(f"{source / DB_DIR} is gone", NOT_SALVAGEABLE)
         size = bytes_in(source / DB_DIR)
         with (
             closing(RocksStore.create(target)) as kv,
@@ -92,7 +98,7 @@ class _Salvage:
         side = source / f"{SIDE_IDENTITY}.json"
         found = self._meta(keys.IDENTITY, lambda data: Identity.decode(data, "the identity"))
         if found is None and not side.exists():
-            raise CorruptionError(f"{source} does not say whose data it is", "restore a backup")
+            raise CorruptionError(f"{source} does not say whose data it is", NOT_SALVAGEABLE)
         return found or Identity.decode(side.read_bytes(), side.name)
 
     def _meta(self, key: bytes, decode: Callable[[bytes], T]) -> T | None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from raftd.offline import recover
 from raftd.offline.backup import describe_configuration
+from raftd.offline.history import history_of
 from raftd.offline.opening import opened, snapshot_files
 from raftd.offline.protocol import Arguments, Progress, Result, emit
 from raftd.snapshot.files import SnapshotFile, load
@@ -16,6 +17,7 @@ from raftd.state_machine.clock import ClusterClock
 from raftd.storage.damage import recorded_damage
 from raftd.storage.data_dir import bytes_in
 from raftd.storage.entry_text import describe
+from raftd.storage.standing import load_standing
 from raftd.storage.timeline import TimelineState, load_timeline
 
 
@@ -52,6 +54,8 @@ def info(arguments: Arguments) -> Result:
             "bytes": bytes_in(directory),
             "snapshots": [_snapshot(file) for file in _snapshots(arguments)],
             "timeline": None if state is None else _timeline(state),
+            "history": history_of(store).text,
+            "outvoted_at": load_standing(store, opened_before=0).outvoted_at,
             "damaged": recorded_damage(directory),
             "recovered_from": None if plan is None else plan.old_cluster_id,
             "recovered_ms": None if plan is None else plan.planned_ms,

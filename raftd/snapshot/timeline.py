@@ -23,8 +23,8 @@ from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftd.storage.timeline import Timeline, TimelineState, put_timeline, save_timeline
 from raftd.telemetry.timing import now_ms
-from raftd.transport.dial import in_words
-from raftwire.errors import Code, HelloRefused, RemoteError
+from raftd.transport.dial import advice_for, in_words
+from raftwire.errors import RESTORE_ALL, SORT_OUT, Code, HelloRefused, RemoteError, in_lines
 from raftwire.peer import HelloReply
 
 _ASK_SECONDS: Final = 0.05
@@ -33,9 +33,15 @@ _RETRY_SECONDS: Final = 0.25
 
 _INSIST_CHANCE: Final = 0.1
 
-_ADVICE: Final = (
-    "restore it from the same file and with the same options as the others, and start it; the"
-    " cluster serves when a majority of its voters has met"
+_OTHER_DATA: Final = in_lines(
+    "restore no other node yet: it may have writes that the backup lacks", SORT_OUT, RESTORE_ALL
+)
+"""The advice about a voter that has not been restored together with this node."""
+
+_NO_ANSWER: Final = in_lines(
+    "start the voters that are down; if a majority was restored from the same file and with the"
+    " same options, nothing else is needed",
+    _OTHER_DATA,
 )
 
 
@@ -98,7 +104,7 @@ class FirstStart:
         node = self._node
         others = [voter for voter in self._voters if voter != node.id]
         for peer_id in others:
-            self._network.absent[peer_id] = "it has not answered yet", _ADVICE
+            self._network.absent[peer_id] = "it has not answered yet", _NO_ANSWER
         pollers = [asyncio.create_task(self._poll(peer_id)) for peer_id in others]
         try:
             # First apply the log that a recovery left, which needs this program's state machines.
@@ -119,7 +125,9 @@ class FirstStart:
                 state = TimelineState.decode(reply.timeline_state)
             except (OSError, RemoteError, ValueError) as error:
                 self._reports.pop(peer_id, None)
-                self._note_absent(peer_id, in_words(error))
+                differs = isinstance(error, HelloRefused) and error.code == Code.CLUSTER_MISMATCH
+                advice = _OTHER_DATA if differs else advice_for(error) or _NO_ANSWER
+                self._note_absent(peer_id, in_words(error), advice)
                 pause = _RETRY_SECONDS
             else:
                 self._reports[peer_id] = Report(
@@ -129,10 +137,10 @@ class FirstStart:
             self._report_changed.set()
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311  (jitter)
 
-    def _note_absent(self, peer_id: int, reason: str) -> None:
-        if self._network.absent.get(peer_id) != (reason, _ADVICE):
-            self._network.absent[peer_id] = reason, _ADVICE
-            self._node.log.warning("peer unreachable", peer=peer_id, reason=reason, advice=_ADVICE)
+    def _note_absent(self, peer_id: int, reason: str, advice: str) -> None:
+        if self._network.absent.get(peer_id) != (reason, advice):
+            self._network.absent[peer_id] = reason, advice
+            self._node.log.warning("peer unreachable", peer=peer_id, reason=reason, advice=advice)
 
     async def _agree(self, state: TimelineState) -> TimelineState:
         """Run the agreement until a timeline is chosen, and return the final state."""
@@ -160,15 +168,16 @@ class FirstStart:
         node_id, replaced = self._node.id, 0
         for peer_id, report in self._reports.items():
             if report.state.begun:
-                self._note_absent(peer_id, "it runs the timeline of an earlier restore")
+                self._note_absent(
+                    peer_id, "it runs the timeline of an earlier restore", _OTHER_DATA
+                )
                 replaced += report.serving and replaces_other_data(node_id, made_ms, report)
         if replaced >= majority(len(self._voters)):
             raise HelloRefused(
                 Code.DATA_LOST,
                 f"node {node_id} was restored again, but a majority still serves the earlier"
                 " restore, in which this node has voted and acknowledged writes",
-                "to restore the cluster again, stop and restore the other members too, then start"
-                " all; to keep the cluster, replace this member with raftctl member replace",
+                _OTHER_DATA,
             )
 
     async def _begin(self, state: TimelineState) -> None:

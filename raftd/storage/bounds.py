@@ -13,7 +13,8 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from raftd.storage.identity import IdentityError, MissingMeta, decode_json, encode_json
-from raftd.storage.kvstore import LAST_COPY, CorruptionError, KeyValueStore, Position
+from raftd.storage.kvstore import UNUSABLE, CorruptionError, KeyValueStore, Position
+from raftwire.errors import in_lines
 
 SIDE_BOUNDS: Final = "bounds"
 
@@ -43,9 +44,12 @@ def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
     data = kv.side_read(SIDE_BOUNDS)
     if data is None:
         raise MissingMeta(
-            "the file bounds.json is gone: whether this store lost anything cannot be told, and"
-            " a node that forgot a vote could elect two leaders; put the file back, or remove"
-            " the node from its cluster and add it again under a new id"
+            in_lines(
+                "the file bounds.json is gone: whether this store lost anything cannot be told, and"
+                " a node that forgot a vote could elect two leaders",
+                "if you have the file, put it back and start the node again",
+                UNUSABLE,
+            )
         )
     try:
         bounds = Bounds(**decode_json(data, "bounds.json"))
@@ -90,9 +94,11 @@ def check_wal_position(found: Position, recorded: Position, synced: int) -> None
 
 def _data_lost(than: str, lost: list[str]) -> IdentityError:
     return IdentityError(
-        f"the store holds less than {than} ({'; '.join(lost)}): its write-ahead log was lost or an"
-        " older copy was put back; acknowledged entries and votes may be gone, so this node must"
-        f" not start; remove it from its cluster and add it again under a new id; {LAST_COPY}"
+        in_lines(
+            f"the store holds less than {than} ({'; '.join(lost)}): its write-ahead log was lost or"
+            " an older copy was put back; acknowledged entries and votes may be gone",
+            UNUSABLE,
+        )
     )
 
 

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from raftd.storage.data_dir import sync_dir, write_file
-from raftd.storage.kvstore import ADD_AGAIN, UNREADABLE, CorruptionError
+from raftd.storage.kvstore import UNREADABLE, UNUSABLE, CorruptionError
+from raftwire.errors import in_lines
 
 _MARKER: Final = "damaged"
 
@@ -85,8 +86,11 @@ def refuse_damaged(data_dir: Path) -> None:
     if found := recorded_damage(data_dir):
         raise CorruptionError(
             f"the data in {data_dir} was found damaged ({found})",
-            f"if the disk has been repaired, `raftctl offline check --data-dir {data_dir}` reads"
-            f" all of it and clears this verdict; otherwise {ADD_AGAIN}",
+            in_lines(
+                f"if the disk has been repaired, `raftctl offline check --data-dir {data_dir}`"
+                " reads all of it and clears this verdict",
+                UNUSABLE,
+            ),
         )
 
 

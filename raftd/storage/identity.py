@@ -8,7 +8,8 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from raftd.storage import keys
-from raftd.storage.kvstore import UNREADABLE, ColumnFamily, CorruptionError, KeyValueStore
+from raftd.storage.kvstore import UNREADABLE, UNUSABLE, ColumnFamily, CorruptionError, KeyValueStore
+from raftwire.errors import in_lines
 
 _META: Final = ColumnFamily.META
 
@@ -116,16 +117,20 @@ def load_identity(kv: KeyValueStore) -> Identity:
         )
     if file_data is None:
         raise MissingMeta(
-            "the file identity.json is gone though the database holds a node; someone"
-            " removed it or copied the database alone, so the other guards may be gone too;"
-            " put the file back, or remove the node from its cluster and add it again under a"
-            " new id"
+            in_lines(
+                "the file identity.json is gone though the database holds a node; someone removed"
+                " it or copied the database alone, so the other guards may be gone too",
+                "if you have the file, put it back and start the node again",
+                UNUSABLE,
+            )
         )
     if sealed is None:
         raise MissingMeta(
-            "the database holds no identity though identity.json names a node; its contents are"
-            " lost and with them votes and entries; remove the node from its cluster and add it"
-            " again under a new id"
+            in_lines(
+                "the database holds no identity though identity.json names a node; its contents"
+                " are lost and with them votes and entries",
+                UNUSABLE,
+            )
         )
     identity = Identity.decode(file_data, "identity.json")
     stored = stored_identity(kv)

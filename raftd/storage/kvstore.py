@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from raftd.storage.host_faults import HostFault, host_fault
+from raftwire.errors import RESTORE_ALL, SALVAGE, SEPARATOR, SORT_OUT, in_lines
 
 UNREADABLE: Final = (
     ValueError,
@@ -22,12 +23,10 @@ UNREADABLE: Final = (
 )
 """Exceptions raised by malformed JSON, including overflow and excessive nesting."""
 
-LAST_COPY: Final = "if it holds the last copy of the data, use `raftctl offline salvage`"
+UNUSABLE: Final = in_lines("this node must not vote or serve from this data", SORT_OUT, SALVAGE)
+"""The advice for a store that is damaged, or has lost a part of its contents."""
 
-ADD_AGAIN: Final = (
-    "this node must not vote or serve from damaged data; remove it from the cluster and add it "
-    f"again under a new id; {LAST_COPY}"
-)
+NOT_SALVAGEABLE: Final = in_lines("nothing can be salvaged here", SORT_OUT, RESTORE_ALL)
 
 
 class StoreError(Exception):
@@ -43,11 +42,11 @@ class CorruptionError(StoreError):
     """Data on disk differs from what was written.
 
     The node must stop: it may neither vote nor serve from such a store. Unless ``advice`` says
-    otherwise, the remedy is to remove it from its cluster and add it again under a new id.
+    otherwise, the remedy is `UNUSABLE`.
     """
 
-    def __init__(self, what: str, advice: str = ADD_AGAIN) -> None:
-        super().__init__(f"{what}; {advice}")
+    def __init__(self, what: str, advice: str = UNUSABLE) -> None:
+        super().__init__(f"{what}{SEPARATOR}{advice}")
         self.what = what
 
 

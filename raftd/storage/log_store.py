@@ -34,7 +34,7 @@ from raftd.storage.identity import (
     load_identity,
 )
 from raftd.storage.kvstore import (
-    ADD_AGAIN,
+    UNUSABLE,
     Batch,
     ColumnFamily,
     CorruptionError,
@@ -50,6 +50,7 @@ from raftd.storage.records import (
     entry_missing,
     term_falls,
 )
+from raftwire.errors import in_lines
 
 BOUNDS_EVERY: Final = 4096
 """Raise the bounds after this many entries; one small fsync that often is negligible."""
@@ -237,7 +238,7 @@ class LogStore:
         sealed = self.kv.get(_META, key)
         if sealed is None:
             raise MissingMeta(
-                f"{what} is missing from the database, which always has it; {ADD_AGAIN}"
+                in_lines(f"{what} is missing from the database, which always has it", UNUSABLE)
             )
         return keys.unseal(sealed, what)
 

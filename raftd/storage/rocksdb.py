@@ -199,7 +199,7 @@ class RocksStore:
                 raise DataDirError(
                     f"data directory {path} holds a store already; making a new one over it would"
                     " forget votes and acknowledged entries; start the node on it, or give another"
-                    " --data-dir"
+                    " --data-dir; do not delete it: it may have the newest data"
                 )
             write_file(path, INITIALIZING, b"{}\n")
             for name in ("identity", SIDE_INCOMPLETE):

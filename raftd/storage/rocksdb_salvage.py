@@ -14,7 +14,7 @@ import rocksdict
 from raftd.storage import wal
 from raftd.storage.data_dir import DB_DIR, cannot_open
 from raftd.storage.host_faults import host_fault
-from raftd.storage.kvstore import ColumnFamily, CorruptionError
+from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore, read_manifest, synced_sequence
 from raftd.storage.rocksdb_options import options_for
 from raftwire.limits import MIB
@@ -189,7 +189,7 @@ def _rebuild(data_dir: Path) -> RocksStore:
         if host_fault(error) is not None:
             raise cannot_open(data_dir, error) from error
         raise CorruptionError(
-            f"RocksDB cannot read the remaining files ({error})", "restore a backup"
+            f"RocksDB cannot read the remaining files ({error})", NOT_SALVAGEABLE
         ) from error
     return RocksStore.open_read_only(data_dir)
 

@@ -212,7 +212,8 @@ def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None
     assert node.wait() == 4
     out = diagnose(node.data_dir).out.splitlines()
     assert "DATA_LOST" in out[0]
-    assert "raftctl member replace" in out[1]
+    assert "mount it" in out[1]
+    assert "raftctl member replace" in out[3]
     shutil.rmtree(node.data_dir, ignore_errors=True)
     aside.rename(node.data_dir)
     # The doctor has changed nothing: the node starts as before.

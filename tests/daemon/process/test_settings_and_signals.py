@@ -182,7 +182,7 @@ def test_bootstrap_never_creates_no_data_directory() -> None:
         assert cluster[1].wait() == 4
         reason = logged(cluster[1], "raftd stops")[-1]["reason"]
         assert "--bootstrap never" in reason
-        assert "member replace 1 NEW=HOST:PORT" in reason
+        assert "member replace OLD NEW=HOST:PORT" in reason
         assert not cluster[1].data_dir.exists()
         cluster[1].arguments.remove("--bootstrap")
         cluster[1].arguments.remove("never")

@@ -185,7 +185,7 @@ def test_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> Non
     except AdminError:
         wait_for("the node to stop", lambda: not node.running)
     assert node.wait() == CORRUPT, node.last_lines()
-    assert "add it again" in node.last_lines(), "the advice is missing"
+    assert "member replace" in node.last_lines(), "the advice is missing"
 
 
 def test_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
@@ -223,7 +223,7 @@ def test_an_io_error_at_the_start_is_not_called_damage(
         patched.setattr(node, "prefix", strace)
         node.start()
         refused(node, HOST_STATUS.get(error, DISK), "start the node again")
-    assert "add it again" not in node.last_lines()
+    assert "member replace" not in node.last_lines()
     node.start()
     assert answers(node), node.last_lines()
     read_all(node)

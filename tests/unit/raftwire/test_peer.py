@@ -177,7 +177,7 @@ def test_an_id_with_other_data_is_refused(
 def test_the_dialing_node_refuses_a_peer_with_other_data() -> None:
     reply = check_hello(hello(), ONE._replace(data_made_ms=1000))
     check_hello_reply(reply, TWO._replace(data_known={1: 1000}), 1)
-    with pytest.raises(HelloRefused, match="node 1 has lost its data") as refused:
+    with pytest.raises(HelloRefused, match="node 1 has other data") as refused:
         check_hello_reply(reply, TWO._replace(data_known={1: 999}), 1)
     assert not isinstance(refused.value, RefusedByPeer)
 

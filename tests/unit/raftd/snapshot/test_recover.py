@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 import pytest
@@ -18,10 +18,12 @@ from raftd.offline.recover import (
     recovered,
 )
 from raftd.offline.recover_apply import apply
-from raftd.storage.identity import IdentityError
+from raftd.storage.identity import IdentityError, encode_json
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import LogStore
+from raftd.storage.standing import Standing, save_standing
+from raftwire.errors import lines_of
 from tests.harness.memory_store import MemoryStore, PowerCut
 from tests.harness.restoring import NOW_MS, begin_timeline
 from tests.unit.raftd.builders import applier, apply as apply_entries, bootstrap, entries
@@ -79,7 +81,8 @@ def test_the_plan_of_a_single_survivor_names_possible_losses() -> None:
 
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
-    made = plan(report(1, last=100, term=3, **five), report(2, last=60, term=4, **five))
+    later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
+    made = plan(report(1, last=100, term=3, **five), later)
     # A later term wins over a longer log, as in an election.
     assert made.node_id == 2
     assert made.others == [1]
@@ -144,7 +147,7 @@ def test_invalid_input_is_refused(
 
 
 def test_the_common_prefix_of_two_logs() -> None:
-    one = report(1, last=100, runs=[[2, 1], [40, 2], [80, 3]])
+    one = report(1, last=100, commit=59, applied=59, runs=[[2, 1], [40, 2], [80, 3]])
     assert common_prefix(one, one) == 100
     assert common_prefix(one, report(2, last=90)) == 90
     other = report(2, last=100, term=4, runs=[[2, 1], [40, 2], [60, 4]])
@@ -299,3 +302,56 @@ def test_an_unapplied_membership_change_may_have_given_the_lost_nodes_a_majority
     # Node 2 may have applied entry 95, which adds node 3 or removes node 1.
     assert not plan(report(1, **of(1, 2))).may_lose
     assert plan(report(1, conf_unapplied=[95], **of(1, 2))).may_lose
+
+
+FIVE = of(1, 2, 3, 4, 5)
+
+
+def test_a_sound_survivor_is_preferred_to_an_outvoted_one_with_a_longer_log() -> None:
+    reports = report(1, last=105, outvoted_at=50, **FIVE), report(2, **FIVE)
+    made = plan(*reports)
+    text = "\n".join(made.words)
+    assert (made.node_id, made.may_lose) == (2, True)
+    assert "node 1 is outvoted: after entry 50" in text
+    assert "MAY BE LOST: entries 101 to 105 of node 1" in text
+    assert "MAY BE WRONG" not in text
+    assert plan(*reports, chosen=2) == made
+    with pytest.raises(RecoveryRefused, match="node 1 is outvoted"):
+        plan(*reports, chosen=1)
+    for made in (plan(*reports, chosen=1, force=True), plan(reports[0])):
+        assert made.node_id == 1
+        assert any(words.startswith("MAY BE WRONG: node 1") for words in made.words)
+
+
+def test_a_report_says_that_its_node_is_outvoted() -> None:
+    store = bootstrap(MemoryStore())
+    assert collect(store, NOW).outvoted_at == 0
+    save_standing(store, Standing(outvoted_at=7))
+    assert collect(LogStore.open(store.kv, read_only=True), NOW).outvoted_at == 7
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        {"cluster_id": "cd" * 16},
+        {"timeline": "pending 00"},
+        {"birth": "2@2"},
+        {"last": 85, "term": 4},  # Elected among old copies, without entries 80 to 90.
+    ],
+)
+def test_the_operator_chooses_between_histories(other: dict[str, Any]) -> None:
+    mine = {"timeline": "none", "birth": "1@2"}
+    reports = report(1, **mine), report(2, **mine | other), report(3, **mine | other)
+    with pytest.raises(RecoveryRefused, match="each may have writes") as refused:
+        plan(*reports, files={1: "my report", 2: "b", 3: "c"}, force=True)
+    _, first, second = lines_of(str(refused.value))
+    assert first.endswith("`raftctl recover plan 'my report' --out plan.json`")
+    assert second.endswith("`raftctl recover plan b c --out plan.json`")
+
+
+def test_a_report_of_an_earlier_release_is_read_and_fits_any_history() -> None:
+    values = asdict(report(2, last=101, **FIVE))
+    for added in ("timeline", "birth", "history", "outvoted_at"):
+        del values[added]
+    earlier = Report.decode(encode_json(values), "2.json")
+    assert plan(report(1, timeline="none", birth="1@2", **FIVE), earlier).node_id == 2
