@@ -15,9 +15,10 @@ from typing import Final, Protocol
 
 from raft import Config, RawNode, ReadOnlyOption
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
+from raftd.consensus.causes import Problem
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
 from raftd.consensus.flush import Threads
-from raftd.consensus.health import Health, Reason, judge, why_not_serving
+from raftd.consensus.health import Health, judge, why_not_serving
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
 from raftd.duties.compaction import Compaction
@@ -244,7 +245,7 @@ class Member(Wiring):
             )
         )
 
-    def why_not_serving(self) -> Reason | None:
+    def why_not_serving(self) -> Problem | None:
         """Return why this node may not serve data; None if it may."""
         return why_not_serving(self.consensus.cluster.facts())
 

@@ -1,11 +1,25 @@
-"""The causes of bad health.
+"""The causes of bad health, and the one record of a problem with its advice.
 
-Programs and alerts match on a cause, never on its text. To add one, give it a line here and yield
-it in `raftd.consensus.health`; the manual's table is generated from this list.
+Code, programs and alerts match on a cause and a member, never on a text. To add a cause, give it a
+line here and yield it in `raftd.consensus.health`; the manual's table is generated from this list.
 """
 
+from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Self
+
+from raftwire.errors import in_lines
+
+
+class State(StrEnum):
+    """How healthy the cluster is, from best to worst."""
+
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"  # It serves reads and writes, but something needs attention.
+    READ_ONLY = "read_only"  # It serves reads and refuses writes.
+    UNHEALTHY = "unhealthy"
+    """It serves neither: no quorum or leader, or this node lags, is outvoted or is not a member."""
 
 
 class Cause(StrEnum):
@@ -55,6 +69,10 @@ class Cause(StrEnum):
         "Another member is outvoted, or its data differs from this node's with no majority for "
         "either.",
     )
+    CODE_MISSING = (
+        "code_missing",
+        "Calls are refused because a member's code lacks an object, a method or a schema.",
+    )
     # This node.
     OUTVOTED = (
         "outvoted",
@@ -69,3 +87,29 @@ class Cause(StrEnum):
         "The change that added this node was aborted or ended without it; it can be added again.",
     )
     REMOVED = "removed", "This node was removed from its cluster; its id cannot be used again."
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """One thing that is wrong, and how to fix it."""
+
+    cause: Cause
+    state: State  # The cluster's state by this problem alone.
+    what: str  # With a member, it is phrased to follow "node N".
+    advice: str = ""  # One step on a line; see `raftwire.errors.in_lines`.
+    member: int = 0  # The member that has the problem, if ``what`` does not name it.
+
+    @property
+    def text(self) -> str:
+        """The problem as a sentence."""
+        return f"node {self.member} {self.what}" if self.member else self.what
+
+
+def write_refusal(why: str, advice: str) -> Problem:
+    """Return why a member cannot store writes, in the words that it reports itself."""
+    return Problem(Cause.MEMBER_FULL, State.DEGRADED, why, advice)
+
+
+def in_text(problems: Iterable[Problem]) -> str:
+    """Return problems as a text, one on a line."""
+    return in_lines(*(problem.text for problem in problems))

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
 from raft.eraftpb import ConfState
-from raftd.consensus.causes import Cause
+from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
-from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import REMOVED_ADVICE, in_words, outvoted_reason, why_no_leader
 from raftd.consensus.sync import Sync
 from raftwire.errors import AdminError, Code, Outcome
@@ -74,7 +74,7 @@ class Members(Protocol):
 class Reports(Protocol):
     """The members' reports of their own condition; see `raftd.duties.conditions`."""
 
-    def refusals(self) -> dict[int, Refusal]:
+    def refusals(self) -> dict[int, Problem]:
         """Return the members that refuse writes."""
 
     def unreached(self) -> dict[int, set[int]]:

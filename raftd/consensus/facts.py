@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from raft.eraftpb import ConfState
+from raftd.consensus.causes import Problem
 from raftd.consensus.sync import Lag
 
 
@@ -17,14 +18,6 @@ class MemberStatus(Enum):
     """A later configuration, which this node has not applied, does not contain it. It can be added
     again."""
     REMOVED = "removed"  # It was removed. Its id cannot be used again.
-
-
-@dataclass(frozen=True, slots=True)
-class Refusal:
-    """Why a member refuses writes, and how to fix that."""
-
-    text: str
-    advice: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +49,7 @@ class Facts:
     # The connected members whose log may lack acknowledged entries; their votes are restricted.
     incomplete: Sequence[int] = ()
     # The members that refuse writes.
-    refusals: Mapping[int, Refusal] = field(default_factory=dict)
+    refusals: Mapping[int, Problem] = field(default_factory=dict)
     # The members whose data differs from this node's, without a majority on either side.
     differing: Sequence[int] = ()
     # The members that a majority contradicts, this node included, each with an index of that.

@@ -10,12 +10,11 @@ the member commands, the probes, the metrics and the live page all show its resu
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import Final
 
 from raft import majority
 from raft.eraftpb import member_ids
-from raftd.consensus.causes import Cause
+from raftd.consensus.causes import Cause, Problem, State, in_text
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.tolerance import (
     DISPUTE_ADVICE,
@@ -23,26 +22,15 @@ from raftd.consensus.tolerance import (
     assess,
     broken_links,
     ids_in_prose,
+    incomplete_problem,
     lag_advice,
-    link_advice,
+    link_problem,
     outvoted_problem,
     own_problems,
-    problems_in_words,
     repairs,
 )
 from raftd.transport.tls import RENEWAL, time_left
 from raftwire.errors import in_lines
-
-
-class State(StrEnum):
-    """How healthy the cluster is, from best to worst."""
-
-    HEALTHY = "healthy"
-    DEGRADED = "degraded"  # It serves reads and writes, but something needs attention.
-    READ_ONLY = "read_only"  # It serves reads and refuses writes.
-    UNHEALTHY = "unhealthy"
-    """It serves neither: no quorum or leader, or this node lags, is outvoted or is not a member."""
-
 
 _ORDER = tuple(State)
 
@@ -54,23 +42,13 @@ REMOVED_ADVICE: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Reason:
-    """One problem."""
-
-    cause: Cause
-    state: State
-    text: str
-    advice: str
-
-
-@dataclass(frozen=True, slots=True)
 class Health:
     """The result of `judge`."""
 
     state: State
     tolerance: int  # How many more voters may fail.
     leader: int  # The leader, if it is reachable and commits entries; else 0.
-    reasons: tuple[Reason, ...]  # The problems, worst first; empty if healthy.
+    reasons: tuple[Problem, ...]  # The problems, worst first; empty if healthy.
     in_sync: tuple[int, ...] = ()  # The members that count towards the tolerance.
 
     @property
@@ -93,7 +71,7 @@ def judge(facts: Facts) -> Health:
     return Health(state, tolerance, leader, tuple(reasons), tuple(sorted(in_sync)))
 
 
-def why_not_serving(facts: Facts) -> Reason | None:
+def why_not_serving(facts: Facts) -> Problem | None:
     """Return why this node may not serve data; None if it may.
 
     It may not if it holds no data yet, has left, is catching up with a cluster that serves without
@@ -115,10 +93,9 @@ def knows_its_lag(facts: Facts) -> bool:
     return bool(_working_leader(facts)) and (lag is None or lag.blocks_commits)
 
 
-def outvoted_reason(node_id: int, index: int) -> Reason:
+def outvoted_reason(node_id: int, index: int) -> Problem:
     """Return why this node serves nothing, after a majority has contradicted it at ``index``."""
-    problem = outvoted_problem(node_id, index)
-    return Reason(Cause.OUTVOTED, State.UNHEALTHY, f"node {node_id} {problem.text}", problem.advice)
+    return replace(outvoted_problem(node_id, index), cause=Cause.OUTVOTED, state=State.UNHEALTHY)
 
 
 def can_roll_back(facts: Facts) -> bool:
@@ -145,8 +122,7 @@ def _way_out(facts: Facts) -> str:
     if not short:
         return ""
     problems = dict(sorted(item for one in short for item in one.problems.items()))
-    unexplained = {member: problem for member, problem in problems.items() if not problem.advice}
-    repair = in_lines(repairs(unexplained), *(problem.advice for problem in problems.values()))
+    repair = repairs(problems)
     if can_roll_back(facts):
         return f"undo the change with `raftctl member abort`, or {repair}"
     if any(len(up) < majority(len(voters)) for voters, up in _majorities(facts)):
@@ -174,7 +150,7 @@ def _working_leader(facts: Facts) -> int:
     return facts.leader if works and _commit_blocker(facts) is None else 0
 
 
-def _commit_blocker(facts: Facts) -> Reason | None:
+def _commit_blocker(facts: Facts) -> Problem | None:
     """Return why a leader that is connected to a majority cannot commit; None if it can."""
     behind = {member for member, lag in facts.lagging.items() if lag.blocks_commits}
     # The leader may reach members that this node does not.
@@ -184,15 +160,17 @@ def _commit_blocker(facts: Facts) -> Reason | None:
         available, needed = len(voters - lost - lagging), majority(len(voters))
         if lagging and available < needed:
             problems = own_problems(facts)
-            why = problems_in_words({k: problems[k] for k in sorted(lagging | (voters & lost))})
-            return Reason(
+            why = in_text(problems[k] for k in sorted(lagging | (voters & lost)))
+            return Problem(
                 Cause.NO_QUORUM,
                 State.UNHEALTHY,
-                f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed; {why}",
+                in_lines(
+                    f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed", why
+                ),
                 _way_out(facts),
             )
     if facts.stalled_index:
-        return Reason(
+        return Problem(
             Cause.COMMIT_STALLED,
             State.UNHEALTHY,
             f"leader {facts.leader} has not committed entry {facts.stalled_index} for seconds",
@@ -202,40 +180,40 @@ def _commit_blocker(facts: Facts) -> Reason | None:
     return None
 
 
-def _lag_reasons(facts: Facts) -> Iterator[Reason]:
+def _lag_reasons(facts: Facts) -> Iterator[Problem]:
     for member, lag in facts.lagging.items():
         own = member == facts.node_id
         refusal = facts.refusals.get(member)
         if refusal is not None and not own:
             continue  # `_refusal_reasons` names the cause of its lag.
-        yield Reason(
+        yield Problem(
             Cause.CATCHING_UP if own else Cause.MEMBER_LAGGING,
             State.UNHEALTHY if own else State.DEGRADED,
-            f"node {member} {lag.text}",
+            lag.text,
             # A member that takes no writes does not catch up, however long one waits.
             lag_advice(facts, member) if refusal is None else refusal.advice,
+            member,
         )
 
 
-def _link_reasons(facts: Facts) -> Iterator[Reason]:
+def _link_reasons(facts: Facts) -> Iterator[Problem]:
     voters = frozenset(facts.future_voters).union(*facts.voter_sets)
     for one, other in broken_links(facts, voters | {*facts.config.awaiting_promotion}):
-        text = f"node {other} has no link with node {one}"
-        yield Reason(Cause.LINK_DOWN, State.DEGRADED, text, link_advice(one, other))
+        yield link_problem(other, one)
 
 
-def _non_member_reason(facts: Facts) -> Reason:
+def _non_member_reason(facts: Facts) -> Problem:
     node, config = facts.node_id, facts.config
     since = f"since entry {config.config_index} the voters are {ids_in_prose(config.voters)}"
     if facts.status is MemberStatus.REMOVED:
-        return Reason(
+        return Problem(
             Cause.REMOVED,
             State.UNHEALTHY,
             f"node {node} has been removed from the cluster: {since}",
             REMOVED_ADVICE,
         )
     if facts.status is MemberStatus.LEFT_OUT:
-        return Reason(
+        return Problem(
             Cause.LEFT_OUT,
             State.UNHEALTHY,
             f"node {node} is not a member any more: {since}",
@@ -243,15 +221,15 @@ def _non_member_reason(facts: Facts) -> Reason:
         )
     if refusal := facts.refusals.get(node):
         text = f"node {node} takes no writes: {refusal.text}"
-        return Reason(Cause.JOINING, State.UNHEALTHY, text, refusal.advice)
+        return Problem(Cause.JOINING, State.UNHEALTHY, text, refusal.advice)
     if facts.leader:  # A leader speaks only to its members.
-        return Reason(
+        return Problem(
             Cause.JOINING,
             State.UNHEALTHY,
             f"node {node} has been added, and waits for a snapshot from leader {facts.leader}",
             "follow it on a member: raftctl member status",
         )
-    return Reason(
+    return Problem(
         Cause.JOINING,
         State.UNHEALTHY,
         f"node {node} waits to be added to a cluster",
@@ -259,13 +237,11 @@ def _non_member_reason(facts: Facts) -> Reason:
     )
 
 
-def _data_reasons(facts: Facts) -> Iterator[Reason]:
+def _data_reasons(facts: Facts) -> Iterator[Problem]:
     for member, index in sorted(facts.outvoted.items()):
-        reason = outvoted_reason(member, index)
-        is_own = member == facts.node_id
-        yield reason if is_own else replace(reason, cause=Cause.DATA_DIFFERS, state=State.DEGRADED)
+        yield (outvoted_reason if member == facts.node_id else outvoted_problem)(member, index)
     for member in facts.differing:
-        yield Reason(
+        yield Problem(
             Cause.DATA_DIFFERS,
             State.DEGRADED,
             f"the data of node {member} differs from that of node {facts.node_id}, and neither has "
@@ -274,7 +250,7 @@ def _data_reasons(facts: Facts) -> Iterator[Reason]:
         )
 
 
-def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+def _reasons(facts: Facts, leader: int) -> Iterator[Problem]:
     yield from _data_reasons(facts)
     if not leader:
         yield why_no_leader(facts)
@@ -282,27 +258,25 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         yield from _refusal_reasons(facts, leader)
         yield from _lag_reasons(facts)
         yield from _link_reasons(facts)
-        for member in facts.incomplete:
-            text = f"node {member} {INCOMPLETE.text}"
-            yield Reason(Cause.LOG_INCOMPLETE, State.DEGRADED, text, INCOMPLETE.advice)
+        yield from map(incomplete_problem, facts.incomplete)
     yield from _missing_reasons(facts, leader)
     if facts.config.voters_outgoing:
-        yield Reason(
+        yield Problem(
             Cause.JOINT,
             State.DEGRADED,
             f"a membership change is not finished, since entry {facts.config.begin_index}",
             "`raftctl member status` says what it waits for, and how to finish or to undo it",
         )
     for member in sorted(facts.lacking_code.keys() & member_ids(facts.config)):
-        yield Reason(
-            "code_missing",
+        yield Problem(
+            Cause.CODE_MISSING,
             State.DEGRADED,
             f"calls are refused: the code of node {member} lacks {facts.lacking_code[member]}",
             f"start node {member} with code that has it, or stop making these calls; a member that "
             f"is not needed can leave: raftctl member remove {member}",
         )
     if 0 < facts.apply_lag_max < facts.apply_lag:
-        yield Reason(
+        yield Problem(
             Cause.APPLY_LAG,
             State.DEGRADED,
             f"{facts.apply_lag} entries are committed and not applied on node {facts.node_id}",
@@ -310,7 +284,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         )
     for what, seconds in facts.expiring.items():
         when = f"expires in {time_left(seconds)}; after that" if seconds > 0 else "has expired:"
-        yield Reason(
+        yield Problem(
             Cause.CERTIFICATE,
             State.DEGRADED,
             f"the {what} of node {facts.node_id} {when} connections are refused",
@@ -319,7 +293,7 @@ def _reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         )
 
 
-def _missing_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+def _missing_reasons(facts: Facts, leader: int) -> Iterator[Problem]:
     problems = own_problems(facts)
     for member in sorted(facts.missing):
         problem = problems[member]
@@ -328,12 +302,10 @@ def _missing_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
         changing = facts.config.voters_outgoing or facts.future_voters
         if not problem.advice and leader and not changing:
             advice += f"; if its data is lost: raftctl member replace {member} NEW_ID=HOST:PORT"
-        yield Reason(
-            Cause.MEMBER_UNREACHABLE, State.DEGRADED, f"node {member} {problem.text}", advice
-        )
+        yield replace(problem, advice=advice)
 
 
-def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
+def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Problem]:
     """Report members with a full disk, and whether they stop the cluster's writes."""
     full = facts.refusals
     stopped = leader in full or any(
@@ -343,10 +315,9 @@ def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Reason]:
     for member, refusal in sorted(full.items()):
         if stopped:
             text = f"writes are refused: on node {member}, {refusal.text}"
-            yield Reason(Cause.WRITES_REFUSED, State.READ_ONLY, text, refusal.advice)
+            yield Problem(Cause.WRITES_REFUSED, State.READ_ONLY, text, refusal.advice)
         else:
-            text = f"node {member} takes no writes: {refusal.text}"
-            yield Reason(Cause.MEMBER_FULL, State.DEGRADED, text, refusal.advice)
+            yield replace(refusal, what=f"takes no writes: {refusal.text}", member=member)
 
 
 def in_words(missing: Mapping[int, str]) -> str:
@@ -354,18 +325,18 @@ def in_words(missing: Mapping[int, str]) -> str:
     return ", ".join(f"{member} ({why})" for member, why in missing.items())
 
 
-def _waits_for_all_voters(facts: Facts) -> Reason | None:
+def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     incomplete = set(facts.incomplete)
     for voters, up in _majorities(facts):
         absent = [voter for voter in voters if voter not in up]
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
-            return Reason(
+            return Problem(
                 Cause.LOG_INCOMPLETE,
                 State.UNHEALTHY,
                 "no leader is elected: "
-                + ", ".join(f"node {voter} {INCOMPLETE.text}" for voter in restricted)
+                + ", ".join(f"node {voter} {INCOMPLETE}" for voter in restricted)
                 + "; the only copy may be on "
                 + ", ".join(f"node {voter}" for voter in absent),
                 "start all voters; only if one is lost permanently, accept the possible loss: stop "
@@ -375,14 +346,14 @@ def _waits_for_all_voters(facts: Facts) -> Reason | None:
     return None
 
 
-def why_no_leader(facts: Facts) -> Reason:
+def why_no_leader(facts: Facts) -> Problem:
     """Return why this node has no leader that commits entries."""
     if facts.status is not MemberStatus.MEMBER:
         return _non_member_reason(facts)
     if facts.unmet:
         waits_for = {peer: facts.missing.get(peer, "connected") for peer in facts.unmet}
         remedies = (facts.remedies[peer] for peer in facts.unmet if peer in facts.remedies)
-        return Reason(
+        return Problem(
             Cause.FIRST_START,
             State.UNHEALTHY,
             f"a new cluster starts when all its first members have met; missing: "
@@ -403,7 +374,7 @@ def why_no_leader(facts: Facts) -> Reason:
         text = f"there is no leader in term {facts.term}"
         if facts.leader in facts.missing:
             text = f"leader {facts.leader} is not reachable: {facts.missing[facts.leader]}"
-        return Reason(
+        return Problem(
             Cause.NO_LEADER, State.UNHEALTHY, text, _way_out(facts) or _election_advice(facts)
         )
     missing = {
@@ -423,7 +394,7 @@ def why_no_leader(facts: Facts) -> Reason:
     )
     if joint and without_quorum == majorities[:1]:
         text += "; the new voters of a membership change are missing"
-    return Reason(Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts))
+    return Problem(Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts))
 
 
 def _election_advice(facts: Facts) -> str:

@@ -39,6 +39,7 @@ from raftd.storage.growth import Growth, load_growth, save_growth
 from raftd.storage.identity import IdentityError
 from raftd.storage.incomplete import SIDE_INCOMPLETE, load_incomplete, mark_incomplete
 from raftd.storage.kvstore import KeyValueStore
+from raftwire.errors import SORT_OUT, in_lines
 from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import LogReport
 
@@ -298,12 +299,13 @@ class LostEntries:
     def _diverged(self, leader: int, place: _Place) -> LogsDiverged:
         committed = self._place(self._raft.raft_log.committed)
         return LogsDiverged(
-            f"leader {leader} has committed entry {place.number} in term {place.term}, which"
-            f" contradicts this node's log, committed up to entry {committed.number} of term"
-            f" {committed.term}: other members have lost acknowledged writes, and this node may"
-            " have the only copy; keep its data directory; to continue with this node's data,"
-            " follow raftctl-recover(1); to continue with the leader's, run this on the leader:"
-            f" raftctl member replace {self._context.id} NEW_ID=HOST:PORT"
+            in_lines(
+                f"leader {leader} has committed entry {place.number} in term {place.term}, which"
+                f" contradicts this node's log, committed up to entry {committed.number} of term"
+                f" {committed.term}: other members have lost acknowledged writes, and this node"
+                " may have the only copy",
+                SORT_OUT,
+            )
         )
 
 

@@ -13,6 +13,7 @@ from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from raft import ProgressState, StateRole
+from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import NodeContext
 
 REPORT_SECONDS: Final = 3.5
@@ -28,15 +29,7 @@ class Lag(NamedTuple):
 
     text: str
     blocks_commits: bool = True  # False if it has the entries, or may have them.
-    advice: str = ""  # Empty if it catches up by itself.
-
-
-class SnapshotFailure(NamedTuple):
-    """Why a member has not installed its snapshot, and how to fix that."""
-
-    text: str
-    advice: str
-    position: int  # The member's last entry at that time. Once it has more, the failure is over.
+    failure: Problem | None = None  # None if it catches up by itself.
 
 
 class _Sample(NamedTuple):
@@ -64,7 +57,8 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
-        self._snapshot_failures: dict[int, SnapshotFailure] = {}
+        # Each with the member's last entry at that time. Once it has more, the failure is over.
+        self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
 
     @property
     def window(self) -> float:
@@ -101,20 +95,20 @@ class Sync:
 
     def snapshot_failed(self, member: int, reason: str, advice: str = "") -> None:
         """Record why ``member``, which may be this node, has not installed a snapshot."""
-        self._snapshot_failures[member] = SnapshotFailure(
+        failure = write_refusal(
             f"its snapshot was not installed: {reason}",
             advice or "correct that; the leader sends the snapshot again by itself",
-            self._position(member),
         )
+        self._snapshot_failures[member] = failure, self._position(member)
 
     def snapshot_accepted(self, member: int) -> None:
         """Record that ``member`` has begun to receive a snapshot."""
         self._snapshot_failures.pop(member, None)
 
-    def snapshot_failure(self, member: int) -> SnapshotFailure | None:
+    def snapshot_failure(self, member: int) -> Problem | None:
         """Return why a member is stuck without its snapshot; None if it is not."""
-        failure = self._snapshot_failures.get(member)
-        if failure is not None and self._position(member) > failure.position:
+        failure, position = self._snapshot_failures.get(member, (None, 0))
+        if failure is not None and self._position(member) > position:
             del self._snapshot_failures[member]
             return None
         return failure
@@ -179,7 +173,7 @@ class Sync:
         committed = self._raft.raft_log.committed
         held = max(progress.matched, 0 if report is None else report.applied)
         if held < committed and (failure := self.snapshot_failure(member)):
-            return Lag(f"cannot catch up: {failure.text}", advice=failure.advice)
+            return Lag(f"cannot catch up: {failure.text}", failure=failure)
         if progress.state is ProgressState.Snapshot and held < committed:
             return Lag(f"is receiving a snapshot; it has entry {held} of {committed}")
         first = committed if report is None else report.first_committed

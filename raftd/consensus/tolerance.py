@@ -10,24 +10,15 @@ from collections.abc import Collection, Iterable, Mapping, Set
 from typing import Final, NamedTuple
 
 from raft import majority
+from raftd.consensus.causes import Cause, Problem, State
 from raftd.consensus.facts import Facts
-
-
-class Problem(NamedTuple):
-    """Why a majority cannot rely on a member, phrased to follow "node N", and how to fix that."""
-
-    text: str
-    advice: str  # Empty for a disconnected member of which nothing more is known; see `repairs`.
-
+from raftwire.errors import in_lines
 
 DISPUTE_ADVICE: Final = (
     "replace and delete nothing yet; start all voters, so that a majority can decide; if `raftctl "
     "verify` still finds none, save a backup on each member and follow raftctl-repair(1)"
 )
-INCOMPLETE: Final = Problem(
-    "may have lost acknowledged entries from the end of its log",
-    "stop no other member until it has received them again from the leader",
-)
+INCOMPLETE: Final = "may have lost acknowledged entries from the end of its log"
 
 
 class Assessment(NamedTuple):
@@ -47,7 +38,7 @@ def assess(facts: Facts, *voter_sets: Set[int]) -> Assessment:
         counts = Counter(member for link in broken for member in link)
         worst = max(counts, key=lambda m: (counts[m], m != facts.leader, m not in voter_sets[0], m))
         other = next(a + b - worst for a, b in broken if worst in (a, b))
-        problems[worst] = Problem(f"has no link with node {other}", link_advice(worst, other))
+        problems[worst] = link_problem(worst, other)
     counted = voters - problems.keys()
     spare = min(len(counted & one) - majority(len(one)) for one in voter_sets)
     return Assessment(counted, dict(sorted(problems.items())), spare)
@@ -75,17 +66,23 @@ def obstacles(facts: Facts, proposed: Set[int]) -> dict[int, Problem]:
 
 
 def own_problems(facts: Facts) -> dict[int, Problem]:
-    """Return the members that no set of voters can rely on, each with its deepest cause."""
-    found = dict.fromkeys(facts.incomplete, INCOMPLETE)
-    found |= {k: Problem(lag.text, lag_advice(facts, k)) for k, lag in facts.lagging.items()}
-    differs = Problem(f"has data that differs from that of node {facts.node_id}", DISPUTE_ADVICE)
-    found |= dict.fromkeys(facts.differing, differs)
+    """Return the members that no set of voters can rely on, each with its deepest cause.
+
+    A disconnected member of which nothing more is known has no advice; see `repairs`.
+    """
+    found = {k: incomplete_problem(k) for k in facts.incomplete}
+    for member, lag in facts.lagging.items():
+        found[member] = _of(member, Cause.MEMBER_LAGGING, lag.text, lag_advice(facts, member))
+    for member in facts.differing:
+        what = f"has data that differs from that of node {facts.node_id}"
+        found[member] = _of(member, Cause.DATA_DIFFERS, what, DISPUTE_ADVICE)
     found |= {k: outvoted_problem(k, index) for k, index in facts.outvoted.items()}
     for member, refusal in facts.refusals.items():
-        advice = f"on node {member}: {refusal.advice}"
-        found[member] = Problem(f"takes no writes: {refusal.text}", advice)
+        what, advice = f"takes no writes: {refusal.text}", f"on node {member}: {refusal.advice}"
+        found[member] = _of(member, Cause.MEMBER_FULL, what, advice)
     for member, why in facts.missing.items():
-        found[member] = Problem(f"is not reachable: {why}", facts.remedies.get(member, ""))
+        what, advice = f"is not reachable: {why}", facts.remedies.get(member, "")
+        found[member] = _of(member, Cause.MEMBER_UNREACHABLE, what, advice)
     return found
 
 
@@ -106,9 +103,27 @@ def broken_links(facts: Facts, among: Set[int]) -> list[tuple[int, int]]:
 # --- problems and their repair in words -----------------------------------------------------------
 
 
+def _of(member: int, cause: Cause, what: str, advice: str) -> Problem:
+    return Problem(cause, State.DEGRADED, what, advice, member)
+
+
+def incomplete_problem(member: int) -> Problem:
+    """Return the problem of a member whose log is incomplete."""
+    advice = "stop no other member until it has received them again from the leader"
+    return _of(member, Cause.LOG_INCOMPLETE, INCOMPLETE, advice)
+
+
+def link_problem(member: int, other: int) -> Problem:
+    """Return the problem of a running member that does not reach ``other``."""
+    what = f"has no link with node {other}"
+    return _of(member, Cause.LINK_DOWN, what, link_advice(member, other))
+
+
 def outvoted_problem(member: int, index: int) -> Problem:
     """Return the problem of a member that a majority has contradicted at ``index``."""
-    return Problem(
+    return _of(
+        member,
+        Cause.DATA_DIFFERS,
         f"is outvoted: after entry {index} its data differed from that of the majority",
         f"find out why it differs; then, on node {member}: raftctl repair",
     )
@@ -116,8 +131,8 @@ def outvoted_problem(member: int, index: int) -> Problem:
 
 def lag_advice(facts: Facts, member: int) -> str:
     """Return the advice for a member that lags."""
-    if advice := facts.lagging[member].advice:
-        return f"on node {member}: {advice}"
+    if failure := facts.lagging[member].failure:
+        return f"on node {member}: {failure.advice}"
     return (
         f"stop no other member until node {member} has caught up; if `raftctl progress` shows no "
         "progress, check its disk and link, and --snapshot-rate on the leader"
@@ -133,17 +148,12 @@ def link_advice(one: int, other: int) -> str:
     )
 
 
-def problems_in_words(problems: Mapping[int, Problem]) -> str:
-    """Return ``node 2 is ...; node 3 has ...``."""
-    return "; ".join(f"node {member} {problem.text}" for member, problem in problems.items())
-
-
 def repairs(problems: Mapping[int, Problem]) -> str:
-    """Return the advice for all of ``problems``, each step once."""
+    """Return the advice for all of ``problems``, each step once and on a line of its own."""
     steps = [problem.advice for problem in problems.values() if problem.advice]
     if unexplained := [member for member, problem in problems.items() if not problem.advice]:
         steps.insert(0, _start_advice(unexplained))
-    return "; ".join(dict.fromkeys(steps))
+    return in_lines(*steps)
 
 
 def _start_advice(members: Collection[int]) -> str:

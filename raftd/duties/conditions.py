@@ -17,8 +17,8 @@ from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
 from raft import majority
+from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import Timer
-from raftd.consensus.facts import Refusal
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.quota import Quota
@@ -72,7 +72,7 @@ class Conditions:
         self._timer: Timer | None = None
         # At the last check: the flush count, whether one was running, and for how many checks.
         self._flushes, self._flushing, self._stalled_checks = 0, False, 0
-        self._own_refusal: Refusal | None = None
+        self._own_refusal: Problem | None = None
         self._outranked_checks = (
             0  # Consecutive checks in which another member was better connected.
         )
@@ -152,10 +152,10 @@ class Conditions:
     def _last_report(self, peer_id: int) -> _Report:
         return self._reports.get(peer_id, _Report(Condition()))
 
-    def refusals(self) -> dict[int, Refusal]:
+    def refusals(self) -> dict[int, Problem]:
         """Return the members that refuse writes, this node included, each with the reason."""
         found = {
-            peer_id: Refusal(condition.refusal[:_TEXT_MAX], condition.advice[:_TEXT_MAX])
+            peer_id: write_refusal(condition.refusal[:_TEXT_MAX], condition.advice[:_TEXT_MAX])
             for peer_id, (condition, *_) in self._fresh_reports().items()
             if condition.refusal
         }
@@ -196,6 +196,7 @@ class Conditions:
                     refusal=one.refusal[:_TEXT_MAX],
                     advice=one.advice[:_TEXT_MAX],
                     announced=one.announced[:_TEXT_MAX],
+                    code=one.code[:_TEXT_MAX],
                     age_ms=min(one.age_ms, NUMBER_MAX) + int(1000 * (now - report.at)),
                 )
                 yield peer_id, aged
@@ -236,11 +237,13 @@ class Conditions:
             return False
         self._own_refusal = None
         if (full := self._quota.error) is not None:
-            self._own_refusal = Refusal(full.message, full.hint)
+            self._own_refusal = write_refusal(full.message, full.hint)
         elif self.disk_hangs:
-            self._own_refusal = Refusal("its disk does not answer", "see the kernel's log: dmesg")
+            self._own_refusal = write_refusal(
+                "its disk does not answer", "see the kernel's log: dmesg"
+            )
         elif failure := self._node.cluster.sync.snapshot_failure(self._node.id):
-            self._own_refusal = Refusal(failure.text, failure.advice)
+            self._own_refusal = failure
         return True
 
     def _better_connected(self) -> set[int]:
@@ -266,7 +269,7 @@ class Conditions:
         """Build this node's report for a peer."""
         applier, refusal, now = (
             self._applier,
-            self._own_refusal or Refusal("", ""),
+            self._own_refusal or write_refusal("", ""),
             self._loop.time(),
         )
         report = self._last_report(peer_id)
@@ -287,7 +290,7 @@ class Conditions:
             echo_us=last_us and last_us + int((now - report.at) * 1e6),
         )
 
-    def _majority_full(self, refusals: dict[int, Refusal]) -> AdminError | None:
+    def _majority_full(self, refusals: dict[int, Problem]) -> AdminError | None:
         """Return an error if too few voters have free space to form a majority.
 
         Otherwise the full nodes would fail one by one, and the cluster would lose its quorum.

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Mapping
 from typing import Final
 from urllib.parse import parse_qs
 
-from raftd.consensus.health import State
+from raftd.consensus.causes import State
 from raftd.etcd import cluster, errors
 from raftd.etcd.call import LEADERLESS_ELECTIONS, Backend, EtcdCall
 from raftd.etcd.errors import EtcdError

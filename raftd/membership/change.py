@@ -10,17 +10,23 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped
 from raft.eraftpb import ConfState, member_ids
+from raftd.consensus.causes import in_text
 from raftd.consensus.facts import Facts
 from raftd.consensus.health import can_roll_back
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import Lag
-from raftd.consensus.tolerance import obstacles, own_problems, problems_in_words, repairs
+from raftd.consensus.tolerance import obstacles, own_problems, repairs
 from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes, superseded
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
-from raftd.membership.preview import configuration_message, judge_outcome, quorum_of
+from raftd.membership.preview import (
+    configuration_message,
+    judge_outcome,
+    learner_warnings,
+    quorum_of,
+)
 from raftd.membership.reach import Explanation, Probe, Reachability, Unreachable, require_majority
 from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.sightings import RECENT_MS
@@ -30,7 +36,7 @@ from raftd.membership.target import Kind, Target, addresses_in, leads_to, reache
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import change_in_words, ids_in_words
 from raftd.transport.dial import advice_for, in_words
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, in_lines
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
@@ -123,7 +129,7 @@ class Membership:
             reply.addrs.update(addresses)
             proposed = target.voters
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
-            reply.warnings.append(f"the change would wait: {problems_in_words(waits)}")
+            reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
         reply.dry_run = True
         if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
             reply.started = self._is_started(request.id)
@@ -206,9 +212,9 @@ class Membership:
             facts = await self._roll_call(voters | present, deadline)
             missing = {**facts.missing, **unreachable.reasons}
             _judge(reply, request, target, replace(facts, missing=missing))
-        for learner, why in unreachable.reasons.items():
-            if learner not in voters:
-                reply.warnings.append(f"node {learner} does not answer: {why}")
+        silent = {k: why for k, why in unreachable.reasons.items() if k not in voters}
+        reply.silent_learners.update(silent)
+        reply.warnings.extend(learner_warnings(reply))
         return reply
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
@@ -275,7 +281,7 @@ class Membership:
         planned = self.planned.request
         if planned is None or self.planned.is_recorded(request):
             return planned is not None
-        waits = problems_in_words(self.planned.waits_for())
+        waits = in_text(self.planned.waits_for().values())
         raise AdminError(
             Code.CONF_PENDING,
             f"another change is being carried out: {change_in_words(planned)}"
@@ -301,9 +307,11 @@ class Membership:
             matched, last = progress.matched, node.raft.raft_log.last_index()
             raise AdminError(
                 Code.LEARNER_LAGGING,
-                f"node {node_id} {problem.text}",
-                hint=f"{repairs({node_id: problem})}; `raftctl member promote {node_id} --wait` "
-                "waits until it is ready",
+                problem.text,
+                hint=in_lines(
+                    repairs({node_id: problem}),
+                    f"`raftctl member promote {node_id} --wait` waits until it is ready",
+                ),
                 retryable=False,
                 details={"lag": last - matched, "matched": matched, "last_index": last},
             )

@@ -14,12 +14,12 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preview import configuration_message, judge_outcome
+from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind, reached
 from raftd.storage.entry_text import ids_in_words
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
@@ -191,9 +191,12 @@ class Outcomes:
             state, advice = next_step(self._node, self._planned)
             raise AdminError(
                 Code.TIMEOUT_UNKNOWN,
-                "the change is recorded but not complete yet; the cluster continues it without "
-                f"this request{f'; {state}' if state else ''}",
-                hint="; ".join(filter(None, (advice, "`raftctl member status` follows it"))),
+                in_lines(
+                    "the change is recorded but not complete yet; the cluster continues it without "
+                    "this request",
+                    state,
+                ),
+                hint=in_lines(advice, "`raftctl member status` follows it"),
                 outcome=Outcome.UNKNOWN,
             )
 
@@ -243,9 +246,7 @@ class Outcomes:
         judge_outcome(again, replace(facts, unreached=unreached), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
-            learners = tuple(f"node {learner} " for learner in reply.after.learners)
-            of_learners = [warning for warning in reply.warnings if warning.startswith(learners)]
-            reply.warnings[:] = [*again.warnings, *of_learners]
+            reply.warnings[:] = [*again.warnings, *learner_warnings(reply)]
             reply.quorum_after.CopyFrom(again.quorum_after)
 
 

@@ -17,10 +17,11 @@ from typing import Final, NamedTuple
 
 from raft import ConfChangeError, ConfChangeReason, Error, majority
 from raft.eraftpb import AddNode, BeginMembershipChange, ConfChange, ConfState, member_ids
+from raftd.consensus.causes import Problem
 from raftd.consensus.context import Timer
 from raftd.consensus.facts import Facts
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.tolerance import Problem, assess, obstacles, own_problems
+from raftd.consensus.tolerance import assess, obstacles, own_problems
 from raftd.failpoints import hit
 from raftd.membership.roll_call import POLL_SECONDS, RollCall
 from raftd.membership.target import Kind, Target, reached, target_of

@@ -60,11 +60,16 @@ def judge_outcome(
         if node in voters or node in reply.after.learners
     )
     # That a new voter has yet to catch up, and to learn whom to connect to, needs no warning.
-    starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.advice}
+    starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.failure}
     problems = assess(facts, voters - (starting - facts.refusals.keys())).problems
     reply.warnings.extend(
         f"node {member} does not answer: {facts.missing[member]}"
         if member in facts.missing
-        else f"node {member} {problem.text}"
+        else problem.text
         for member, problem in problems.items()
     )
+
+
+def learner_warnings(reply: MemberChangeReply) -> list[str]:
+    """Return the warnings about the new learners that did not answer the leader."""
+    return [f"node {k} does not answer: {why}" for k, why in sorted(reply.silent_learners.items())]

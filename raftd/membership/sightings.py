@@ -47,11 +47,11 @@ class Sightings:
         for node_id, (address, at) in self._announcing.items():
             if (age := _age_ms(at, now)) <= RECENT_MS:
                 yield Sighting(node_id=node_id, announced=address, age_ms=age)
-        for node_id, (at, reason, advice) in self._refusals.nodes.items():
-            yield Sighting(node_id=node_id, refusal=reason, advice=advice, age_ms=_age_ms(at, now))
-        for host, (at, reason, advice) in self._refusals.hosts.items():
-            if (age := _age_ms(at, now)) <= RECENT_MS:
-                yield Sighting(host=host, refusal=reason, advice=advice, age_ms=age)
+        for at, seen in (*self._refusals.nodes.values(), *self._refusals.hosts.values()):
+            aged = Sighting(age_ms=_age_ms(at, now))
+            if not seen.host or aged.age_ms <= RECENT_MS:
+                aged.MergeFrom(seen)
+                yield aged
 
     def shared(self, members: Container[int], now: float) -> list[Sighting]:
         """Return the sightings for a status report: those of members first, then the newest."""
@@ -90,8 +90,13 @@ def _best(candidates: Iterable[Witnessed]) -> Witnessed | None:
     """Return the latest cause. All members name the same witness, that with the lowest id."""
     found = list(candidates)
     _, latest = min(found, key=lambda pair: pair[1].age_ms, default=(0, Sighting()))
-    alike = [pair for pair in found if pair[1].advice == latest.advice]
+    alike = [pair for pair in found if _kind(pair[1]) == _kind(latest)]
     return min(alike, key=lambda pair: pair[0], default=None)
+
+
+def _kind(sighting: Sighting) -> tuple[bool, bool, str]:
+    """Tell apart announcements, failures of TLS, and the codes of refused hellos."""
+    return bool(sighting.announced), bool(sighting.host), sighting.code
 
 
 def sighting_in_words(witness: int, sighting: Sighting) -> str:

@@ -2,11 +2,13 @@
 
 from collections.abc import Container
 
+from raftd.consensus.causes import Problem, in_text
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import can_roll_back, judge
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.tolerance import Problem, obstacles, own_problems, problems_in_words, repairs
+from raftd.consensus.tolerance import obstacles, own_problems, repairs
 from raftd.membership.planned import PlannedChange
+from raftwire.errors import in_lines
 
 
 def phase_of(node: RaftLoop, planned: PlannedChange) -> str:
@@ -34,15 +36,14 @@ def next_step(node: RaftLoop, planned: PlannedChange) -> tuple[str, str]:
         return health.reasons[0].text, health.reasons[0].advice
     why, advice, named = _step_of_change(facts, phase_of(node, planned), planned)
     others = {k: problem for k, problem in _stuck(facts).items() if k not in named}
-    return (
-        "; ".join(filter(None, (why, problems_in_words(others)))),
-        "; also, ".join(filter(None, (advice, repairs(others)))),
-    )
+    repair = repairs(others)
+    also = f"also, {repair}" if advice and repair else repair
+    return in_lines(why, in_text(others.values())), in_lines(advice, also)
 
 
 def _stuck(facts: Facts) -> dict[int, Problem]:
     """Return the members that do not recover by themselves, whether or not a change needs them."""
-    lagging = {member for member, lag in facts.lagging.items() if lag.advice}
+    lagging = {member for member, lag in facts.lagging.items() if lag.failure}
     stuck = lagging.union(facts.missing, facts.refusals, facts.differing, facts.outvoted)
     return {k: problem for k, problem in sorted(own_problems(facts).items()) if k in stuck}
 
@@ -56,7 +57,7 @@ def _step_of_change(
         blocked = obstacles(facts, facts.voter_sets[0])
         if not blocked:
             return "", _either("finish it with `raftctl member finalize`", undo), ()
-        why = f"the change cannot be finished yet: {problems_in_words(blocked)}"
+        why = f"the change cannot be finished yet: {in_text(blocked.values())}"
         return why, _either(repairs(blocked), undo), blocked
     waits = planned.waits_for()
     if not waits or phase in ("entering", "leaving", "aborting"):
@@ -74,8 +75,8 @@ def _step_of_change(
         learners = facts.config.awaiting_promotion
         learner = min(waits.keys() & learners or learners)
         undo = f"give it up with `raftctl member remove {learner}`"
-    return f"the change waits: {problems_in_words(waits)}", _either(repairs(waits), undo), waits
+    return f"the change waits: {in_text(waits.values())}", _either(repairs(waits), undo), waits
 
 
 def _either(step: str, other: str) -> str:
-    return f"{step}; or {other}" if other else step
+    return in_lines(step, f"or {other}") if other else step

@@ -6,12 +6,13 @@ it is refused. Dialing either finds a closed port, so only the refusing member k
 """
 
 import math
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from raftd.transport.dial import UPGRADE_ADVICE
 from raftwire.errors import Code
 from raftwire.limits import MEMBERS_MAX
 from raftwire.peer import HelloReply
+from raftwire.proto.peer_pb2 import Sighting
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -30,20 +31,13 @@ _TLS_ADVICE: Final = (
 )
 
 
-class Refused(NamedTuple):
-    """One refused connection."""
-
-    at: float  # In loop time.
-    reason: str
-    advice: str
-
-
 class Refusals:
     """The latest refusal of each node, and of each host where TLS failed before a hello."""
 
     def __init__(self) -> None:
-        self.nodes: dict[int, Refused] = {}
-        self.hosts: dict[str, Refused] = {}
+        # Each with its loop time.
+        self.nodes: dict[int, tuple[float, Sighting]] = {}
+        self.hosts: dict[str, tuple[float, Sighting]] = {}
         self._accepted: dict[int, float] = {}
 
     def hello_answered(self, node_id: int, reply: HelloReply, now: float) -> None:
@@ -53,11 +47,12 @@ class Refusals:
             self.nodes.pop(node_id, None)
             _remember(self._accepted, node_id, now)
         elif advice:
-            _remember(self.nodes, node_id, Refused(now, reply.message, advice))
+            seen = Sighting(node_id=node_id, code=reply.code, refusal=reply.message, advice=advice)
+            _remember(self.nodes, node_id, (now, seen))
 
     def tls_failed(self, host: str, reason: str, now: float) -> None:
         """Record that a connection from ``host`` failed because of TLS, or the lack of it."""
-        _remember(self.hosts, host, Refused(now, reason, _TLS_ADVICE))
+        _remember(self.hosts, host, (now, Sighting(host=host, refusal=reason, advice=_TLS_ADVICE)))
 
     def accepted_at(self, node_id: int) -> float:
         """Return when a hello of this node was last accepted; -inf if never."""

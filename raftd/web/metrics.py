@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft.eraftpb import member_ids
+from raftd.consensus.causes import State
 from raftd.consensus.cluster_view import ROLES
-from raftd.consensus.health import State
 from raftd.member import Member
 from raftd.process.watchdog import Watchdog
 from raftd.service.handlers.replies import progress_reply, resident_bytes

@@ -287,20 +287,22 @@ class Digest(_message.Message):
     def __init__(self, index: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
 class Sighting(_message.Message):
-    __slots__ = ("node_id", "host", "refusal", "advice", "announced", "age_ms")
+    __slots__ = ("node_id", "host", "refusal", "advice", "announced", "age_ms", "code")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     ANNOUNCED_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     host: str
     refusal: str
     advice: str
     announced: str
     age_ms: int
-    def __init__(self, node_id: _Optional[int] = ..., host: _Optional[str] = ..., refusal: _Optional[str] = ..., advice: _Optional[str] = ..., announced: _Optional[str] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    code: str
+    def __init__(self, node_id: _Optional[int] = ..., host: _Optional[str] = ..., refusal: _Optional[str] = ..., advice: _Optional[str] = ..., announced: _Optional[str] = ..., age_ms: _Optional[int] = ..., code: _Optional[str] = ...) -> None: ...
 
 class RollCall(_message.Message):
     __slots__ = ("term", "number")

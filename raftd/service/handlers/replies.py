@@ -20,6 +20,7 @@ from raftd.state_machine.registry import BUILT_IN
 from raftd.telemetry.timing import now_ms
 from raftd.version import __version__
 from raftwire import admin, peer
+from raftwire.errors import in_lines
 from raftwire.proto import admin_pb2 as pb
 
 _STATES: Final = {
@@ -309,10 +310,10 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         reply.planned.CopyFrom(configuration_message(target))
     if node.is_leader:
         reply.waits_for.update(dict.fromkeys(state.awaiting_promotion, "is about to be promoted"))
-        reply.waits_for.update({k: problem.text for k, problem in planned.waits_for().items()})
+        reply.waits_for.update({k: problem.what for k, problem in planned.waits_for().items()})
         behind = {*members.learner_ids(), *reply.waits_for}
         reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in behind)
-    reply.advice = "; ".join(filter(None, next_step(node, planned)))
+    reply.advice = in_lines(*next_step(node, planned))
     reply.addrs.update({**member.book.waiting(member.loop.time()), **member.book.replicated})
     return reply
 

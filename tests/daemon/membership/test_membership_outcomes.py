@@ -6,7 +6,7 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
-from raftd.consensus.tolerance import Problem
+from raftd.consensus.causes import Cause, Problem, State
 from raftd.membership.planned import PlannedChange
 from raftwire import AdminError
 from raftwire.errors import Code
@@ -28,7 +28,11 @@ def on_a_leader(tmp_path, test):
 
 def hold_steps(monkeypatch, held):
     """Let every step of a change wait, or none."""
-    waits = {1: Problem("is held by the test", "")} if held else {}
+    waits = (
+        {1: Problem(Cause.MEMBER_LAGGING, State.DEGRADED, "is held by the test", member=1)}
+        if held
+        else {}
+    )
     monkeypatch.setattr(PlannedChange, "_obstacles", lambda *_: waits)
 
 

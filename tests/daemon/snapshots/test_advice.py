@@ -88,6 +88,8 @@ LONG = [
     Row("KDD", 3, 1, ORIGINAL, stops=(2, 3)),
     Row("KRG", 2, 1, ORIGINAL),
     Row("KSE", 3, 1, ORIGINAL, stops=(3,)),
+    Row("LOO", 1, 1, ORIGINAL, stops=(1,)),
+    Row("LOO", 1, 2, RESTORED, stops=(1,)),
     # All.
     Row("ERR", 1, 2, RESTORED),
     Row("EER", 3, 3, {OLD}),

@@ -7,13 +7,14 @@ from typing import Any
 import pytest
 
 from raft.eraftpb import ConfState
-from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.causes import write_refusal
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import judge
 from raftd.consensus.sync import Lag
 
 THREE = ConfState(voters=[1, 2, 3], config_index=5)
 JOINT = ConfState(voters=[1, 4, 5], voters_outgoing=[1, 2, 3], begin_index=9)
-FULL = Refusal("its disk is full", "free space")
+FULL = write_refusal("its disk is full", "free space")
 
 
 def facts(**changes: Any) -> Facts:
@@ -107,8 +108,8 @@ def test_the_worst_reason_comes_first() -> None:
 
 
 def test_a_refused_snapshot_is_listed_once_and_alike_on_every_node() -> None:
-    refusal = Refusal("its snapshot was not installed: no space", "free space")
-    stuck = Lag(f"cannot catch up: {refusal.text}", advice=refusal.advice)
+    refusal = write_refusal("its snapshot was not installed: no space", "free space")
+    stuck = Lag(f"cannot catch up: {refusal.text}", failure=refusal)
     on_leader = judge(facts(lagging={3: stuck}, refusals={3: refusal}))
     on_follower = judge(facts(node_id=2, lagging={3: Lag("is behind")}, refusals={3: refusal}))
     assert [one.text for one in on_leader.reasons] == [f"node 3 takes no writes: {refusal.text}"]

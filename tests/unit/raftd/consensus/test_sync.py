@@ -6,7 +6,8 @@ import pytest
 
 from raft import Config, MemStorage, ProgressState, RawNode, StateRole
 from raft.eraftpb import ConfState
-from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.causes import write_refusal
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import judge
 from raftd.consensus.sync import Lag, Sync
 
@@ -117,7 +118,7 @@ BEHIND, UNKNOWN = Lag("is behind"), Lag("has not reported", False)
         ({"lagging": {1: BEHIND}, "leader": 2}, "unhealthy", 0, "catching_up"),
         ({"lagging": {4: BEHIND, 5: BEHIND}, "missing": {3: "down"}}, "unhealthy", 0, "no_quorum"),
         ({"lagging": dict.fromkeys((3, 4, 5), UNKNOWN)}, "degraded", 0, "member_lagging"),
-        ({"refusals": {5: Refusal("full", "free space")}}, "degraded", 1, "member_full"),
+        ({"refusals": {5: write_refusal("full", "free space")}}, "degraded", 1, "member_full"),
         ({"unreached": {2: {3}}}, "degraded", 1, "link_down"),
         ({"unreached": {2: {3, 4, 5}}}, "degraded", 1, "link_down"),
         ({"unreached": {2: {3}, 4: {5}}}, "degraded", 0, "link_down"),

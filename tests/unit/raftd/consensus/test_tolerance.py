@@ -3,14 +3,15 @@
 import pytest
 
 from raft.eraftpb import ConfState
-from raftd.consensus.facts import Facts, MemberStatus, Refusal
+from raftd.consensus.causes import write_refusal
+from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import judge
 from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import obstacles, own_problems, repairs
 
 STABLE = ConfState(voters=[1, 2, 3], learners=[4, 5, 6])
 JOINT = ConfState(voters=[4, 5, 6], voters_outgoing=[1, 2, 3])
-BEHIND, FULL = Lag("is behind"), Refusal("its disk is full", "free space")
+BEHIND, FULL = Lag("is behind"), write_refusal("its disk is full", "free space")
 
 
 def facts(**changes):
@@ -52,7 +53,7 @@ def test_only_nodes_that_may_be_down_are_to_be_started():
     missing = dict.fromkeys((2, 3, 4), "no answer")
     advice = repairs(own_problems(facts(missing=missing, remedies={3: "node 3 runs: see to it"})))
     assert advice.startswith("start nodes 2, 4 if they are down")
-    assert advice.endswith("; node 3 runs: see to it")
+    assert advice.endswith(";\nnode 3 runs: see to it")
 
 
 @pytest.mark.parametrize(
