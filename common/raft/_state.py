@@ -222,6 +222,8 @@ class State(Generic[StorageT]):
         # Of a follower.
         self.snapshot_request = SnapshotRequest()
         self._delayed_campaign = DelayedCampaign()
+        self.awaits_configuration_since: int | None = None
+        """The tick at which this node first asked for a snapshot to learn the configuration."""
 
         # Of a leader.
         self.uncommitted = UncommittedSize(config.max_uncommitted_size)

@@ -10,6 +10,7 @@ from raft.eraftpb import (
     ConfChange,
     ConfState,
     Entry,
+    EntryNormal,
     HardState,
     Snapshot,
     SnapshotMetadata,
@@ -203,7 +204,8 @@ class MemStorage:
         """Return the snapshot that was created last.
 
         If none ever was, it is one without data at the commit index, or the applied one if known:
-        enough for a program without a state machine. See also `Storage.snapshot`.
+        enough for a program without a state machine. A log that begins at index 1 and has both
+        commands and membership changes is not replaced by such a one. See also `Storage.snapshot`.
         """
         if self._snap_unavailable:
             self._snap_unavailable = False
@@ -212,6 +214,8 @@ class MemStorage:
             if self._snapshot.metadata.index < max(request_index, self._compacted_index):
                 raise SnapshotTemporarilyUnavailable
             return self._snapshot
+        if self._log_may_be_needed():
+            raise SnapshotTemporarilyUnavailable
         index = self._hard_state.commit
         if self._applied is not None:
             # The configuration is the applied one, so the snapshot may not lie above it.
@@ -224,6 +228,13 @@ class MemStorage:
             metadata.pending_membership_change.CopyFrom(pending)
             metadata.pending_membership_change_index = start_index
         return Snapshot(metadata=metadata)
+
+    def _log_may_be_needed(self) -> bool:
+        """Return whether a newcomer would miss commands that the program never chose to drop."""
+        if self._compacted_index:
+            return False
+        types = {entry.entry_type for entry in self._entries if entry.data}
+        return EntryNormal in types and len(types) > 1
 
     def create_snapshot(self, index: int, conf_state: ConfState, data: bytes) -> Snapshot:
         """Keep a snapshot of the state machine, to be sent to followers; return it.

@@ -82,8 +82,7 @@ class Group:
             server = Server(node_id, settings)
             server.out = []
             nodes.append(self.model.state_number(server))
-        # A new group starts as if from a snapshot at index 1.
-        history = History((), (), first_index=2, finalized=False)
+        history = History((), (), first_index=1 if settings.empty_logs else 2, finalized=False)
         self.start = State(tuple(nodes), self.model.history_number(history), ())
 
     # -- What can happen -----------------------------------------------------------------------

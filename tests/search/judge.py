@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from raft import Raft, StateRole, _membership
 from raft._state import ChangeKind
-from raft.eraftpb import ConfChange, ConfState, Entry
+from raft.eraftpb import AddLearnerNode, AddNode, ConfChange, ConfState, Entry
 from raft.progress import CandidacyStatus, Configuration
 from tests.search.server import Server, Settings
 
@@ -140,13 +140,28 @@ class Members(NamedTuple):
             return Members(self.next_voters, self.next_learners, nobody, nobody, 0)
         if kind is ChangeKind.ROLLBACK and self.begin_index:
             return Members(self.voters, self.learners, nobody, nobody, 0)
-        assert kind is not ChangeKind.SIMPLE, "simple changes are not searched"
+        if kind is ChangeKind.SIMPLE and not self.begin_index:
+            change = ConfChange.FromString(entry.data)
+            one = frozenset({change.node_id})
+            return self._replace(
+                voters=self.voters | one if change.change_type == AddNode else self.voters - one,
+                learners=(
+                    self.learners | one
+                    if change.change_type == AddLearnerNode
+                    else self.learners - one
+                ),
+            )
         return self
+
+
+_NOBODY = Members.of(ConfState())
+_ENDS_C_OLD = (ChangeKind.FINALIZE, ChangeKind.SIMPLE)
 
 
 class Facts(NamedTuple):
     """What the promises need to know of one node's state."""
 
+    id: int
     misses_old: str
     """A quorum that this node may use now and that holds no majority of the first C_old, or ""."""
     applied: tuple[tuple[str, int, Members], ...]
@@ -156,12 +171,12 @@ class Facts(NamedTuple):
 def facts_of(server: Server) -> Facts:
     """Look at one node, by itself."""
     if server.never_belonged:
-        return Facts("", ())
+        return Facts(server.id, "", ())
     raft = server.raw.raft
     applied = [("in memory", raft.raft_log.applied, Members.of(raft.prs.to_conf_state()))]
     for where, held in (("on disk", server.disk.content()), ("flushed", server.synced)):
         applied.append((where, held.applied, Members.of(held.conf_state)))
-    return Facts(_quorum_without_old(raft, server.settings), tuple(applied))
+    return Facts(server.id, _quorum_without_old(raft, server.settings), tuple(applied))
 
 
 def _quorum_without_old(raft: Raft[Any], settings: Settings) -> str:
@@ -169,7 +184,7 @@ def _quorum_without_old(raft: Raft[Any], settings: Settings) -> str:
         not raft.promotable() or raft.has_unapplied_committed()
     ):
         return ""
-    if raft.raft_log.applied == 0:
+    if not raft.prs.ids():
         return ""  # Nothing is known yet, so nothing can be won.
     old = frozenset(settings.voters)
     for quorum in _subsets(settings.nodes()):
@@ -298,7 +313,7 @@ class History:
         broken = _check_endings(committed, entries)
         if broken is not None and ONE_END in judged:
             return broken
-        finalized = any(entries.kinds[number] is ChangeKind.FINALIZE for number, _ in committed)
+        finalized = any(entries.kinds[number] in _ENDS_C_OLD for number, _ in committed)
         return History(elections, tuple(committed), self.first_index, finalized)
 
     def _check_election(self, new: Election, entries: Entries) -> Violation | None:
@@ -342,6 +357,8 @@ class History:
                 return Violation(
                     APPLIED_IS_COMMITTED, f"{where}, {applied} is applied and not committed"
                 )
+            if members == _NOBODY and facts.id not in expected.voters | expected.next_voters:
+                continue  # Only a voter must know the configuration.
             if members != expected and CONFIGURATION in judged:
                 return Violation(
                     CONFIGURATION, f"{where}, as of {applied}: {members}, expected {expected}"

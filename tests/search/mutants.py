@@ -26,6 +26,7 @@ from tests.search.judge import (
     ONE_LEADER,
 )
 from tests.search.scenarios import (
+    GROWS,
     HANDED_ON,
     LAGS,
     OUTSIDER,
@@ -208,6 +209,8 @@ HUNTS: tuple[Hunt, ...] = (
         ONE_LEADER,
         network=Network.PROMPT,
     ),
+    Hunt(MUTANTS["found-configuration-derived"], GROWS, CONFIGURATION, quick=True),
+    Hunt(MUTANTS["found-voter-without-configuration"], GROWS, CONFIGURATION, quick=True),
 )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from raft._state import ChangeKind
-from raft.eraftpb import MsgAppend, MsgAppendResponse
+from raft.eraftpb import AddLearnerNode, AddNode, MsgAppend, MsgAppendResponse, RemoveNode
 from tests.search.explore import Milestones, Report, explore
 from tests.search.group import Group, Network
 from tests.search.judge import History
@@ -228,6 +228,15 @@ OUTSIDER = Settings(
 REMOVED = replace(OUTSIDER, targets=(((1, 2), ()),), outsiders=(3,), max_log=8, max_normal=1)
 LAGS = replace(REMOVED, targets=(((3, 4, 5), ()),), outsiders=())
 HANDED_ON = replace(_PAIR, pre_vote=True, max_normal=1, max_term=3, crashing=())
+GROWS = Settings(
+    voters=(1,),
+    targets=(((1, 2), ()),),
+    singles=((AddLearnerNode, 2), (AddNode, 2), (RemoveNode, 1)),
+    empty_logs=True,
+    beats=True,
+    max_term=3,
+    max_log=4,
+)
 
 
 def _sees(*names: str) -> frozenset[str]:
@@ -502,5 +511,14 @@ SCENARIOS: tuple[Scenario, ...] = (
         Network.NEWEST,
         sees=_sees(BEGUN, FINALIZED, ROLLED_BACK, GOES_ON),
         recovers=1_000_000,
+    ),
+    Scenario(
+        "empty-logs",
+        "{1} with an empty log takes in an empty node, by single and by joint changes",
+        GROWS,
+        elected,
+        Network.PROMPT,
+        states=300_000,
+        sees=_sees(BEGUN, FINALIZED, ROLLED_BACK),
     ),
 )

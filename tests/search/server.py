@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from raft import Config, ProgressState, RawNode, SnapshotStatus, StateRole
 from raft.eraftpb import (
+    ConfChange,
     ConfState,
     Entry,
     HardState,
@@ -20,6 +21,8 @@ from raft.eraftpb import (
 from raft.errors import (
     Compacted,
     ConfChangeError,
+    ConfigInvalid,
+    Exists,
     MessageRefused,
     ProposalDropped,
     StepPeerNotFound,
@@ -38,6 +41,9 @@ class Settings:
     Attributes:
         voters, learners: The group at the start.
         targets: The changes of membership that may be begun, each once a log.
+        singles: The changes of one node that may be proposed, each once a log: type and id.
+        empty_logs: The first members begin with the configuration and an empty log, instead of
+            a snapshot at index 1.
         max_term: No node campaigns beyond it.
         max_log: Nothing is proposed beyond this index (a new leader's empty entry excepted).
         max_normal: Ordinary proposals in one log.
@@ -61,6 +67,8 @@ class Settings:
     voters: tuple[int, ...]
     targets: tuple[Target, ...]
     learners: tuple[int, ...] = ()
+    singles: tuple[tuple[Any, int], ...] = ()
+    empty_logs: bool = False
     max_term: int = 4
     max_log: int = 7
     max_normal: int = 0
@@ -86,7 +94,7 @@ class Settings:
 
     def nodes(self) -> tuple[int, ...]:
         """Everyone there is, in ascending order."""
-        ids = self.first_members().union(self.outsiders)
+        ids = self.first_members().union(self.outsiders, (one for _, one in self.singles))
         for voters, learners in self.targets:
             ids.update(voters, learners)
         return tuple(sorted(ids))
@@ -202,8 +210,8 @@ class Event(NamedTuple):
     """Something that happens to a node by itself; `argument` is the target of a transfer, or such.
 
     Kinds: campaign, campaign for rollback, power loss, kill, flush, apply, compact, propose,
-    begin, finalize, rollback, beat, transfer, end transfer, check quorum, hear no leader, members
-    elect no leader; tell of lost snapshots (in `calm`).
+    begin, change one, finalize, rollback, beat, transfer, end transfer, check quorum, hear no
+    leader, members elect no leader; tell of lost snapshots (in `calm`).
     """
 
     kind: str
@@ -235,7 +243,8 @@ class Server:
         members = settings.first_members()
         if node_id in members:
             conf_state = ConfState(voters=settings.voters, learners=settings.learners)
-            held = Durable(1, 1, (), 1, 0, 1, conf_state, 1)
+            base = 0 if settings.empty_logs else 1
+            held = Durable(base, base, (), 1, 0, base, conf_state, base)
         elif node_id in settings.outsiders:
             conf_state = ConfState(voters=[node_id], learners=sorted(members))
             held = Durable(1, 1, (), 1, 0, 1, conf_state, 1)
@@ -316,6 +325,9 @@ class Server:
         for number in range(len(settings.targets)):
             if _mark(number) not in begun:
                 yield Event("begin", number)
+        for number in range(len(settings.singles)):
+            if _mark(-1 - number) not in begun:
+                yield Event("change one", number)
         if settings.finalize:
             yield Event("finalize")
         if settings.rollback:
@@ -335,13 +347,17 @@ class Server:
                     auto_finalize=self.settings.auto_finalize,
                     context=_mark(event.argument),
                 )
+            elif kind == "change one":
+                change_type, node_id = self.settings.singles[event.argument]
+                change = ConfChange(change_type=change_type, node_id=node_id)
+                raw.propose_conf_change(_mark(-1 - event.argument), change)
             elif kind == "finalize":
                 raw.propose_finalize()
             elif kind == "rollback":
                 raw.propose_rollback()
             elif kind == "propose":
                 raw.propose(b"", b"x")
-        except (ConfChangeError, ProposalDropped):
+        except (ConfChangeError, ConfigInvalid, Exists, ProposalDropped):
             return False
         if kind == "power loss":
             self._restart(self.synced)

@@ -1,0 +1,221 @@
+"""A cluster whose stores begin with voters and an empty log takes in a node."""
+
+import random
+
+import pytest
+
+from raft import Config, MemStorage, MessageRefused, RawNode, SnapshotStatus
+from raft.eraftpb import (
+    AddLearnerNode,
+    AddNode,
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeV2,
+    ConfState,
+    Entry,
+    EntryConfChange,
+    HardState,
+    MsgSnapshot,
+    Snapshot,
+)
+from raft.errors import SnapshotTemporarilyUnavailable
+
+FIRST = [1, 2, 3]
+
+
+class WithoutSnapshots(MemStorage):
+    def snapshot(self, request_index=0, to=0):
+        raise SnapshotTemporarilyUnavailable
+
+
+class WithEmptySnapshots(MemStorage):
+    def snapshot(self, request_index=0, to=0):
+        return Snapshot()
+
+
+class WithOneSnapshot(MemStorage):
+    def snapshot(self, request_index=0, to=0):
+        return self.create_snapshot(1, ConfState(voters=FIRST), b"")
+
+
+def with_voters(kind=MemStorage, voters=FIRST):
+    store = kind()
+    store.set_conf_state(ConfState(voters=voters))
+    return store
+
+
+def change(change_type, node_id):
+    return ConfChange(change_type=change_type, node_id=node_id)
+
+
+class Program:
+    """Nodes whose state is the concatenation of their commands."""
+
+    def __init__(self, stores, *, snapshots=True):
+        self.nodes, self.states, self.refusals, self.snapshots = {}, {}, [], snapshots
+        for node_id, store in stores.items():
+            self.start(node_id, store)
+        self.run(1)
+        self.leader = self.nodes[1]
+        self.leader.campaign()
+        self.run(1)
+        self.leader.propose(b"", b"a")
+        self.run(1)
+
+    def start(self, node_id, store, applied=0):
+        config = Config(id=node_id, applied=applied)
+        self.nodes[node_id] = RawNode(config, store, rng=random.Random(node_id))
+        self.states.setdefault(node_id, b"")
+
+    def run(self, ticks):
+        for _ in range(ticks):
+            for node in self.nodes.values():
+                node.tick()
+            for _ in range(1000):
+                if not (busy := [node for node in self.nodes.values() if node.has_ready()]):
+                    break
+                self._carry_out(busy[0])
+            else:
+                pytest.fail("the messages never end")
+
+    def _carry_out(self, node):
+        ready, store, node_id = node.ready(), node.store, node.raft.id
+        if ready.snapshot is not None:
+            store.apply_snapshot(ready.snapshot)
+            self.states[node_id] = ready.snapshot.data
+        store.append(ready.entries)
+        if ready.hard_state is not None:
+            store.set_hardstate(ready.hard_state)
+        for entry in ready.committed_entries:
+            if not entry.entry_type:
+                self.states[node_id] += entry.data
+                continue
+            store.set_conf_state(conf_state := node.apply_conf_entry(entry))
+            if self.snapshots:
+                store.create_snapshot(entry.index, conf_state, self.states[node_id])
+        messages = ready.messages + ready.persisted_messages
+        node.advance(ready)
+        for message in messages:
+            try:
+                if message.to in self.nodes:
+                    self.nodes[message.to].step(message)
+            except MessageRefused as refusal:
+                self.refusals.append(str(refusal))
+            if message.msg_type == MsgSnapshot:
+                node.report_snapshot(message.to, SnapshotStatus.Finish)
+
+    def change(self, *changes):
+        for each in changes:
+            if isinstance(each, tuple):
+                self.leader.propose_membership_change(each)
+            else:
+                self.leader.propose_conf_change(b"", each)
+            self.run(3)
+        self.leader.propose(b"", b"b")
+        self.run(3)
+
+    def voters(self, node_id):
+        return sorted(self.nodes[node_id].raft.prs.voter_ids())
+
+
+WAYS = {
+    "voter": [change(AddNode, 4)],
+    "promoted": [change(AddLearnerNode, 4), change(AddNode, 4)],
+    "v2": [ConfChangeV2(changes=[ConfChangeSingle(change_type=AddNode, node_id=4)])],
+    "joint": [([1, 2, 3, 4], [])],
+    "joint twice": [([1, 2, 3], [4]), ([1, 2, 3, 4], [])],
+}
+every_way = pytest.mark.parametrize("changes", WAYS.values(), ids=WAYS)
+
+
+@every_way
+def test_an_empty_newcomer_learns_the_configuration_from_a_snapshot(changes):
+    program = Program({**{i: with_voters() for i in FIRST}, 4: MemStorage()})
+    program.change(*changes)
+    assert (program.voters(4), program.states[4], program.refusals) == ([1, 2, 3, 4], b"ab", [])
+    newcomer = program.nodes[4]
+    program.nodes.clear()
+    program.start(4, newcomer.store, newcomer.raft.raft_log.applied)
+    program.run(100)
+    assert not program.nodes[4].raft.is_leader()
+
+
+def test_a_single_voter_goes_on_after_it_has_added_the_second():
+    program = Program({1: with_voters(voters=[1]), 2: MemStorage()})
+    program.change(change(AddNode, 2))
+    assert (program.voters(2), program.states) == ([1, 2], {1: b"ab", 2: b"ab"})
+
+
+@pytest.mark.parametrize(
+    "kind", [MemStorage, WithoutSnapshots, WithEmptySnapshots, WithOneSnapshot]
+)
+def test_without_a_snapshot_the_newcomer_says_what_is_missing(kind):
+    program = Program({**{i: with_voters(kind) for i in FIRST}, 4: MemStorage()}, snapshots=False)
+    program.change(change(AddNode, 4))
+    assert not program.refusals
+    program.run(50)
+    assert "provide a snapshot at index 3 or later" in program.refusals[0]
+    assert (program.voters(4), program.states[1]) == ([], b"ab")
+
+
+def test_a_late_snapshot_ends_the_refusals():
+    program = Program({**{i: with_voters() for i in FIRST}, 4: MemStorage()}, snapshots=False)
+    program.change(change(AddNode, 4))
+    program.run(50)
+    program.leader.store.create_snapshot(3, ConfState(voters=[1, 2, 3, 4]), b"a")
+    program.run(3)
+    assert (program.voters(4), program.states[4]) == ([1, 2, 3, 4], b"ab")
+
+
+@every_way
+def test_a_newcomer_with_the_first_configuration_needs_no_snapshot(changes):
+    program = Program({i: with_voters(WithoutSnapshots) for i in (*FIRST, 4)})
+    program.change(*changes)
+    assert (program.voters(4), program.states[4]) == ([1, 2, 3, 4], b"ab")
+
+
+def test_an_empty_learner_needs_no_snapshot_and_derives_no_voters():
+    program = Program({**{i: with_voters(WithoutSnapshots) for i in FIRST}, 4: MemStorage()})
+    program.change(change(AddLearnerNode, 4), change(AddNode, 5), ([1, 2, 3], [4]))
+    assert (program.voters(4), program.states[4], program.refusals) == ([], b"ab", [])
+
+
+def with_log(entries):
+    store = WithoutSnapshots()
+    store.append(
+        [
+            Entry(index=at, term=1, entry_type=EntryConfChange, data=each.SerializeToString())
+            if each
+            else Entry(index=at, term=1)
+            for at, each in enumerate(entries, 1)
+        ]
+    )
+    store.set_hardstate(HardState(term=1, commit=len(entries)))
+    return store
+
+
+def test_a_log_that_begins_with_the_first_members_is_enough():
+    first = [change(AddNode, i) for i in FIRST]
+    program = Program({**{i: with_log(first) for i in FIRST}, 4: MemStorage()})
+    program.change(change(AddNode, 4))
+    assert (program.voters(4), program.states[4]) == ([1, 2, 3, 4], b"ab")
+
+
+BEGIN = ConfChange(change_type="BeginMembershipChange", configuration={"voters": [4]})
+
+
+@pytest.mark.parametrize(
+    ("stored", "apply"),
+    [
+        (change(AddNode, 4), lambda node: node.apply_conf_change(change(AddNode, 4))),
+        (change(AddNode, 4), lambda node: node.raft.add_node(4)),
+        (BEGIN, lambda node: node.raft.begin_membership_change(BEGIN, 2)),
+    ],
+)
+def test_a_change_that_an_earlier_release_has_stored_makes_no_configuration(stored, apply):
+    node = RawNode(Config(id=4), with_log([None, stored]))
+    ready = node.ready()
+    apply(node)
+    node.advance(ready)
+    node.campaign()
+    assert (node.raft.prs.ids(), node.raft.is_leader()) == ((), False)
