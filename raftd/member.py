@@ -19,6 +19,7 @@ from raftd.consensus.causes import Problem
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
 from raftd.consensus.flush import Threads
 from raftd.consensus.health import Health, judge, why_not_serving
+from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
 from raftd.duties.compaction import Compaction
@@ -122,11 +123,12 @@ class Member(Wiring):
 
     def _wire_storage(self) -> tuple[Compaction, tuple[Callable[[], None], ...]]:
         node, threads = self.consensus, self._threads
-        self.snapshots = Snapshots(
-            node, self._writer, self.witnesses, self.peers.dial_for_snapshot, threads
+        inherited = InheritedLog(node, self.store)
+        self.snapshots = snapshots = Snapshots(
+            node, self._writer, self.witnesses, self.peers.dial_for_snapshot, threads, inherited
         )
         compaction = Compaction(
-            node, self._writer, self.snapshots.needed_from, threads, self.snapshots.wanted_from
+            node, self._writer, snapshots.needed_from, threads, inherited, snapshots.wanted_from
         )
         return compaction, (compaction.consider, self.snapshots.consider)
 
@@ -141,6 +143,7 @@ class Member(Wiring):
         """Serve clients; `peers.connect` takes part in the cluster."""
         self.start_parts()
         self._first_start.start()
+        self.compaction.reconsider()
 
     async def wind_down(self, seconds: float) -> None:
         """Hand leadership over and finish the pending proposals, within ``seconds``."""

@@ -12,6 +12,7 @@ from raftd.consensus.flush import Flusher
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.ready import Driver
+from raftd.consensus.turn_budget import ELECTION_TIMEOUT_SHARE, TurnBudget
 from raftd.duties.compaction import Compaction
 from raftd.duties.conditions import Conditions
 from raftd.duties.leader import LeaderDuties
@@ -77,6 +78,9 @@ class Wiring(ABC):
             loop=environment.loop,
             clock=environment.clock,
             flusher=environment.flusher,
+        )
+        replica.budget = TurnBudget(
+            ELECTION_TIMEOUT_SHARE * config.election_timeout, node.loop.call_soon, node.schedule
         )
         store.may_fetch = node.catch_up.may_fetch
         node.lost_entries.load(store.kv)

@@ -27,7 +27,7 @@ class CrashingReplica(Replica):
         hit_changes("apply", entries)
         applied = super()._apply(entries)
         hit("applied")
-        hit_changes("applied", entries)
+        hit_changes("applied", [each for each in entries if each.index <= self.applier.index])
         return applied
 
     def _write(self) -> None:

@@ -5,14 +5,15 @@ after a crash the leader sends the first again, and the log restores the second.
 the newest commit index, so the stored applied index never exceeds it.
 
 The daemon runs it over RocksDB, the simulator over memory that loses what was not flushed; this
-code starts no thread, and its results depend on no clock.
+code starts no thread. The clock decides in which turn an entry is applied, never with which result.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from raft import InvariantViolation, Ready
 from raft.eraftpb import Entry, HardState, SnapshotMetadata
+from raftd.consensus.turn_budget import TurnBudget
 from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied, Applier
 from raftd.state_machine.kv import KvMachine
@@ -22,7 +23,7 @@ from raftd.telemetry.timing import Durations
 
 TURN_COST_MAX: Final = 50_000_000
 """The cost of commands of ``kv`` after which the rest of a Ready's entries wait for the next turn.
-Each command is limited, but a hundred short entries could still take many election timeouts."""
+Unlike `Replica.budget`, it also ends a turn on a simulated clock, which work does not advance."""
 
 
 class StagedSnapshot(Protocol):
@@ -37,7 +38,7 @@ ReplayOld = Callable[[Batch, Sequence[Entry]], tuple[list[Applied], Sequence[Ent
 
 
 class Replica:
-    """Writes Readys; ``clock`` returns seconds, and is used for `times` alone."""
+    """Writes Readys; ``clock`` returns seconds, for `times` and `budget`."""
 
     def __init__(
         self,
@@ -49,6 +50,8 @@ class Replica:
         self._clock = clock
         self.times = Durations()
         """How long writing and applying one Ready takes, without the flush."""
+        self.budget = TurnBudget()
+        """The time for applying; entries beyond it are left out of their Ready."""
         self._replay = replay
         self.store = store
         self.applier = applier
@@ -62,9 +65,8 @@ class Replica:
         self._hard_state: HardState | None = None
         # The batch of the next write. It is empty between calls.
         self._batch = store.new_batch()
-        # The entries that are being applied, and their cost so far.
-        self._applying: list[Entry] = []
-        self._cost = 0
+        # Of the Ready that is being applied: its cost so far, and when its time ends.
+        self._cost, self._deadline = 0, 0.0
         if isinstance(kv := applier.lease_holder, KvMachine):
             kv.on_work.append(self._worked)
 
@@ -78,19 +80,23 @@ class Replica:
         elif ready.entries:
             self.store.append(self._batch, ready.entries)
         applied: Sequence[Applied] = ()
+        left = 0.0
         if committed := ready.committed_entries:
-            self._applying, self._cost = committed.copy(), 0
-            applied = self._apply(self._applying)
-            if self._cost > TURN_COST_MAX:
-                ready.committed_entries = committed[: self.applier.index + 1 - committed[0].index]
-            self._applying.clear()
+            if (left := self.budget.left) > 0:
+                self._cost, self._deadline = 0, started + left
+                applied = self._apply(committed)
+            if self.applier.index < committed[-1].index:
+                done = max(0, self.applier.index + 1 - committed[0].index)
+                ready.committed_entries = committed[:done]
         if self.applier.due:
             self.applier.save(self._batch)
             self.saves += 1
             self._write()
         elif ready.must_sync and ready.snapshot is None:
             self._write()
-        self.times.note(self._clock() - started)
+        self.times.note(seconds := self._clock() - started)
+        if left > 0:
+            self.budget.spend(seconds)
         return applied
 
     def _install(self, metadata: SnapshotMetadata, entries: Sequence[Entry]) -> None:
@@ -120,14 +126,21 @@ class Replica:
             changes, rest = self._replay(self._batch, entries)
             self._write()
             self._reload()
-            return changes + self.applier.stage(self._batch, rest)
-        return self.applier.stage(self._batch, entries)
+            return changes + self.applier.stage(self._batch, self._within_turn(rest))
+        return self.applier.stage(
+            self._batch, self._within_turn(entries) if len(entries) > 1 else entries
+        )
+
+    def _within_turn(self, entries: Sequence[Entry]) -> Iterator[Entry]:
+        """Yield entries, at least one, until applying them has taken or cost enough."""
+        clock, deadline = self._clock, self._deadline
+        for entry in entries:
+            yield entry
+            if clock() >= deadline or self._cost > TURN_COST_MAX:
+                return
 
     def _worked(self, cost: int) -> None:
-        """Once the turn has cost enough, make the entry that is being applied its last."""
         self._cost += cost
-        if self._cost > TURN_COST_MAX and (entries := self._applying):
-            del entries[self.applier.index + 2 - entries[0].index :]
 
     def _reload(self) -> None:
         self.applier.reload()

@@ -11,9 +11,11 @@ from collections.abc import Callable
 from typing import Final
 
 from raftd.consensus.flush import Threads
+from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
+from raftd.storage.log_store import BOOTSTRAP_INDEX
 from raftwire.limits import KIB, MIB
 
 HELD_FACTOR: Final = 8
@@ -41,25 +43,56 @@ class Compaction:
         replica: Replica,
         needed_from: Callable[[], int],
         threads: Threads,
+        inherited: InheritedLog,
         wanted_from: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._node = node
         self._config, self._fail, self._log = node.config, node.fail, node.log
         self._store = replica.store
         self._replica = replica
         self._applier = replica.applier
         self._needed_from, self._wanted_from = needed_from, wanted_from
         self._threads = threads
-        # (applied index, total bytes written by then), oldest first.
+        # (applied index, total bytes written by then), oldest first; negative before the start.
         self._marks: deque[tuple[int, int]] = deque()
         # Where the next mark is due, in entries and in bytes written.
         self._next, self._next_written = self._applier.index + self._step, 0
         # Total bytes written up to the last dropped mark, and bytes dropped since the last reclaim.
-        self._dropped_to = self._reclaimable = 0
+        # Earlier runs may have left up to the limit of those.
+        self._dropped_to = 0
+        self._reclaimable = _RECLAIM_BYTES if self._store.first_index() > BOOTSTRAP_INDEX + 1 else 0
+        self._inherited = inherited
+        inherited.on_measured.append(self._measured)
         self._reclaiming: asyncio.Task[None] | None = None
 
     @property
     def _step(self) -> int:
         return max(1, min(self._config.compact_entries, 1024))
+
+    def _measured(self, index: int, bytes_after: int) -> None:
+        """Count entries from before the start as written before it; see `InheritedLog`."""
+        if index + 1 >= self._store.first_index():
+            self._marks.appendleft((index, -bytes_after))
+            self._dropped_to = -bytes_after
+        if not self._inherited.measuring:
+            self.reconsider()
+
+    def reconsider(self) -> None:
+        """Check the limits without waiting for entries, which an idle cluster does not have.
+
+        Until a leader is known, the log is held for members that may need it.
+        """
+        node = self._node
+        if node.failed:
+            return
+        if node.held or not node.raft.leader_id:
+            node.loop.call_at(node.loop.time() + self._config.heartbeat, self.reconsider)
+            return
+        self._next = 0
+        try:
+            self.consider()
+        except Exception as error:
+            self._fail(error)
 
     def consider(self) -> None:
         """Drop entries if there are more than the settings allow."""
@@ -71,6 +104,7 @@ class Compaction:
             self._next = applied + 1024
             return
         trailing, max_bytes = config.compact_trailing, config.compact_trailing_bytes
+        self._inherited.measure(HELD_FACTOR * max_bytes, max_bytes // 16)
         self._next, self._next_written = applied + self._step, written + max_bytes // 16
         self._marks.append((applied, written))
         first = self._first_to_keep(applied, trailing, max_bytes)
@@ -87,7 +121,8 @@ class Compaction:
         """Return whether enough entries lie before ``first`` to be worth dropping."""
         config = self._config
         entries = first - self._store.first_index()
-        size = max((before for index, before in self._marks if index < first), default=0)
+        sizes = (before for index, before in self._marks if index < first)
+        size = max(sizes, default=self._dropped_to)
         return entries >= config.compact_entries or (
             entries > 0 and size - self._dropped_to >= max(config.compact_trailing_bytes // 4, 1)
         )
@@ -132,7 +167,7 @@ class Compaction:
                 self._reclaimable += size - self._dropped_to
                 self._dropped_to = size
             self._log.debug("log compacted", first_index=first)
-        if thorough or self._reclaimable >= _RECLAIM_BYTES:
+        if thorough or (first > before and self._reclaimable >= _RECLAIM_BYTES):
             self.reclaim(thorough=thorough)
         return max(0, first - before)
 

@@ -19,6 +19,10 @@ from raftwire.proto.peer_pb2 import AdvanceClock, MakeRoom, SetSettings
 ADVANCE_SECONDS: Final = 60.0
 """Interval between advances of the clock; shorter if a retention time needs it."""
 
+_EARLY_ADVANCE_SECONDS: Final = 1.0
+"""The interval in the first `ADVANCE_SECONDS` after a restart, while there are too many idempotency
+keys. They are removed only as they age, and a restart loses the time since the last advance."""
+
 _PRECISION: Final = 16
 """The clock advances at least this many times per retention time."""
 
@@ -53,7 +57,7 @@ class LeaderDuties:
         self._applier = applier
         # The index of the last clock advance, and when this node applied it.
         self._advanced_at = applier.clock.advanced_at
-        self._since = node.loop.time()
+        self._since = self._started = node.loop.time()
         # Kinds of command that were proposed and have no outcome yet.
         self._in_flight: set[str] = set()
         self._space_freed_at = 0
@@ -140,7 +144,10 @@ class LeaderDuties:
     def _interval(self) -> float:
         settings = self._applier.settings
         ages = [age for age in (settings.session_ttl_ms, settings.history_age_ms) if age]
-        return min([ADVANCE_SECONDS, *(age / 1000 / _PRECISION for age in ages)])
+        early = self._applier.log_store.opens > 1 and self._since - self._started < ADVANCE_SECONDS
+        crowded = early and len(self._applier.sessions) > settings.sessions_max
+        most = _EARLY_ADVANCE_SECONDS if crowded else ADVANCE_SECONDS
+        return min([most, *(age / 1000 / _PRECISION for age in ages)])
 
     def _settings_applied(self, wanted: dict[str, int], applied: Applied) -> None:
         if applied.outcome == ApplyOutcome.APPLIED:

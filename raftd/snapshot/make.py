@@ -9,6 +9,7 @@ from typing import Final
 
 from raft import InvariantViolation
 from raftd.consensus.flush import Threads
+from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
@@ -16,7 +17,7 @@ from raftd.snapshot.files import PartialFile, SnapshotFile, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, StreamWriter
 from raftd.state_machine.applier import Applier
 from raftd.storage.kvstore import StoreError
-from raftd.storage.log_store import LogStore
+from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.telemetry.timing import now_ms
 from raftwire.errors import AdminError, Code
 
@@ -86,15 +87,30 @@ class SnapshotMaker:
         self._make_after = 0.0
         # The index and the total bytes written at the last snapshot.
         newest = files.latest()
-        self._last_index = max(self._store.first_index() - 1, newest.header.index if newest else 0)
+        self._last_index = newest.header.index if newest else BOOTSTRAP_INDEX
         self._last_bytes = replica.bytes_written
+
+    def count_earlier_runs(self, inherited: InheritedLog) -> None:
+        """Count the entries between the last snapshot and the start towards the next one."""
+        last, end = self._last_index, self._store.last_index()
+        reached = end
+
+        def measured(index: int, size: int) -> None:
+            nonlocal reached
+            if self._last_index == last < reached and index < end:
+                # Entries that are compacted, or not measured yet, count as much as the others.
+                reached, self._last_bytes = index, -size * (end - last) // (end - index)
+
+        if size := self._config.snapshot_bytes:
+            inherited.on_measured.append(measured)
+            inherited.measure(size, size // 16)
 
     def consider(self) -> None:
         """Make a snapshot if enough has been applied or written since the last one."""
         entries, size = self._config.snapshot_entries, self._config.snapshot_bytes
         if (
             self._task is None
-            and not self._node.cluster.outvoted_at
+            and not (self._node.cluster.outvoted_at or self._node.held)
             and (
                 (entries and self._applier.index - self._last_index >= entries)
                 or (size and self._replica.bytes_written - self._last_bytes >= size)

@@ -1,6 +1,6 @@
 """Loads large in-memory state in short steps, so that ``StateMachine.open`` does not block.
 
-A machine takes part by having the attribute ``_raftd_preloader``, as replicated objects do.
+A machine takes part by having the attribute ``_raftd_preloader``, as ``kv`` and objects do.
 """
 
 import asyncio
@@ -27,16 +27,18 @@ class Preloader(Protocol):
 
 @asynccontextmanager
 async def preloaded(
-    kv: KeyValueStore, epoch: int, machines: Mapping[str, StateMachine]
+    kv: KeyValueStore, epoch: int, machines: Mapping[str, StateMachine], *others: Preloader
 ) -> AsyncIterator[None]:
     """Preload the records of ``epoch``, which must not change until the machines are opened.
 
     Args:
         machines: By name; the default one under the empty name.
+        others: For the cluster's own records.
     """
+    preloaders: list[tuple[str, Preloader | None]] = [("", other) for other in others]
+    preloaders += [(name, getattr(one, "_raftd_preloader", None)) for name, one in machines.items()]
     with ExitStack() as stack:
-        for name, machine in machines.items():
-            preloader: Preloader | None = getattr(machine, "_raftd_preloader", None)
+        for name, preloader in preloaders:
             if preloader is not None:
                 stack.callback(preloader.discard)
                 records = WriteBuffer(kv, epoch, ClusterSettings(), ClusterClock(kv), name)

@@ -231,7 +231,7 @@ class Receiver:
             "" if hosted is applier.default else name: hosted.machine
             for name, hosted in applier.hosted.items()
         }
-        async with preloaded(kv, 1 - applier.epoch, machines):
+        async with preloaded(kv, 1 - applier.epoch, machines, applier.deadline_loader):
             if session.peer_id in self._witnesses.outvoted():
                 return f"node {session.peer_id} is outvoted"
             copy = Copy(staged, session.sources, self._witnesses)

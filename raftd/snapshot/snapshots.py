@@ -10,6 +10,7 @@ from pathlib import Path
 from raft import SnapshotTemporarilyUnavailable
 from raft.eraftpb import Message, MsgSnapshot, Snapshot, member_ids
 from raftd.consensus.flush import Threads
+from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
@@ -30,7 +31,13 @@ class Snapshots:
     """A node's snapshots: `SnapshotMaker`, `Sender`, `Receiver`, `LogHold` and `Repair`."""
 
     def __init__(
-        self, node: RaftLoop, replica: Replica, witnesses: Witnesses, dial: Dial, threads: Threads
+        self,
+        node: RaftLoop,
+        replica: Replica,
+        witnesses: Witnesses,
+        dial: Dial,
+        threads: Threads,
+        inherited: InheritedLog,
     ) -> None:
         self._node, self._witnesses = node, witnesses
         self._store, self._applier = replica.store, replica.applier
@@ -39,7 +46,9 @@ class Snapshots:
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:
             node.log.warning("snapshot damaged", file=str(path), reason="it is not offered")
+        files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
+        self._maker.count_earlier_runs(inherited)
         self._sender = Sender(node, files, witnesses, dial, threads)
         self._hold = LogHold(node.raft, self._sender, self._maker.next_index, node.loop.time)
         self.repair = Repair(node, replica, witnesses, files, self._maker, threads)

@@ -11,7 +11,7 @@ the text of an exception.
 """
 
 import enum
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from struct import Struct
@@ -141,7 +141,7 @@ class Applier(ReplicatedState):
             self.save(batch)
         return results
 
-    def stage(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
+    def stage(self, batch: Batch, entries: Iterable[eraftpb.Entry]) -> list[Applied]:
         """Apply ``entries`` in memory, where reads see them; ``save`` writes their changes.
 
         Unsaved changes are lost in a crash and applied again from the log, so the log must not be

@@ -5,10 +5,12 @@ reading in the log, so it stops while there is no leader and never runs ahead of
 A lease without a deadline gets its full time from a new leader. See `duties/lease_expiry.py`.
 """
 
+from functools import partial
 from struct import Struct
 from typing import Final
 
 from raftd.state_machine.interface import LeaseHolder
+from raftd.state_machine.loading import Loader, Steps, in_chunks
 from raftd.state_machine.write_buffer import Records
 from raftd.storage import keys
 from raftd.storage.cluster_settings import LEASE_DEADLINES_VERSION
@@ -16,6 +18,21 @@ from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftwire.proto.peer_pb2 import LeaseDeadlines as Command
 
 _U64: Final = Struct(">Q")
+
+
+def deadline_loader(kv: KeyValueStore) -> Loader[dict[int, int]]:
+    """Return the loader of `LeaseDeadlines.deadlines`."""
+
+    def load(records: Records) -> Steps[dict[int, int]]:
+        start, end = keys.kind_range(records.epoch, keys.LEASE_DEADLINE)
+        deadlines = {}
+        for chunk in in_chunks(partial(kv.scan, ColumnFamily.SESSIONS), start, end):
+            for key, deadline in chunk:
+                deadlines[int.from_bytes(key[len(start) :])] = int.from_bytes(deadline)
+            yield
+        return deadlines
+
+    return Loader(load)
 
 
 class LeaseDeadlines(Records):
@@ -27,14 +44,13 @@ class LeaseDeadlines(Records):
         changed: Leases that were granted or have ended; the lease keeper clears it.
     """
 
-    def __init__(self, kv: KeyValueStore, epoch: int, holder: LeaseHolder) -> None:
+    def __init__(
+        self, kv: KeyValueStore, epoch: int, holder: LeaseHolder, loader: Loader[dict[int, int]]
+    ) -> None:
         super().__init__(kv, ColumnFamily.SESSIONS, epoch)
         self._holder = holder
         self.clock_ms = int.from_bytes(self.get(keys.LEASE_CLOCK) or b"")
-        self.deadlines = {
-            int.from_bytes(lease): int.from_bytes(deadline)
-            for lease, deadline in self.stored(keys.LEASE_DEADLINE)
-        }
+        self.deadlines = loader.load(self)
         self.changed: set[int] = set()
 
     def note_changes(self, index: int, cluster_version: int) -> None:

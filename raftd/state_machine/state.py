@@ -21,7 +21,7 @@ from raftd.state_machine.interface import (
     StateMachine,
 )
 from raftd.state_machine.kv import KvMachine
-from raftd.state_machine.lease_deadlines import LeaseDeadlines
+from raftd.state_machine.lease_deadlines import LeaseDeadlines, deadline_loader
 from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 from raftd.state_machine.sessions import (
     KEPT_MS,
@@ -63,6 +63,7 @@ class ReplicatedState:
         # An embedding program may have named its own machine "kv"; its cluster has no leases.
         self.lease_holder = holder if isinstance(holder, LeaseHolder) else KvMachine()
         self.clock = ClusterClock(log_store.kv)
+        self.deadline_loader = deadline_loader(log_store.kv)
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
         self.aborted_at = 0  # The last entry since the start that has given up a membership change.
@@ -99,7 +100,9 @@ class ReplicatedState:
         # The state comes from release 0.1a, whose entries `raftd.legacy` applies.
         self.inherited = self.sessions.get(keys.INHERITED) is not None
         self.catalog = Catalog(store.kv, epoch)
-        self.lease_deadlines = LeaseDeadlines(store.kv, epoch, self.lease_holder)
+        self.lease_deadlines = LeaseDeadlines(
+            store.kv, epoch, self.lease_holder, self.deadline_loader
+        )
         for hosted in self.hosted.values():
             self._open(hosted)
         self.position = self.default.context

@@ -49,7 +49,7 @@ class Records:
 
     def stored(self, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the saved records whose keys begin with the byte ``kind``, without that byte."""
-        start, end = self._prefix + kind, self._prefix + bytes((kind[0] + 1,))
+        start, end = keys.kind_range(self.epoch, kind)
         for key, value in self._kv.scan(self._family, start, end):
             yield key[len(start) :], value
 

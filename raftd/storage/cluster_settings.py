@@ -25,6 +25,8 @@ WORK_LIMIT_VERSION: Final = 3
 STORED_REVOCATIONS_VERSION: Final = 3
 RELAYED_PARTS_VERSION: Final = 3
 CLIENT_URLS_VERSION: Final = 3
+BOUNDED_SCANS_VERSION: Final = 4
+"""The ranges of a transaction of ``kv`` read, and pay for, no pair outside of them."""
 STANDING_VERSION: Final = 4
 """Every release that opens the data records where its state was copied from."""
 

@@ -70,6 +70,12 @@ def epoch_prefix(epoch: int) -> bytes:
     return b"\x01" if epoch else b"\x00"
 
 
+def kind_range(epoch: int, kind: bytes) -> tuple[bytes, bytes]:
+    """Return the range of an epoch's keys that begin with the byte ``kind``."""
+    prefix = epoch_prefix(epoch)
+    return prefix + kind, prefix + bytes((kind[0] + 1,))
+
+
 def epoch_range(epoch: int) -> tuple[bytes, bytes]:
     """Return where the STATE and SESSIONS keys of ``epoch`` begin, and where they end."""
     return bytes((epoch,)), bytes((epoch + 1,))

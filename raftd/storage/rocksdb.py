@@ -10,20 +10,21 @@ Seven properties of rocksdict 0.3.29, each measured, shape this module:
   Batches are written unsynced and ``sync`` flushes the WAL.
 * A ``Snapshot``'s iterators show the present, not the moment of the snapshot. A view holds
   iterators made at its moment instead: each of them keeps its moment.
-* ``ReadOptions.set_iterate_lower_bound`` sets the *upper* bound. Scans seek to their start instead.
-* An upper bound is freed with its ReadOptions while the iterator still reads it: scans then end
-  early, without an error. Scans compare keys with their end themselves.
+* ``ReadOptions.set_iterate_lower_bound`` sets the *upper* bound. See `walk_back`.
+* An iterator points into the ``bytes`` of its upper bound, and holds no reference. If they are
+  freed, it ends early, without an error. So each scan keeps them.
 * Each opening rewrites a small file in the database, also one for reading. Where that fails, a
   reader opens a temporary folder with links to the other files.
 """
 
 import contextlib
 import os
+import re
 import shutil
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -54,14 +55,15 @@ from raftd.storage.kvstore import (
     LockedError,
     Position,
     StoreClosed,
-    StoreError,
     StoreReadError,
     StoreWriteError,
 )
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
+from raftd.storage.rocksdb_scans import bounded_iterator, walk, walk_back
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
+_TABLE_PROPERTIES: Final = "rocksdb.aggregated-table-properties"
 _DELETES_MIN: Final = 100
 """Fewer deletions than this are not worth rewriting the tables."""
 
@@ -112,7 +114,7 @@ class _RocksView:
         self._fail = fail
 
     def scan(self, cf: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return _walk(self._iterators[cf], self._fail, start, end)
+        return walk(self._iterators[cf], self._fail, start, end)
 
     def close(self) -> None:
         self._iterators = {}
@@ -143,8 +145,9 @@ class RocksStore:
         self.failure: StoreWriteError | None = None
         self._closed = False
         self._usage = 0
-        # Since the last `reclaim`.
+        # Since the last `reclaim`: of this run, and of earlier ones; None: not looked up yet.
         self._deletes = 0
+        self._earlier_deletes: int | None = None
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
         #: Size of the unreadable tail of the WAL that was left out at the opening.
         self.torn_bytes = 0 if torn is None else torn.size
@@ -289,7 +292,13 @@ class RocksStore:
         """Yield the pairs of ``[start, end)``; a scan that ends without an error is complete."""
         self._check_open()
         # Create the iterator now, not lazily, so that the scan shows the moment of the call.
-        return _walk(self._tables[cf].iter(), self._read_failed, start, end, limit, reverse=reverse)
+        table, fail = self._tables[cf], self._read_failed
+        iterator = bounded_iterator(table, end)
+        if not reverse:
+            return walk(iterator, fail, start, end, limit)
+        impatient = bounded_iterator(table, end, gives_up=True)
+        found = walk_back(impatient, iterator, fail, start, end)
+        return islice(found, limit or None)
 
     def view(self, *families: ColumnFamily) -> _RocksView:
         """Return ``families`` as they are now: all iterators are made between two writes."""
@@ -342,14 +351,16 @@ class RocksStore:
     def worth_reclaiming(self) -> bool:
         """Whether a large part of the stored keys has been deleted since the last ``reclaim``."""
         keys = sum(table.property_int_value(_KEYS) or 0 for table in self._tables)
-        return self._deletes >= max(_DELETES_MIN, keys // 4)
+        if self._earlier_deletes is None:
+            self._earlier_deletes = sum(map(_stored_deletes, self._tables))
+        return self._earlier_deletes + self._deletes >= max(_DELETES_MIN, keys // 4)
 
     def reclaim(self) -> None:
         """Flush the memtables, then rewrite all tables without their deleted keys.
 
         Table by table: each step needs free space for a few of them only.
         """
-        self._deletes = 0
+        self._deletes = self._earlier_deletes = 0
         self.flush()
         bounds = sorted({table["start_key"] for table in self._db.live_files()})
         for family in ColumnFamily:
@@ -514,41 +525,10 @@ class RocksStore:
             self._check_open()
 
 
-def _walk(
-    iterator: rocksdict.RdictIter,
-    fail: Callable[[Exception], NoReturn],
-    start: bytes,
-    end: bytes | None,
-    limit: int = 0,
-    *,
-    reverse: bool = False,
-) -> Iterator[tuple[bytes, bytes]]:
-    count = 0
-    try:
-        if not reverse:
-            iterator.seek(start)
-        elif end is None:
-            iterator.seek_to_last()
-        else:
-            iterator.seek_for_prev(end)
-            if iterator.valid() and iterator.key() == end:
-                iterator.prev()
-        step = iterator.prev if reverse else iterator.next
-        while iterator.valid():
-            key: bytes = iterator.key()
-            if key < start if reverse else end is not None and key >= end:
-                return
-            yield key, iterator.value()
-            count += 1
-            if count == limit:
-                return
-            step()
-        # Without this call, a damaged block would look like the end of the range.
-        iterator.status()
-    except StoreError:
-        raise
-    except Exception as error:
-        fail(error)
+def _stored_deletes(table: rocksdict.Rdict) -> int:
+    """Return the deletions in the files of a column family; the opening has flushed them all."""
+    found = re.search(r"# deletions=(\d+)", table.property_value(_TABLE_PROPERTIES) or "")
+    return int(found[1]) if found else 0
 
 
 @contextlib.contextmanager

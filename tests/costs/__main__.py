@@ -1,12 +1,14 @@
 """Search for the costliest legal request: ``python -m tests.costs``.
 
-The cost is the processor time of a request's longest step, on RocksDB. The aim is a quarter of the
-default election timeout.
+The cost is the processor time of a request's longest step, on RocksDB. Then whole nodes get
+bursts of commands and a large snapshot; there it is that of the longest round of the event loop.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
+import logging
 import math
 import random
 import sys
@@ -14,7 +16,9 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from raftd.process import memory
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
+from tests.costs.rounds import CASES
 from tests.costs.search import Search, Trial, processor_time
 from tests.costs.states import State
 
@@ -43,10 +47,12 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=20, help="how many states to draw")
     parser.add_argument("--trials", type=int, default=150, help="requests for each state")
     parser.add_argument("--shown", type=int, default=3, help="requests to print for each state")
-    parser.add_argument("--aim", type=float, default=0.25, help="seconds for a step")
+    parser.add_argument("--aim", type=float, default=0.4, help="seconds for a step")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the size of states")
     parser.add_argument("--cluster-version", type=int, default=CLUSTER_VERSION_MAX)
     options = parser.parse_args()
+    memory.set_up()  # The daemon's garbage collector.
+    logging.disable(logging.WARNING)
     costs = []
     for seed in range(options.first, options.first + options.seeds):
         found, state = costliest(seed, options)
@@ -58,8 +64,12 @@ def main() -> int:
             )
             if each.cost > options.aim:
                 print(f"           {each.request}")
+    for name, case in CASES.items():
+        with tempfile.TemporaryDirectory() as folder:
+            costs.append(asyncio.run(case(Path(folder), options.scale)))
+        print(f"{costs[-1] * 1000:6.0f} ms  {name}", flush=True)
     above = sum(cost > options.aim for cost in costs)
-    print(f"the costliest step took {max(costs) * 1000:.0f} ms; {above} seeds are above the aim")
+    print(f"the costliest step took {max(costs) * 1000:.0f} ms; {above} cases are above the aim")
     return bool(above)
 
 

@@ -45,6 +45,8 @@ class Region:
         count = max(1, int(min(count, _REGION_BYTES_MAX // size) * scale))
         batch = min(rng.choice((1, 100, 999, 999)), ENTRY_BYTES_MAX // size)
         fate = rng.choice(("kept", "kept", "overwritten", "deleted"))
+        if fate == "deleted" and size < 200:
+            count *= 5  # No limit counts the deleted keys that a scan steps over.
         scattered, leased = rng.random() < 0.5, rng.random() < 0.25
         return cls(prefix, count, key_bytes, value_bytes, batch, scattered, leased, fate)
 

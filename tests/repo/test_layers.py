@@ -159,6 +159,7 @@ RULES = {
             "raftd.storage.rocksdb",
             "raftd.storage.rocksdb_options",
             "raftd.storage.rocksdb_salvage",
+            "raftd.storage.rocksdb_scans",
         ),
     ),
     "what the simulator runs has no clock, socket or thread": Rule(

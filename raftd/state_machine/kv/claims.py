@@ -22,11 +22,6 @@ class Claims:
         # By name: the revisions and keys of its claims, sorted.
         self._queues: dict[bytes, list[tuple[int, bytes]]] = {}
 
-    def clear(self) -> None:
-        """Remove all claims."""
-        self._claims.clear()
-        self._queues.clear()
-
     def add(self, key: bytes, lease: int, record: bytes) -> None:
         """Add a key that has just got this lease, if it has the form of a claim."""
         if key.endswith(ending := claim_key(b"", lease)):

@@ -10,6 +10,7 @@ from typing import Final
 from raftd.state_machine.interface import ApplyContext, Reader
 from raftd.state_machine.kv.claims import Claims, claim_key
 from raftd.state_machine.kv.records import ATTACHED, ATTACHED_END, KEY, U64, keys_of
+from raftd.state_machine.loading import STEP_BYTES, Steps, in_chunks
 
 _KEYS_MAX: Final = 4
 _KEY_BYTES_MAX: Final = 256
@@ -28,15 +29,19 @@ class LeasedKeys:
         # Sorted, by lease; None if they must be read from the store.
         self._keys: dict[int, tuple[bytes, ...] | None] = {}
 
-    def open(self, reader: Reader) -> None:
-        """Load the keys and the claims."""
-        self._keys.clear()
-        self.claims.clear()
-        for attached, _ in reader.scan(ATTACHED, ATTACHED_END):
-            key, (lease,) = attached[1 + U64.size :], U64.unpack_from(attached, 1)
-            self._add(lease, key)
-            if key.endswith(claim_key(b"", lease)) and (record := reader.get(KEY + key)):
-                self.claims.add(key, lease, record)
+    def load(self, reader: Reader) -> Steps[None]:
+        """Load the keys and the claims into this new object."""
+        for chunk in in_chunks(reader.scan, ATTACHED, ATTACHED_END):
+            size = 0
+            for attached, _ in chunk:
+                key, (lease,) = attached[1 + U64.size :], U64.unpack_from(attached, 1)
+                self._add(lease, key)
+                if key.endswith(claim_key(b"", lease)) and (record := reader.get(KEY + key)):
+                    self.claims.add(key, lease, record)
+                    if (size := size + len(record)) >= STEP_BYTES:
+                        size = 0
+                        yield
+            yield
 
     def move(
         self, context: ApplyContext, key: bytes, record: bytes, old_lease: int, lease: int

@@ -26,6 +26,7 @@ from raftd.state_machine.interface import (
 )
 from raftd.state_machine.kv import commands, work
 from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.state_machine.kv.indexes import load_indexes
 from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.paging import Pager
@@ -40,11 +41,9 @@ from raftd.state_machine.kv.ranges import (
 )
 from raftd.state_machine.kv.records import (
     DENIED,
-    DENIED_END,
     FULL,
     KEY,
     LEASE,
-    LEASE_END,
     PUT,
     REVISION,
     REVOKING,
@@ -61,6 +60,7 @@ from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import Pair, scan
 from raftd.state_machine.kv.txn import Transaction
 from raftd.state_machine.kv.version1 import Version1Transaction
+from raftd.state_machine.loading import Loader
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, STORED_REVOCATIONS_VERSION
 from raftd.storage.kvstore import CorruptionError
 from raftwire.limits import KIB
@@ -105,6 +105,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.leased_keys = LeasedKeys()
         self.claims = self.leased_keys.claims
         self.pager = Pager(self.history)
+        self._raftd_preloader = Loader(load_indexes)
         self._stored_revision = 1
         self._put_result = pb.KvResult(succeeded=True)  # Reused: only the revision differs.
 
@@ -112,19 +113,11 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Load the revision and the leases."""
         stored = reader.get(REVISION)
         self.revision = self._stored_revision = U64.unpack(stored)[0] if stored else 1
-        self.leases, self.lease_owners = {}, {}
-        self._closed = {
-            U64.unpack_from(key, 1)[0] for key, _ in reader.scan(REVOKING, REVOKING_END)
-        }
-        self.revoking = set(self._closed)
-        for key, record in reader.scan(LEASE, LEASE_END):
-            (lease,) = U64.unpack_from(key, 1)
-            (self.leases[lease],) = U64.unpack_from(record)
-            if owner := record[U64.size :]:
-                self.lease_owners[lease] = owner
-        self.denied = {key[1:].decode() for key, _ in reader.scan(DENIED, DENIED_END)}
+        found = self._raftd_preloader.load(reader)
+        self.leases, self.lease_owners, self.denied = found.leases, found.lease_owners, found.denied
+        self._closed, self.revoking = found.revoking, set(found.revoking)
+        self.leased_keys, self.claims = found.leased_keys, found.leased_keys.claims
         self.history.open(reader)
-        self.leased_keys.open(reader)
         self.pager = Pager(self.history)
 
     # -- commands --------------------------------------------------------------------------------

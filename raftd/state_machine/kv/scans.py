@@ -22,13 +22,23 @@ _AFTER_ALL: Final = (KEY_END, b"")
 
 _KEPT_BYTES_MAX: Final = 64 * MIB
 
+_OVERLAPS_MAX: Final = 3
+"""Ranges that may overlap earlier ones before neighbours are remembered. It decides costs."""
+
 
 class Scans:
-    """Scans a source that does not change, and remembers which pairs are neighbours in it."""
+    """Scans a source that does not change, and remembers which pairs are neighbours in it.
 
-    def __init__(self, source: Source, meter: work.Meter) -> None:
+    Args:
+        bounded: Look for neighbours, which may lie outside of a range, only once ranges overlap
+            repeatedly. Otherwise from the second range on, as below `BOUNDED_SCANS_VERSION`.
+    """
+
+    def __init__(self, source: Source, meter: work.Meter, *, bounded: bool) -> None:
         self._source, self._meter = source, meter
-        self._first = True
+        self._bounded = bounded
+        self._scanned: list[tuple[bytes, bytes]] = []  # Disjoint ranges, in order.
+        self._overlaps = 0
         self._forget()
 
     def _forget(self) -> None:
@@ -44,10 +54,19 @@ class Scans:
         if start >= end or end == start + b"\x00":
             return self._source(start, end, reverse)
         self._meter.add(work.SEEK)
-        if self._first:  # Most transactions have no second range.
-            self._first = False
+        if (self._bounded or not self._scanned) and self._admit(start, end):
             return self._source(start, end, reverse)
         return self._walk(start, end, reverse)
+
+    def _admit(self, start: bytes, end: bytes) -> bool:
+        """Note a range; return whether the source may step over its deleted keys once more."""
+        scanned = self._scanned
+        at = bisect_left(scanned, (end, b""))
+        if at and scanned[at - 1][1] > start:
+            self._overlaps += 1
+            return self._overlaps <= _OVERLAPS_MAX
+        scanned.insert(at, (start, end))
+        return True
 
     def _walk(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
         pair, rest = self._seek(end if reverse else start, reverse)
@@ -87,7 +106,7 @@ class Scans:
         return other, rest
 
     def _open(self, position: bytes, reverse: bool) -> Iterator[Pair]:
-        """Scan beyond the range: the store reads on to the next pair in any case."""
+        """Scan beyond the range, up to the next pair."""
         return self._source(*((KEY, position) if reverse else (position, KEY_END)), reverse)
 
     def _take(self, rest: Iterator[Pair], reverse: bool) -> Pair:

@@ -50,7 +50,8 @@ from raftd.state_machine.kv.revisions import (
     overlay,
     scan,
 )
-from raftd.state_machine.kv.scans import Scans
+from raftd.state_machine.kv.scans import Scans, Source
+from raftd.storage.cluster_settings import BOUNDED_SCANS_VERSION
 from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
@@ -315,8 +316,12 @@ class Transaction:
     @property
     def _stored(self) -> Scans:
         if self._stored_scans is None:
-            self._stored_scans = Scans(partial(scan, self._context), self._meter)
+            self._stored_scans = self._scans(partial(scan, self._context))
         return self._stored_scans
+
+    def _scans(self, source: Source) -> Scans:
+        version = self._context.settings.cluster_version
+        return Scans(source, self._meter, bounded=version >= BOUNDED_SCANS_VERSION)
 
     def _get(self, key: bytes) -> bytes | None:
         """Return the record of a stored key with the changes so far, or None."""
@@ -375,7 +380,7 @@ class Transaction:
                 else:
                     yield key, record
 
-        return rewind, Scans(source, meter)
+        return rewind, self._scans(source)
 
     # -- limits ----------------------------------------------------------------------------------
 

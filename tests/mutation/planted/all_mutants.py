@@ -1,6 +1,7 @@
 """All planted bugs: the modules imported here add them to `MUTANTS`."""
 
 from tests.mutation.planted import (  # noqa: F401
+    mutants_bounds,
     mutants_combined,
     mutants_daemon,
     mutants_found,

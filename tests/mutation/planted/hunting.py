@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import io
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, redirect_stdout
 from dataclasses import dataclass
 from typing import Final
 from unittest.mock import patch
+
+import pytest
 
 from tests.harness.checkers import Checker
 from tests.harness.cluster import World
@@ -111,6 +114,8 @@ def hunt(name: str, start: int, seeds: int) -> Verdict:
     began = time.process_time()
     if tuple(mutant.caught_by) == ("search",):
         return _search(mutant, began)
+    if tuple(mutant.caught_by) == ("test",):
+        return _test(mutant, began)
     if "search" in mutant.caught_by:
         seeds = min(seeds, _SEEDS_BEFORE_SEARCH)
     for seed in range(start, start + seeds):
@@ -123,6 +128,14 @@ def hunt(name: str, start: int, seeds: int) -> Verdict:
     if "search" in mutant.caught_by:
         return _search(mutant, began)
     return Verdict(name, "", -1, seeds, time.process_time() - began, "")
+
+
+def _test(mutant: Mutant, began: float) -> Verdict:
+    """Run the test that `needs` names: the simulator has neither RocksDB nor a real clock."""
+    test = mutant.needs["test"]
+    with mutant(), redirect_stdout(io.StringIO()):
+        failed = pytest.main(["-qx", "-m", "", test]) == pytest.ExitCode.TESTS_FAILED
+    return Verdict(mutant.name, "test" if failed else "", -1, 1, time.process_time() - began, test)
 
 
 def _search(mutant: Mutant, began: float) -> Verdict:

@@ -52,9 +52,9 @@ class Mutant:
         what: A description of the bug.
         edits: The changes of the code.
         caught_by: Ids of the checks that should detect it (``I1`` ..., ``linearizability``,
-            ``liveness``, ``search``), the most direct one first; empty: the bug is harmless.
+            ``liveness``, ``search``, ``test``), the most direct one first; empty: it is harmless.
         number: The number of its family of mistakes; 0: none.
-        needs: Settings of the simulator under which the bug shows.
+        needs: Settings of the simulator under which the bug shows; for ``test``, its name.
     """
 
     name: str

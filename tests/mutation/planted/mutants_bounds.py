@@ -1,0 +1,77 @@
+"""Planted bugs that let a quantity exceed its limit, in a burst or after a restart."""
+
+from __future__ import annotations
+
+from tests.mutation.planted.mutants import plant
+
+_SCANS = "tests/daemon/storage/test_scans.py::test_a_scan_leaves_the_deleted_keys_beside_its_range"
+_ROUNDS = "tests/costs/test_rounds.py::test_"
+_RESTARTS = "tests/daemon/limits/test_restarts.py::test_"
+
+
+def _plant(name: str, what: str, test: str, edit: tuple[str, str, str]) -> None:
+    plant(f"bounds-{name}", what, "test", edit, needs={"test": test})
+
+
+_plant(
+    "scan-past-the-end",
+    "a scan steps over the deleted keys after its range",
+    f"{_SCANS}_alone",
+    ("raftd.storage.rocksdb_scans:bounded_iterator", "if end is not None:", "if False:"),
+)
+_plant(
+    "scan-past-the-start",
+    "a reverse scan steps over the deleted keys before its range",
+    f"{_SCANS}_alone",
+    (
+        "raftd.storage.rocksdb_scans:walk_back",
+        "first is not None and (last is None or first < last)",
+        "True",
+    ),
+)
+_plant(
+    "transaction-past-its-ranges",
+    "from its second range on, a transaction reads up to the next pair",
+    f"{_ROUNDS}a_transaction_reads_no_pair_outside_of_its_ranges",
+    ("raftd.state_machine.kv.scans:Scans.scan", "self._bounded or ", ""),
+)
+_plant(
+    "turn-by-cost-alone",
+    "a turn applies entries for as long as their counted cost is low",
+    f"{_ROUNDS}a_round_applies_entries_for_a_tenth_of_the_election_timeout",
+    ("raftd.consensus.persist:Replica._within_turn", "clock() >= deadline or ", ""),
+)
+_plant(
+    "budget-for-each-ready",
+    "each Ready of a round has the whole time for applying",
+    f"{_ROUNDS}a_round_applies_entries_for_a_tenth_of_the_election_timeout",
+    (
+        "raftd.consensus.turn_budget:TurnBudget.spend",
+        "self._call_soon(self._renew)",
+        "self._renew()",
+    ),
+)
+_plant(
+    "snapshot-loaded-at-once",
+    "the leases and their keys are loaded in the turn that installs a snapshot",
+    f"{_ROUNDS}a_snapshot_is_loaded_in_steps",
+    ("raftd.state_machine.loading:Loader.load", "in self._preloaded:", "in ():"),
+)
+_plant(
+    "log-counted-since-the-start",
+    "the entries of earlier runs do not count towards the size of the log",
+    f"{_RESTARTS}the_size_of_the_log",
+    ("raftd.consensus.log_size:InheritedLog.measure", "not self.measuring and", "False and"),
+)
+_plant(
+    "snapshot-bytes-since-the-start",
+    "the entries of earlier runs do not count towards the next snapshot",
+    f"{_RESTARTS}the_bytes_between_snapshots",
+    ("raftd.snapshot.make:SnapshotMaker.count_earlier_runs", "self._config.snapshot_bytes", "0"),
+)
+_plant(
+    "clock-stands-in-short-runs",
+    "idempotency keys never age on a node that is restarted every minute",
+    f"{_RESTARTS}idempotency_keys",
+    ("raftd.duties.leader:LeaderDuties._interval", "if crowded else", "if False else"),
+)
