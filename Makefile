@@ -146,6 +146,7 @@ $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(co
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
+$(eval $(call long,class-changes,tests.objects.changes,change every kind of declared class in every place: SEEDS=2000 (12 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (10 min)))
@@ -166,7 +167,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too
 
 .PHONY: upgrade
 upgrade: setup
-	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,refusals,unequal}.py $(ARGS)
+	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,classes,refusals,unequal}.py $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (7 min)
 
 .PHONY: siege

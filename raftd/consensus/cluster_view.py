@@ -6,7 +6,7 @@ their configuration with that configuration, and refuse the ids of removed membe
 it is later than the configuration that this node has applied.
 """
 
-from collections.abc import Callable, Collection, Container, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
@@ -120,6 +120,7 @@ class ClusterView:
         # all have, it takes no part: if its disk was lost, one of them knows.
         self.unmet: set[int] = set()
         self.incomplete: set[int] = set()  # Members whose log may lack acknowledged entries.
+        self.lost_voters: Sequence[int] = ()  # See `Facts.lost_voters`.
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
         self.sync = Sync(context)
         self.reports: Reports | None = None
@@ -335,6 +336,7 @@ class ClusterView:
             rolling_back="ROLLBACK" in pending,
             future_voters=self.future_voters,
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
+            lost_voters=self.lost_voters,
             unmet=tuple(sorted(self.unmet)),
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
         )

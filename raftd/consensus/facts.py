@@ -48,6 +48,8 @@ class Facts:
     unmet: tuple[int, ...] = ()
     # The connected members whose log may lack acknowledged entries; their votes are restricted.
     incomplete: Sequence[int] = ()
+    # Other voters of a membership entry that this node, the only voter before, has lost.
+    lost_voters: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Problem] = field(default_factory=dict)
     # The members whose data differs from this node's, without a majority on either side.

@@ -92,6 +92,7 @@ class LostEntries:
         if term is not None:
             self._lost_term, self._enough = term, _Place(term + 1, 0)
             self._cluster.incomplete.add(self._context.id)
+            self._cluster.lost_voters = sorted({*self._lost_voters()} - {self._context.id})
             self._context.log.warning("log may be incomplete", term=term)
 
     def proven_lost(self, term: int) -> None:
@@ -106,7 +107,7 @@ class LostEntries:
             if installing or self._place(log.persisted) < self._enough:
                 return
             self._kv.side_delete(SIDE_INCOMPLETE)
-            self._enough = None
+            self._enough, self._cluster.lost_voters = None, ()
             self._cluster.incomplete.discard(self._context.id)
             self._context.log.info("log is complete", index=log.persisted)
             if self._cluster.reports is not None:

@@ -9,8 +9,9 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from raftd.consensus.causes import Problem
 from raftd.consensus.context import Timer
-from raftd.consensus.health import Reason, knows_its_lag, why_not_serving
+from raftd.consensus.health import knows_its_lag, why_not_serving
 from raftd.consensus.pending import HOLD_ELECTIONS
 from raftd.member import Member
 from raftd.telemetry.logger import Log
@@ -44,7 +45,7 @@ class Availability:
         self._view = member.consensus.cluster
         self.starting = False
         self.listeners: set[Callable[[], None]] = set()
-        self._reason: Reason | None = None
+        self._reason: Problem | None = None
         self._lagging_since = math.inf
         self._kept_until = 0.0  # Until then, a node that does not know its lag keeps its state.
         self._timer: Timer | None = None

@@ -115,3 +115,16 @@ def test_abort_when_the_new_majority_is_dead(leader_dies: bool) -> None:
             assert list(again.after.voters) == [1, 4, 5]
         same_configuration(cluster, (1, 2, 3, 4, 5), voters=[1, 4, 5])
         assert {role(cluster, 2), role(cluster, 3)} == {"removed"}
+
+
+def test_an_abort_while_the_newcomer_becomes_a_learner_is_final() -> None:
+    with running_cluster() as cluster:
+        join(cluster, 4)
+        lead(cluster, 1)
+        with cluster[1].client(30.0) as client:
+            change(client, "replace", member=3, new_member=4, no_wait=True)
+            aborted = client.member_abort()
+            client.propose(b"after the abort", "key")
+            assert list(aborted.after.voters) == [1, 2, 3]
+        seen = member_status(cluster, 1)
+        assert (seen.phase, list(seen.config.voters)) == ("stable", [1, 2, 3])

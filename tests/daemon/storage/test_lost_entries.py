@@ -188,3 +188,42 @@ def test_a_write_that_a_kill_has_cut_short_costs_no_vote():
         cluster.start()
         assert "torn write dropped" in node.log_path.read_text()
         assert "log may be incomplete" not in node.log_path.read_text()
+
+
+def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth():
+    with running_cluster(1, *OPTIONS) as cluster:
+        first = cluster[1]
+        for node_id in 2, 3:
+            cluster.join(node_id, 1)
+        mark, wal = (first.data_dir / "synced").read_bytes(), wal_files(first.data_dir / "db")[-1]
+        start = wal.stat().st_size
+        with first.client(30.0) as client:
+            client.kv.put("filler", "0" * 4 * SECTOR)
+            client.member_change([1, 2, 3], addrs={i: cluster[i].address for i in (2, 3)})
+            client.kv.put("k", "before")
+        for node in cluster.nodes.values():
+            node.kill()
+        (first.data_dir / "synced").write_bytes(mark)
+        zero_a_sector(wal, start)
+
+        first.start()
+        stays_without_leader(first)
+        assert "may be on node 2, node 3" in first.status().health.reasons[0].text
+        cluster.start()
+        wait_for("the log to be complete", lambda: not mark_of(first).exists(), 60.0)
+        with first.client(30.0) as client:
+            assert client.kv.get("k").value == b"before"
+
+
+def test_the_only_voter_starts_after_a_torn_write():
+    with running_cluster(1, *OPTIONS) as cluster:
+        node = cluster[1]
+        with node.client(30.0) as client:
+            client.member_add_learner(2, f"127.0.0.1:{free_port()}")
+            client.kv.put("k", "v")
+        node.kill()
+        with wal_files(node.data_dir / "db")[-1].open("ab") as wal:
+            wal.write(bytes(SECTOR))
+        node.start()
+        assert count(cluster) == 1
+        assert "log may be incomplete" in node.log_path.read_text()

@@ -45,7 +45,7 @@ def test_members_of_one_cluster_agree() -> None:
     sent = parse_hello(make_hello(TWO, 1, Hello.RAFT).SerializeToString())
     reply = parse_hello_reply(check_hello(sent, ONE).SerializeToString())
     assert reply.ok
-    assert (reply.protocol, reply.node_id, reply.incarnation) == (3, 1, 11)
+    assert (reply.protocol, reply.node_id, reply.incarnation) == (4, 1, 11)
     assert not reply.addrs
     check_hello_reply(reply, TWO, 1)
 
