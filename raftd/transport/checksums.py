@@ -28,6 +28,7 @@ _MASK: Final = 0xFFFF_FFFF
 _HEAD: Final = Struct(">I2sII")
 _SEAL: Final = Struct(">2sII")
 SEAL_BYTES: Final = _SEAL.size
+_HEAD_BYTES: Final = _HEAD.size
 
 _MARKER_BYTES: Final = 16
 _COPIED_BYTES_MAX: Final = 4096
@@ -89,6 +90,12 @@ class SealedDecoder:
     def feed(self, data: bytes) -> list[bytes]:
         """Consume bytes, and return the frames that they complete, up to a damaged one."""
         self._position += len(data)
+        size = len(data) - HEADER_BYTES
+        # The usual case: exactly one small frame.
+        if 0 < size < _COPIED_BYTES_MAX and not (self.pending_bytes or self.marker):
+            head = _pack_head(size, _TAG, size ^ _MASK, crc32(data[_HEAD_BYTES:]))
+            if data.startswith(head):
+                return [data[HEADER_BYTES:]]
         if self.marker and not (data := self._after_marker(data)):
             return []
         decoder = self._frames
@@ -100,8 +107,8 @@ class SealedDecoder:
             if not is_intact(frame):
                 return self._cut(frames[: frames.index(frame)], len(data))
         # A length that has grown would otherwise hold up the link until so many bytes have come.
-        if decoder.pending_bytes >= _HEAD.size:
-            size, _, complement, _ = _HEAD.unpack(decoder.pending_head(_HEAD.size))
+        if decoder.pending_bytes >= _HEAD_BYTES:
+            size, _, complement, _ = _HEAD.unpack(decoder.pending_head(_HEAD_BYTES))
             if size ^ _MASK != complement:
                 return self._cut(frames, len(data))
         self.pending_bytes = decoder.pending_bytes

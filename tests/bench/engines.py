@@ -30,6 +30,7 @@ from raftd.process import memory as heap
 from raftd.service.unix_socket import AdminConnection, AdminServer
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.telemetry import logger as log
+from raftd.transport.checksums import SealedDecoder, SentFrames, seal_frame
 from raftd.transport.dial import ONCE
 from raftd.transport.flow import Flow
 from raftd.transport.inbound import Connection
@@ -51,6 +52,10 @@ _IDLE_ROUNDS: Final = 5
 """Rounds of the event loop within which a message leads to a turn of its receiver."""
 
 
+def _never_damaged(offset: int, marker: bytes) -> None:
+    raise BenchError(f"the frame at {offset} does not match its checksum")
+
+
 class _Wire(Link):
     """Where the frames of one node to another go."""
 
@@ -61,7 +66,9 @@ class _Wire(Link):
         self._loop = loop
         self._connection = connection
         self.state = SimpleNamespace(reachable=True)
-        self._dialer = SimpleNamespace(flow=Flow(1.0, lambda patient: None))
+        flow = Flow(1.0, lambda patient: None)
+        self._dialer = SimpleNamespace(flow=flow, is_sealed=True, encode=seal_frame)
+        self._sent = SentFrames()
         self._outbound = SimpleNamespace(timeouts=ONCE)
 
     def write(self, frames: Any) -> bool:
@@ -168,7 +175,7 @@ class Bench:
                 if sender is not receiver:
                     connection = Connection(receiver.peers.inbound)
                     connection._transport = SimpleNamespace(is_closing=lambda: False)  # type: ignore[assignment]
-                    connection._decoder.bytes_max = PEER_FRAME_BYTES_MAX
+                    connection._decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, 0, _never_damaged)
                     connection._session = PeerSession(
                         receiver.peers, sender.consensus.id, connection
                     )
