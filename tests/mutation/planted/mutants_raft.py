@@ -767,7 +767,11 @@ plant(
     "snapshot-without-data",
     "a snapshot raises the applied index without changing the state",
     "I13 I12",
-    ("raftd.snapshot.install:Stager.install", "log_store.set_epoch(batch, self._epoch)", "pass"),
+    (
+        "raftd.snapshot.install:Stager.replace_state",
+        "log_store.set_epoch(batch, self._epoch)",
+        "pass",
+    ),
     needs=_DAEMON,
     number=25,
 )
