@@ -111,6 +111,14 @@ def certificate(days: int, error: str = "", clients: int = 90) -> Callable[[Runn
     return lambda facts: facts.status.tls.CopyFrom(tls)
 
 
+def pythons(*versions):
+    def change(facts):
+        for member, version in zip(facts.status.members, versions, strict=True):
+            member.status.python = version
+
+    return change
+
+
 def held(**member):
     members = [{"id": 2, **member}]
     versions = VersionStatus(cluster_version=1, cluster_version_max=2, members=members)
@@ -131,6 +139,10 @@ RUNNING: list[tuple[Callable[[RunningNode], None], str, str, str]] = [
      "versions", WARN, "2 run 0.9, 1,3 run 1.0"),
     (lambda facts: setattr(facts.status.members[2].status, "now_ms", NOW + 5000),
      "clocks", WARN, "node 3 2027-01-15 08:00:05"),
+    (pythons("cpython 3.11.2", "cpython 3.13.0", "cpython 3.11.2"),
+     "python", WARN, "cpython 3.11.2 on 1,3; cpython 3.13.0 on 2"),
+    (lambda facts: facts.status.counters.update({"damaged_frames": 2}),
+     "network", WARN, "2 frames from other members were damaged"),
     (loopback, "addresses", FAIL, "localhost:7001 is an address of this host"),
     (setting("raft.election_timeout", "20ms"), "timeouts", WARN, "less than ten times"),
     (set_("status.storage.fsync_p99_ms", 80.0), "disk speed", WARN, "p99 80ms"),
@@ -163,6 +175,12 @@ def test_a_running_node(
     assert (first.check, first.state) == (check, state)
     assert text in first.text
     assert first.advice
+
+
+def test_a_member_that_runs_no_code_of_its_user_may_have_any_python() -> None:
+    facts = well()
+    pythons("cpython 3.11.2", "", "cpython 3.11.2")(facts)
+    assert worst(check_running(facts)) == OK
 
 
 DATA = {"id": 1, "cluster_id": "9f0c"}
