@@ -189,6 +189,8 @@ class _ClientLink(RemoteRoute):
         return (reply.result, reply.state == "applied") if is_known else None
 
     def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
+        if error.code == Code.OUTVOTED and not self._client._has_one_node:
+            error.retryable = True  # The next attempt goes to another member.
         return (yield float(retries.after(error)))
 
     # --- reads --------------------------------------------------------------------------------

@@ -1,0 +1,98 @@
+"""An embedded node whose objects differ from the majority's serves nothing until it is repaired."""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import raftd
+from raftwire import Client, Code
+from tests.harness.ctl import raftctl
+from tests.harness.processes import DEADLINE
+
+
+class Shop(raftd.Replicated):
+    _skew = 0  # A mistake: a method depends on it, and it is not equal on all members.
+
+    def __init__(self):
+        self.balance = 0
+        self.sales = raftd.ReplicatedCounter()
+        self.prices = raftd.ReplicatedDict()
+
+    @raftd.replicated
+    def sell(self, name, price):
+        self.balance += price + self._skew
+        self.prices[name] = price + self._skew
+        return self.sales.add()
+
+    @raftd.readonly
+    def total(self):
+        return self.balance
+
+
+def is_outvoted(cluster, node_id):
+    with Client(cluster.socket(node_id), timeout=DEADLINE) as client:
+        return any(reason.cause == "outvoted" for reason in client.status().health.reasons)
+
+
+def outvote(cluster, node_id):
+    cluster.sync()
+    cluster.object(node_id, "shop")._skew = 800
+    cluster.object(node_id % 3 + 1, "shop").sell("tea", 100)
+    cluster.wait_for(lambda: is_outvoted(cluster, node_id))
+    cluster.object(node_id, "shop")._skew = 0
+
+
+def check_refused(*calls):
+    for call in calls:
+        with pytest.raises(raftd.AdminError) as refused:
+            call()
+        assert refused.value.code == Code.OUTVOTED
+
+
+def test_it_refuses_calls_ends_its_term_and_serves_after_a_repair(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    wrong = cluster.leader()
+    node, shop = cluster.node(wrong), cluster.object(wrong, "shop")
+    term = next(node.leadership())
+    outvote(cluster, wrong)
+    check_refused(
+        shop.total.blocking,
+        lambda: shop.sell("cake", 1),
+        lambda: node.kv.get("key"),
+        lambda: node.propose(b"x"),
+        lambda: node.query(b"", linearizable=False),
+        node.read_barrier,
+        lambda: next(raftd.Watch(shop, since=0)),
+    )
+    cluster.wait_for(lambda: not node.is_leader and term.ended.is_set())
+    sockets = [cluster.socket(wrong), cluster.socket(wrong % 3 + 1)]
+    with raftd.ObjectClient(*sockets) as client:
+        assert client.connect(Shop(), "shop").balance == 100
+    with raftd.ObjectClient(*sockets) as client:
+        assert client.connect(Shop(), "shop").sell("jam", 5) == 2
+    with ThreadPoolExecutor(1) as pool:
+        ready = pool.submit(node.ready, timeout=4 * DEADLINE)
+        assert raftctl("-s", cluster.socket(wrong), "repair", "--yes")["node"] == wrong
+        ready.result()
+    assert (shop.balance, shop.prices.copy()) == (105, {"tea": 100, "jam": 5})
+    assert shop.sell("cake", 1) == 3
+    raftctl("-s", cluster.socket(wrong), "verify")
+
+
+@pytest.mark.long
+def test_it_starts_outvoted_and_its_program_can_repair_it(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    outvote(cluster, 3)
+    cluster.stop(3)
+    cluster.restart(3)
+    node, shop = cluster.node(3), cluster.object(3, "shop")
+    check_refused(shop.total.blocking, lambda: shop.sell("cake", 1))
+    with pytest.raises(TimeoutError, match="node 3 is outvoted"):
+        node.ready(timeout=0.2)
+    cluster.leader()
+    with Client(cluster.socket(3), timeout=DEADLINE) as client:
+        assert client.status().python.split()[1] == sys.version.split()[0]
+        client.repair()
+    assert shop.sell("cake", 1) == 2
+    assert shop.balance == 101
