@@ -477,7 +477,8 @@ def repair(*, dry_run: bool = False, timeout: float | None = 3600.0) -> Call[pb.
     """Save the state of an outvoted node as a backup, and replace it by the majority's.
 
     Returns when the node serves again. The repair goes on if the caller leaves, and can be
-    repeated. On a sound node it does nothing, and the reply has ``unchanged``.
+    repeated. On a sound node it does nothing, and the reply has ``unchanged``. It concerns the
+    node that answers, so give the client that node's endpoint alone.
 
     Args:
         dry_run: Only say what would be done.
@@ -486,7 +487,9 @@ def repair(*, dry_run: bool = False, timeout: float | None = 3600.0) -> Call[pb.
         AdminError: PRECONDITION or NO_QUORUM: no state has a majority. OUTVOTED: the node went
             wrong again at once.
     """
-    return _read(pb.RepairReply, timeout, repair=pb.RepairRequest(dry_run=dry_run))
+    # A repetition could reach another member, whose answer would say that all is well.
+    make = _read if dry_run else _write
+    return make(pb.RepairReply, timeout, repair=pb.RepairRequest(dry_run=dry_run))
 
 
 def compact(

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from raftctl.command import command, option
+from raftctl.errors import CtlError
 from raftctl.output import format_ids, format_ms
 from raftctl.progress_bar import Bars
 from raftctl.session import Session
 from raftwire import admin
+from raftwire.errors import Code
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import RepairReply
@@ -29,9 +33,11 @@ def repair(
     majority. Remove the cause first, or the node will go wrong again.
     """
     out = session.out
+    if len(session.sockets()) > 1:
+        raise click.UsageError("a repair concerns one node: give only its socket or endpoint")
     plan = session.call(admin.repair(dry_run=True, timeout=None), timeout=_PLAN_TIMEOUT)
     if plan.unchanged:
-        out.result(plan, "nothing to do: this node is not outvoted, and no member contradicts it")
+        out.result(plan, [f"nothing to do: node {plan.node} is not outvoted", *_others(plan)])
         return
     if dry_run:
         out.result(plan, [*_steps(plan), "dry run: nothing was changed"])
@@ -39,20 +45,31 @@ def repair(
     for step in _steps(plan):
         out.note(step)
     if plan.source:
-        session.confirm("Replace this node's state?")
+        session.confirm(f"Replace the state of node {plan.node}?")
     with Bars(out, "repair") as bars:
-        bars.update(0, 0, 0, "the node is being repaired")
+        bars.update(0, 0, 0, f"node {plan.node} is being repaired")
         done = session.call(admin.repair(timeout=None), timeout=_REPAIR_TIMEOUT)
+    if done.node != plan.node and done.unchanged:
+        raise CtlError(
+            Code.PRECONDITION,
+            f"node {done.node} has answered instead of node {plan.node}; nothing was changed.",
+            hint=f"give the own endpoint of node {plan.node}, not that of a load balancer",
+        )
     human = [
-        f"repaired in {format_ms(done.took_ms)}: the node has the majority's state, and serves"
+        f"repaired in {format_ms(done.took_ms)}: node {done.node} has the majority's state, and"
+        " serves"
     ]
     if done.backup:
         human.append(f"its former state is in {done.backup}; move that off the data's disk")
-    out.result(done, human)
+    out.result(done, [*human, *_others(done)])
+
+
+def _others(reply: RepairReply) -> list[str]:
+    return [f"node {one} is outvoted: run raftctl repair there" for one in reply.others_outvoted]
 
 
 def _steps(plan: RepairReply) -> list[str]:
-    steps = [f"this node is outvoted: its data differed after entry {plan.outvoted_at}"]
+    steps = [f"node {plan.node} is outvoted: its data differed after entry {plan.outvoted_at}"]
     if not plan.source:
         return [*steps, "its state has been replaced: wait until it has caught up"]
     return [

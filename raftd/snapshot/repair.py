@@ -26,7 +26,7 @@ from raftd.snapshot.make import SnapshotMaker
 from raftd.storage.data_dir import sync_dir
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 
 SAVED_FOLDER: Final = "saved"
 """In the data directory: the states that were replaced although they differed."""
@@ -202,6 +202,7 @@ class Repair:
                 f"node {node.id} has the majority's state, but has not compared it with another"
                 " member yet",
                 hint="it serves again as soon as it has; `raftctl health` shows what is missing",
+                outcome=Outcome.APPLIED,
                 retryable=False,
             )
         if witnesses.standing.outvoted_at:
@@ -210,6 +211,7 @@ class Repair:
                 f"node {node.id} took the majority's state, but differs again after later entries",
                 hint="the cause is still there: compare its code, its Python and its hardware with"
                 " those of the others, correct that, and repeat the command",
+                outcome=Outcome.APPLIED,
             )
         return plan
 
@@ -217,9 +219,8 @@ class Repair:
         try:
             for attempts_left in reversed(range(_ATTEMPTS)):
                 self.awaits, self.log_needed_from = source, self._store.first_index()
-                at_least = max(self.log_needed_from - 1, self._node.raft.prs.config_index)
                 try:
-                    return await ask(source, at_least)
+                    return await ask(source, self._lowest_useful_index())
                 except AdminError as error:
                     if self.awaits == 0:
                         return None  # Only the answer was lost.
@@ -230,6 +231,16 @@ class Repair:
                 _, source = choose_source(self._node, self._witnesses)
         finally:
             self.awaits = self.log_needed_from = 0
+
+    def _lowest_useful_index(self) -> int:
+        """Return the index below which a snapshot cannot repair this node.
+
+        The log must continue it. And the node must not apply again what it has got wrong, also in
+        an earlier repair: the same entry would probably go wrong again.
+        """
+        standing = self._witnesses.standing
+        continued = max(self._store.first_index() - 1, self._node.raft.prs.config_index)
+        return max(continued, standing.outvoted_at, standing.copied_at + 1)
 
     async def switch_to(self, copy: Copy, file: SnapshotFile) -> str:
         """Replace the state by the awaited snapshot; return the reason if that is not possible."""

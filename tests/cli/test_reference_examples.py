@@ -10,6 +10,7 @@ import pytest
 
 from raftwire import Client
 from tests.cli.transcript import shell
+from tests.daemon.soundness.incident import Incident
 from tests.harness.processes import wait_for
 from tests.repo.tree import ROOT
 
@@ -173,6 +174,18 @@ def test_the_commands_of_an_upgrade(terminal):
     run(terminal, ": > 1.toml", "raftctl reload")
     wait_for("version 4", lambda: "cluster version 4\n" in run(terminal, "raftctl status"), 120)
     assert "all members agree" in run(terminal, *blocks("upgrade-0.1a.md", "The cluster"))
+
+
+@pytest.mark.long
+def test_repair(terminal):
+    (save,) = blocks("raftctl-repair.1.md", "If the minority is right")
+    (repair,) = blocks("raftctl-repair.1.md")
+    with Incident() as cluster:
+        cluster.start()
+        cluster.outvote(3)
+        script = re.sub(r"--id (\d)", rf"-s {cluster.folder}/\1.sock", save + repair)
+        printed = run(terminal, script)
+    assert re.search(r"(?s)verified .* OUTVOTED .*dry run.*repaired in .*members agree", printed)
 
 
 def test_the_protocol_page_finds_the_proto_files(terminal):

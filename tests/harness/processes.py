@@ -154,16 +154,21 @@ class Node:
                 start_new_session=True,
             )
 
+    def customize(self, code: str) -> None:
+        """Let its next starts run this Python code first, after any that was given before."""
+        folder = self.folder / f"site-{self.id}"
+        folder.mkdir(exist_ok=True)
+        with (folder / "sitecustomize.py").open("a") as file:
+            file.write(code)
+        self.variables["PYTHONPATH"] = f"{folder}{os.pathsep}{environment()['PYTHONPATH']}"
+
     def shift_wall_clock(self, seconds: float) -> None:
         """Let its next start have a wall clock that is wrong by this time."""
-        folder = self.folder / f"clock-{self.id}"
-        folder.mkdir(exist_ok=True)
-        (folder / "sitecustomize.py").write_text(
+        self.customize(
             "import time\nseconds, nanoseconds = time.time, time.time_ns\n"
             f"time.time = lambda: seconds() + {seconds}\n"
             f"time.time_ns = lambda: nanoseconds() + {int(seconds)} * 10**9\n"
         )
-        self.variables["PYTHONPATH"] = f"{folder}{os.pathsep}{environment()['PYTHONPATH']}"
 
     def kill(self) -> None:
         """Kill it with SIGKILL and wait until it is gone."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -31,6 +32,8 @@ DRIP: Final = "drip"
 """Everything arrives, a few bytes at a time."""
 THIN: Final = "thin"
 """Everything arrives at a fixed rate, which the connections of a link share."""
+NOISY: Final = "noisy"
+"""One bit is flipped in a share of the reads; the rule's ``delay`` is that share."""
 
 CLIENT: Final = 0
 """Stands for the dialing node in the link of a client port."""
@@ -64,6 +67,7 @@ class _Link:
     free_at: list[float] = field(default_factory=lambda: [0.0, 0.0])
     carried: int = 0
     """Bytes delivered, in both directions."""
+    replacement: tuple[bytes, bytes] | None = None
     flowing: asyncio.Event = field(default_factory=asyncio.Event)
     touched: int = 0
     """What the present rule did to: connections closed or refused, pieces thrown away or held."""
@@ -139,6 +143,10 @@ class Proxies:
     def throttle(self, node_id: int, kbit: int) -> None:
         """Thin each link on which a node has been dialed."""
         self.thin(self._call(lambda: [pair for pair in self._links if pair[1] == node_id]), kbit)
+
+    def replace_once(self, link: tuple[int, int], old: bytes, new: bytes) -> None:
+        """Change these bytes the next time that they pass a link."""
+        self._call(lambda: setattr(self._link(*link), "replacement", (old, new)))
 
     def carried(self, links: Iterable[tuple[int, int]]) -> int:
         """Return the bytes that these links have delivered so far."""
@@ -276,10 +284,16 @@ class Proxies:
                     link.touched += 1
                     connection.torn = True
                     continue
+                if link.replacement and link.replacement[0] in data:
+                    data, link.replacement = data.replace(*link.replacement, 1), None
                 due = loop.time()
                 if link.mode == SLOW:
                     link.touched += 1
                     due += link.delay
+                elif link.mode == NOISY and random.random() < link.delay:
+                    link.touched += 1
+                    at = random.randrange(len(data))
+                    data = data[:at] + bytes([data[at] ^ 1 << random.randrange(8)]) + data[at + 1 :]
                 if task.done():
                     break
                 await queue.put((due, data))

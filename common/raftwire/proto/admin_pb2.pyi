@@ -1332,7 +1332,7 @@ class RepairRequest(_message.Message):
     def __init__(self, dry_run: _Optional[bool] = ..., send_from: _Optional[int] = ...) -> None: ...
 
 class RepairReply(_message.Message):
-    __slots__ = ("unchanged", "dry_run", "outvoted_at", "majority", "source", "backup", "took_ms")
+    __slots__ = ("unchanged", "dry_run", "outvoted_at", "majority", "source", "backup", "took_ms", "node", "others_outvoted")
     UNCHANGED_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     OUTVOTED_AT_FIELD_NUMBER: _ClassVar[int]
@@ -1340,6 +1340,8 @@ class RepairReply(_message.Message):
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     BACKUP_FIELD_NUMBER: _ClassVar[int]
     TOOK_MS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_OUTVOTED_FIELD_NUMBER: _ClassVar[int]
     unchanged: bool
     dry_run: bool
     outvoted_at: int
@@ -1347,7 +1349,9 @@ class RepairReply(_message.Message):
     source: int
     backup: str
     took_ms: int
-    def __init__(self, unchanged: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., outvoted_at: _Optional[int] = ..., majority: _Optional[_Iterable[int]] = ..., source: _Optional[int] = ..., backup: _Optional[str] = ..., took_ms: _Optional[int] = ...) -> None: ...
+    node: int
+    others_outvoted: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, unchanged: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., outvoted_at: _Optional[int] = ..., majority: _Optional[_Iterable[int]] = ..., source: _Optional[int] = ..., backup: _Optional[str] = ..., took_ms: _Optional[int] = ..., node: _Optional[int] = ..., others_outvoted: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CompactRequest(_message.Message):
     __slots__ = ("to_index", "keep", "force")

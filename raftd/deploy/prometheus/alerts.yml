@@ -22,7 +22,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The data of a member differs from that of {{ $labels.instance }}"
-          description: "raftctl verify says which member to replace."
+          description: "raftctl verify says whether a majority outvotes it. Replace and delete nothing yet."
+      - alert: RaftdOutvoted
+        expr: raftd_health_reason{cause="outvoted"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} serves nothing: its data differs from the majority's"
+          description: "Find the cause; then, on that host: raftctl repair. See raftctl-repair(1)."
+      - alert: RaftdDamagedFrames
+        expr: increase(raftd_damaged_frames_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The network changes bytes on their way to {{ $labels.instance }}"
+          description: "They are sent again. raftctl doctor says what to check."
       - alert: RaftdNodeDown
         expr: up{job=~"raftd.*"} == 0
         for: 5m

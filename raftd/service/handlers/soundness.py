@@ -78,7 +78,8 @@ class SoundnessService(HandlerGroup):
             plan = await snapshots.repair.plan()
         else:
             plan = await snapshots.repair.run(partial(self._ask_for_state, caller))
-        reply = pb.RepairReply(unchanged=plan is None, dry_run=wanted.dry_run)
+        reply = pb.RepairReply(unchanged=plan is None, dry_run=wanted.dry_run, node=self._node.id)
+        reply.others_outvoted.extend(sorted(self._view.outvoted().keys() - {self._node.id}))
         if plan is not None:
             reply.outvoted_at, reply.source = plan.outvoted_at, plan.source
             reply.majority.extend(plan.majority)

@@ -71,6 +71,8 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
     for alerts, changes in {
         "RaftdNodeDown": {"up": "0"},
         "RaftdDataDiffers": {'raftd_health_reason{cause="data_differs"}': "1"},
+        "RaftdOutvoted": {'raftd_health_reason{cause="outvoted"}': "1"},
+        "RaftdDamagedFrames": {"raftd_damaged_frames_total": "0+1x60"},
         "RaftdMemberFull": {'raftd_health_reason{cause="member_full"}': "1"},
         "RaftdCertificateEnds": {"raftd_tls_not_after_seconds": "86400"},
         "RaftdStateNearLimit": {"raftd_snapshot_bytes": str(49 * 2**30)},

@@ -1,0 +1,62 @@
+"""Bits that the network changes between members reach no member's data."""
+
+import pytest
+
+from tests.daemon.soundness.incident import logged
+from tests.harness.ctl import on, raftctl
+from tests.harness.processes import DEADLINE, wait_for
+from tests.harness.proxied import ProxiedCluster
+from tests.torture.proxy import NOISY, all_links
+
+OPTIONS = ("--state-machine", "kv", "--election-timeout", "5s", "--heartbeat", "100ms")
+
+
+def damaged(node):
+    return node.status().counters["damaged_frames"]
+
+
+def test_a_forwarded_write_that_is_damaged_is_counted_and_sent_again():
+    with ProxiedCluster(3, *OPTIONS) as cluster:
+        cluster.start()
+        leader, follower = cluster[cluster.leader()], cluster[cluster.follower()]
+        with follower.client(DEADLINE) as client:
+            client.retries = False
+            client.kv.put("first", "")
+            for number in range(3):
+                cluster.links.replace_once((follower.id, leader.id), b"balance=1", b"balance=9")
+                client.kv.put("account", f"balance=1{number}")
+        cluster.catch_up()
+        for node in cluster.nodes.values():
+            with node.client(DEADLINE) as client:
+                pair = client.kv.get("account")
+            assert (pair.value, pair.version) == (b"balance=12", 3)
+            assert damaged(node) == (3 if node is leader else 0)
+        assert logged(leader, "frame damaged") == 1
+        assert "3 frames from other members were damaged" in on(leader, "doctor").out
+
+
+@pytest.mark.long
+def test_writes_and_a_snapshot_pass_noisy_links_unchanged():
+    with ProxiedCluster(3, *OPTIONS) as cluster:
+        cluster.start()
+        late = cluster[cluster.follower()]
+        late.kill()
+        expected = {b"k%d" % number: b"%d" % number * 2000 for number in range(300)}
+        cluster.links.rule(all_links(cluster.nodes), NOISY, 0.05)
+        for node in cluster.running():
+            with node.client(DEADLINE) as client:
+                for key, value in expected.items():
+                    client.kv.put(key, value, idempotency_key=f"{node.id} {key}")
+        for node in cluster.running():
+            raftctl("compact", "--keep", 1, "--yes", node=node)
+        late.start()
+        wait_for("the late node to answer", lambda: late.status() is not None)
+        wait_for("its snapshot", lambda: late.status().first_index > 500, 4 * DEADLINE)
+        assert sum(map(damaged, cluster.nodes.values())) > 10
+        cluster.links.heal()
+        for node in cluster.nodes.values():
+            with node.client(DEADLINE) as client:
+                pairs = list(client.kv.range("k"))
+            assert {pair.key: pair.value for pair in pairs} == expected
+            assert {pair.version for pair in pairs} == {2}
+        raftctl("verify", node=late)

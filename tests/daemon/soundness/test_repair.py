@@ -1,0 +1,198 @@
+"""``raftctl repair`` gives an outvoted member the majority's state, and keeps its former one."""
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftd import failpoints
+from raftwire import AdminError, Code, kv
+from tests.daemon.soundness.incident import Incident, is_withheld, logged, reasons, saved, value_in
+from tests.harness import faulty
+from tests.harness.ctl import on, raftctl, run_ctl
+from tests.harness.processes import DEADLINE, environment, wait_for
+
+
+@pytest.fixture
+def cluster():
+    """Node 3 is outvoted."""
+    with Incident() as made:
+        made.start()
+        made.lead(1)
+        made.outvote(3)
+        yield made
+
+
+def repair(node, expect=0):
+    return raftctl("repair", "--yes", node=node, expect=expect)
+
+
+def test_a_repair_shows_its_plan_keeps_the_former_state_and_can_be_repeated(cluster):
+    node, before = cluster[3], cluster[3].status()
+    plan = raftctl("repair", "--dry-run", node=node)
+    assert (plan["node"], plan["majority"], plan["source"]) == (3, [1, 2], 2)
+    shown = on(node, "repair", "--dry-run").out
+    assert all(words in shown for words in ("node 3 is outvoted", plan["backup"], "of node 2"))
+    assert "--yes" in on(node, "repair").err
+    elsewhere = on(cluster[1], "repair", "--yes").out
+    assert "nothing to do: node 1 is not outvoted\nnode 3 is outvoted" in elsewhere
+    assert "one node" in run_ctl("-s", str(node.socket), "-s", str(cluster[1].socket), "repair").err
+    assert is_withheld(node)
+    assert not saved(node)
+
+    ran = on(node, "repair", "--yes")
+    assert ran.code == 0, ran.err
+    assert "node 3 has the majority's state, and serves" in ran.out
+    with node.client(DEADLINE) as client:
+        assert client.kv.get("balance", consistency="stale").value == b"right"
+    after = node.status()
+    assert (after.term, after.first_index) == (before.term, before.first_index)
+    assert after.config == before.config
+    cluster.check_sound(balance="right")
+    assert cluster.probes(3) == {200}
+    assert repair(node)["unchanged"]
+    assert saved(node) == [Path(plan["backup"])]
+    assert value_in(plan["backup"]) == faulty.WRONG
+
+    cluster.lead(3)
+    cluster.put("balance", "later", on=3)
+    cluster.check_sound(balance="later")
+
+
+@pytest.mark.long
+def test_each_incident_keeps_its_own_backup_and_a_repair_survives_a_restart(cluster):
+    for number in range(3):
+        with cluster[3].client(DEADLINE) as client:
+            assert client.repair().node == 3
+        cluster.restart(3)
+        cluster.check_sound(balance="right")
+        assert len(saved(cluster[3])) == number + 1
+        cluster.lead(3)
+        cluster.outvote(3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "place", [*failpoints.REPAIR, "snapshot.chunk", "snapshot.received", "snapshot.staged"]
+)
+def test_a_repair_can_be_repeated_after_a_crash(cluster, place):
+    node = cluster[3]
+    node.variables[failpoints.VARIABLE] = f"{place}:1"
+    cluster.restart(3)
+    cluster.settle()
+    # A client that knows a sound member must not take its answer for success.
+    with cluster.client(3, 1, timeout=DEADLINE) as client, pytest.raises(AdminError):
+        client.repair()
+    assert node.wait() == -signal.SIGKILL
+    del node.variables[failpoints.VARIABLE]
+    cluster.put("meanwhile")
+    cluster.restart(3)
+    assert is_withheld(node) or place == "repair.switched"
+    cluster.settle()
+    repair(node)
+    cluster.check_sound(balance="right", meanwhile="right")
+    assert [value_in(backup) for backup in saved(node)] == [faulty.WRONG]
+
+
+@pytest.mark.long
+def test_a_cause_that_persists_outvotes_it_again(cluster):
+    raftctl("snapshot", "create", node=cluster[2])  # So the next put is applied again.
+    faulty.go_wrong(cluster[3])
+    cluster.put("again")
+    with cluster.client(3, 1, timeout=DEADLINE) as client, pytest.raises(AdminError) as failed:
+        client.repair()
+    assert failed.value.code == Code.OUTVOTED
+    assert "the cause is still there" in failed.value.hint
+    assert is_withheld(cluster[3])
+    faulty.go_right(cluster[3])
+    repair(cluster[3])
+    cluster.check_sound(balance="right", again="right")
+    assert faulty.WRONG in [value_in(backup) for backup in saved(cluster[3])]
+
+
+@pytest.mark.long
+def test_an_entry_that_always_goes_wrong_there_is_not_applied_again():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        for node_id in (1, 2):
+            raftctl("snapshot", "create", node=cluster[node_id])
+        cluster.outvote(3)
+        faulty.go_wrong(cluster[3], b"balance")
+        repair(cluster[3])
+        cluster.check_sound(balance="right")
+
+
+@pytest.mark.long
+def test_without_a_majority_for_one_state_it_is_refused(cluster):
+    cluster[2].kill()
+    wait_for("node 3 to miss node 2", lambda: "node 2" in reasons(cluster[3]))
+    error = repair(cluster[3], expect=5)
+    assert (error["code"], error["outcome"]) == ("NO_QUORUM", "not_applied")
+    assert not saved(cluster[3])
+    cluster.start(2)
+    repair(cluster[3])
+    cluster.check_sound(balance="right")
+
+
+@pytest.mark.long
+def test_it_needs_no_log_and_follows_a_change_of_the_members(cluster):
+    raftctl("snapshot", "create", node=cluster[2])
+    node = cluster.join(4, 1)
+    raftctl("member", "add", f"4={node.address}", node=cluster[1])
+    cluster.put("later")
+    cluster.catch_up()
+    cluster.compact(1, 2, 3)
+    repair(cluster[3])
+    cluster.check_sound(balance="right", later="right")
+
+
+@pytest.mark.long
+def test_an_outvoted_learner_and_two_of_five_voters_are_repaired():
+    with Incident(6, suspects=(4, 5, 6)) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        raftctl("member", "demote", 6, "--yes", node=cluster[1])
+        cluster.spoil(4, 5, 6)
+        for node_id in (4, 5, 6):
+            faulty.wait_until_outvoted(cluster[node_id])
+        command = [sys.executable, "-m", "raftctl", "repair", "--yes", "-s"]
+        at_once = [
+            subprocess.Popen([*command, cluster[node_id].socket], env=environment())
+            for node_id in (4, 4, 5, 6)
+        ]
+        assert [each.wait(4 * DEADLINE) for each in at_once] == [0] * 4
+        cluster.check_sound(balance="right")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_large_repair_goes_on_when_its_client_leaves_and_disturbs_no_writer():
+    with Incident(3, "--compact-entries", "50", "--compact-trailing", "50") as cluster:
+        cluster.start()
+        cluster.lead(1)
+        with cluster[1].client(DEADLINE) as client:
+            for start in range(0, 200_000, 500):
+                client.kv.txn(success=[kv.put(f"k{start + n}", bytes(500)) for n in range(500)])
+            cluster.outvote(3)
+            command = [sys.executable, "-m", "raftctl", "-s", cluster[3].socket, "repair", "--yes"]
+            with subprocess.Popen(command, env=environment()) as interrupted:
+                wait_for("the backup", lambda: bool(saved(cluster[3])), 4 * DEADLINE)
+                interrupted.kill()
+            term, count = cluster[1].status().term, 0
+
+            def is_repaired():
+                nonlocal count
+                for _ in range(20):
+                    count += 1
+                    client.kv.put("count", str(count))
+                return logged(cluster[3], "repaired") > 0
+
+            client.retries = False
+            wait_for("the repair", is_repaired, 15 * DEADLINE)
+        assert cluster[1].status().term == term
+        cluster.check_sound(balance="right", count=str(count))
+        with cluster[3].client(DEADLINE) as client:
+            assert client.kv.count("k") == 200_000

@@ -1,0 +1,243 @@
+"""Only a majority of independent witnesses outvotes a member, and never a sound one."""
+
+import shutil
+import signal
+
+import pytest
+
+from tests.daemon.soundness.incident import (
+    Incident,
+    is_withheld,
+    logged,
+    reasons,
+    saved,
+    serves,
+    value_in,
+)
+from tests.harness import faulty
+from tests.harness.ctl import on, raftctl
+from tests.harness.processes import DEADLINE, wait_for
+from tests.releases import FOURTH
+from tests.releases.upgrade.mixed import TODAY, Workload
+
+pytestmark = pytest.mark.long
+
+
+def wait_for_dispute(*nodes):
+    for node in nodes:
+        wait_for("the dispute", lambda node=node: "neither has a majority" in reasons(node))
+
+
+def check_nobody_was_suspected(cluster):
+    cluster.check_sound()
+    for node in cluster.nodes.values():
+        assert not logged(node, "outvoted") + logged(node, "data differs"), node.id
+
+
+def restore_all(cluster, backup):
+    peers = ",".join(f"{node.id}={node.address}" for node in cluster.nodes.values())
+    for node in cluster.nodes.values():
+        node.kill()
+    for node in cluster.nodes.values():
+        shutil.rmtree(node.data_dir)
+        where = ("--id", node.id, "--data-dir", node.data_dir, "--peers", peers)
+        raftctl("snapshot", "restore", backup, *where)
+    cluster.start()
+
+
+def test_a_dispute_contains_nobody_until_a_third_voter_decides_it(short_dir):
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        raftctl("snapshot", "save", short_dir / "night", node=cluster[3])
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        for node in cluster.running():
+            assert serves(node)
+            assert cluster.probes(node.id) == {200}
+            assert "no state has a majority" in on(node, "repair", "--yes").err
+            assert "start node 2" in raftctl("verify", node=node, expect=9)["hint"]
+            raftctl("snapshot", "save", "--force", short_dir / "night", node=node, expect=4)
+            ran = on(node, "snapshot", "save", str(short_dir / str(node.id)))
+            assert "DIFFERS" in ran.out
+        cluster.restart(3)
+        wait_for_dispute(cluster[3])
+        cluster[2].start()
+        faulty.wait_until_outvoted(cluster[3])
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
+
+
+def test_a_copy_of_a_wrong_state_does_not_outvote_the_last_sound_member():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(3)
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        for number in range(5):
+            cluster.put(f"k{number}")
+        cluster.catch_up()
+        cluster.compact(3)
+        # Now the quorum needs node 2, and only a snapshot of node 3 can bring it back.
+        cluster[1].kill()
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        cluster.start(1)
+        wait_for_dispute(*cluster.nodes.values())
+        cluster.restart(2)
+        cluster.put("later")
+        cluster.catch_up()
+        error = raftctl("verify", node=cluster[1], expect=9)
+        assert "no majority" in error["message"]
+        assert "replace and delete nothing" in error["hint"]
+        assert not any(logged(node, "outvoted") for node in cluster.nodes.values())
+        with cluster[1].client(DEADLINE) as client:
+            assert client.kv.get("balance").value == b"right"
+
+
+def test_a_dispute_ends_when_the_wrong_member_is_replaced():
+    with Incident(2, suspects=(2,)) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(2)
+        wait_for_dispute(cluster[1], cluster[2])
+        # The only voter is still a single witness.
+        raftctl("member", "demote", 2, "--yes", node=cluster[1])
+        cluster.put("later")
+        assert "no majority" in raftctl("verify", node=cluster[1], expect=9)["message"]
+        assert not is_withheld(cluster[2])
+        raftctl("member", "remove", 2, "--yes", node=cluster[1])
+        cluster[2].kill()
+        raftctl("member", "add", f"3={cluster.join(3, 1).address}", node=cluster[1])
+        cluster.check_sound(balance="right")
+
+
+def test_a_minority_that_is_right_is_saved_by_force_and_restored(short_dir):
+    with Incident(suspects=(1,)) as cluster:
+        faulty.prepare(cluster[2], like=cluster[1])
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(1, on=3)
+        faulty.wait_until_outvoted(cluster[3])
+        cluster.put("later")
+        cluster.catch_up()
+        raftctl("snapshot", "save", "--force", short_dir / "right", node=cluster[3])
+        restore_all(cluster, short_dir / "right")
+        cluster.check_sound(balance="right", later="right")
+        # Restored members are witnesses of all that follows.
+        faulty.prepare(cluster[2])
+        cluster.restart(2)
+        cluster.settle()
+        cluster.outvote(1)
+
+
+def test_with_one_sound_member_left_the_others_are_replaced(short_dir):
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        cluster[2].kill()
+        raftctl("snapshot", "save", short_dir / "sound", node=cluster[1])
+        raftctl("snapshot", "save", "--force", short_dir / "outvoted", node=cluster[3])
+        for old, new in ((2, 4), (3, 5)):
+            address = cluster.join(new, 1).address
+            raftctl("member", "replace", old, f"{new}={address}", "--yes", node=cluster[1])
+        cluster[3].kill()
+        cluster.check_sound(balance="right")
+
+
+def test_an_outvoted_member_that_lags_keeps_its_state_before_a_snapshot_replaces_it():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        cluster[3].terminate()
+        for number in range(5):
+            cluster.put(f"k{number}")
+        cluster.compact(1, 2)
+        cluster.start(3)
+        cluster.catch_up()
+        (backup,) = saved(cluster[3])
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
+        assert value_in(backup) == faulty.WRONG
+
+
+def test_lag_restarts_changes_of_members_and_a_restore_contain_nobody(short_dir):
+    options = ("--compact-entries", "50", "--compact-trailing", "50")
+    with Incident(3, *options, suspects=()) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        raftctl("snapshot", "save", short_dir / "early", node=cluster[1])
+        with Workload(TODAY, cluster) as workload:
+            for interrupt in (signal.SIGSTOP, signal.SIGKILL):
+                cluster[3].signal(interrupt)
+                goal = cluster[1].status().applied + 1100  # Beyond a checkpoint.
+                with cluster[1].client(DEADLINE) as client:
+                    while client.kv.put("k", "") and client.status().applied < goal:
+                        pass
+                cluster.compact(1, 2)
+                if interrupt == signal.SIGSTOP:
+                    cluster[3].signal(signal.SIGCONT)
+                else:
+                    cluster[3].wait()
+                    cluster.restart(3)
+                wait_for("node 3 to serve", lambda: serves(cluster[3]))
+            assert logged(cluster[1], "snapshot sent") + logged(cluster[2], "snapshot sent")
+            for node_id in (4, 5):
+                cluster.join(node_id, 1)
+            raftctl("member", "begin", "--voters", "3,4,5", "--learners", "1,2", node=cluster[1])
+            raftctl("member", "finalize", node=cluster[1])
+            workload.check_goes_on()
+        check_nobody_was_suspected(cluster)
+        for node_id in (4, 5):
+            cluster.nodes.pop(node_id).kill()
+        restore_all(cluster, short_dir / "early")
+        cluster.put("k")
+        check_nobody_was_suspected(cluster)
+
+
+def test_an_upgrade_from_0_3_0_and_a_rollback_contain_nobody():
+    with Incident(suspects=(), releases=[FOURTH] * 3) as cluster:
+        cluster.start()
+        with Workload(FOURTH, cluster) as workload:
+            for node_id, release in ((1, TODAY), (2, TODAY), (1, FOURTH), (1, TODAY), (3, TODAY)):
+                cluster[node_id].restart_as(release)
+                cluster.settle()
+                workload.check_goes_on()
+                raftctl("verify", node=cluster[1 if node_id == 1 and release == TODAY else 2])
+                cluster.compact(node_id)
+            workload.check_nothing_is_lost()
+        check_nobody_was_suspected(cluster)
+        # The members of an upgraded cluster are witnesses.
+        faulty.prepare(cluster[3])
+        cluster.restart(3)
+        cluster.settle()
+        cluster.outvote(3)
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
+
+
+def test_a_member_of_0_3_0_is_no_witness_until_it_is_upgraded():
+    with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        assert all(map(serves, cluster.nodes.values()))
+        cluster[2].restart_as(TODAY)
+        faulty.wait_until_outvoted(cluster[3])
+        cluster.settle()
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
+
+
+def test_a_majority_of_the_new_release_contains_and_repairs_beside_0_3_0():
+    with Incident(5, releases=[TODAY] * 4 + [FOURTH]) as cluster:
+        cluster.start()
+        cluster.lead(5)
+        cluster.outvote(3)
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
