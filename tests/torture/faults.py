@@ -13,7 +13,7 @@ from typing import ClassVar, Final
 from raftd.failpoints import PLACES
 from raftwire import AdminError
 from tests.harness.processes import wait_for
-from tests.torture.proxy import CHOKED, CUT, DEAF, DRIP, SLOW, all_links, between
+from tests.torture.proxy import CHOKED, CUT, DEAF, DRIP, NOISY, SLOW, all_links, between
 from tests.torture.scene import Scene
 
 _KEPT: Final = 150
@@ -492,6 +492,14 @@ class Drip(Random):
 
     name = "slow drip"
     mode = DRIP
+
+
+class Noisy(Random):
+    """Links that flip bits."""
+
+    name = "flipped bits"
+    kind = "noise"
+    mode = NOISY
 
 
 # --- leadership and snapshots --------------------------------------------------------------------

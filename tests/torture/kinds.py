@@ -5,12 +5,12 @@ from __future__ import annotations
 from inspect import isabstract
 from typing import Final
 
-from tests.torture import faults, host, membership, timeouts, tolerance
+from tests.torture import faults, host, membership, timeouts, tolerance, wrong
 
 KINDS: Final[tuple[type[faults.Fault], ...]] = (
     *(
         kind
-        for module in (faults, membership, timeouts, tolerance)
+        for module in (faults, membership, timeouts, tolerance, wrong)
         for kind in vars(module).values()
         if isinstance(kind, type)
         and issubclass(kind, faults.Fault)

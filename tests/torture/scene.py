@@ -211,6 +211,10 @@ class Scene(Cluster):
         """Return further clients; each is a context manager with ``check(tally)``."""
         return []
 
+    def failed_calls(self, nodes: Iterable[Node], since: float) -> list[str]:
+        """Return the errors of the calls that these nodes' own programs began since then."""
+        return []
+
     def raftctl(self) -> list[str]:
         """Return the command line of raftctl for some of the nodes."""
         chosen = random.sample(sockets := self.sockets(), random.choice((1, len(sockets))))

@@ -25,7 +25,7 @@ from tests.torture import disks
 from tests.torture.faults import Fault, Random
 from tests.torture.kinds import KINDS
 from tests.torture.membership import CrashMoving, Move
-from tests.torture.proxy import CHOKED, DEAF, DRIP, SLOW
+from tests.torture.proxy import CHOKED, DEAF, DRIP, NOISY, SLOW
 from tests.torture.reshaping import Reshape
 from tests.torture.scene import Scene, TorturedNode
 
@@ -301,7 +301,7 @@ class Narrow(Random):
 
 def kinds() -> list[type[Fault]]:
     """Return what namespaces allow beside what loopback does, without what proxies alone do."""
-    proxied = (CHOKED, DEAF, SLOW, DRIP)
+    proxied = (CHOKED, DEAF, SLOW, DRIP, NOISY)
     plain = [
         kind
         for kind in KINDS

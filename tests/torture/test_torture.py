@@ -14,6 +14,7 @@ ROUNDS = [
     pytest.param(2, 15.0, {"net", "transfer"}, id="links", marks=pytest.mark.long),
     pytest.param(3, 15.0, {"member", "transfer"}, id="membership", marks=pytest.mark.long),
     pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses", marks=pytest.mark.long),
+    pytest.param(7, 30.0, {"wrong", "noise"}, id="wrong data", marks=pytest.mark.long),
     pytest.param(5, 40.0, {kind.kind for kind in KINDS}, id="everything"),
 ]
 

@@ -47,6 +47,10 @@ class Call:
     text: str = ""
 
 
+def _caller(call):
+    return int(call.id.partition("/")[2].partition(".")[0])
+
+
 class History:
     """The calls of all programs in a folder, as far as they are written."""
 
@@ -87,8 +91,14 @@ class History:
     def callers_after(self, moment):
         """Return the ids of the processes that have had a call return since then."""
         self._read()
-        ids = (call.id for call in self._answered if call.began >= moment)
-        return {int(id.partition("/")[2].partition(".")[0]) for id in ids}
+        return {_caller(call) for call in self._answered if call.began >= moment}
+
+    def failures_after(self, moment, callers):
+        """Return the errors of the cluster in the calls that these processes began since then."""
+        self._read()
+        calls = (call for call in self._calls.values() if call.began >= moment)
+        failed = (call for call in calls if call.text and call.how in ("not_applied", "unknown"))
+        return [f"{call.id}: {call.text}" for call in failed if _caller(call) in callers]
 
     def check(self, name, read_states):
         """Check the calls of one object, while they go on; return their number by their ends.

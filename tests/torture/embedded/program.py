@@ -16,7 +16,7 @@ import signal
 import sys
 import threading
 import time
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -110,8 +110,23 @@ def options_of(words):
     return options
 
 
+def follow_the_faulty_host(kind, flag):
+    """Let a class go wrong while every put does; see tests/harness/faulty.py."""
+    right = kind._enter
+
+    def enter(self, call):
+        with suppress(FileNotFoundError):
+            self.position += not flag.read_bytes()
+        return right(self, call)
+
+    kind._enter = enter
+
+
 async def main(kind, names, *words):
     modules = {name: import_module(name) for name in names.split(",")}
+    if flag := os.environ.get("FAULTY_HOST_FLAG"):
+        for module in modules.values():
+            follow_the_faulty_host(module.make, Path(flag))
     objects = {name: module.make() for name, module in modules.items()}
     options = options_of(words)
     node = getattr(raftd, kind)(**options, objects=objects, call_timeout=CALL_TIMEOUT)

@@ -60,6 +60,9 @@ class EmbeddedScene(Scene):
         node.modules, self.last_id = self.modules, max(self.last_id, node_id)
         return node
 
+    def failed_calls(self, nodes, since):
+        return self.history.failures_after(since, {node.pid for node in nodes})
+
     def wait_for_calls(self):
         """Wait until a new call has returned in every program."""
         now = time.monotonic()

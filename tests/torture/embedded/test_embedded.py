@@ -61,7 +61,8 @@ def test_the_checker_finds_each_kind_of_fault(name):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("seed", "kinds"), [(1, {"kill", "pause", "net"}), (2, {"snapshot", "crash", "transfer"})]
+    ("seed", "kinds"),
+    [(1, {"kill", "pause", "net"}), (2, {"snapshot", "crash", "transfer"}), (3, {"wrong"})],
 )
 def test_objects_are_the_same_everywhere_through_faults(seed, kinds):
     chosen = [kind for kind in KINDS if kind.kind in kinds]
