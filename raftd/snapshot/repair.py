@@ -144,7 +144,16 @@ class Repair:
             sync_dir(path.parent)
             sync_dir(path.parent.parent)
 
-        await self._threads.run(move)
+        try:
+            await self._threads.run(move)
+        except OSError as error:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"the state of node {self._node.id} cannot be saved as {path}, so it was not"
+                f" replaced: {error.strerror}",
+                hint=f"{path.parent} must be a folder on the data's file system that the node can"
+                " write to",
+            ) from None
         hit("repair.saved")
         self._node.log.warning("state saved", file=str(path), applied=file.header.index)
 

@@ -183,8 +183,9 @@ def test_repair(terminal):
     with Incident() as cluster:
         cluster.start()
         cluster.outvote(3)
-        script = re.sub(r"--id (\d)", rf"-s {cluster.folder}/\1.sock", save + repair)
-        printed = run(terminal, script)
+        for member in cluster.nodes.values():
+            (terminal.folder / member.socket.name).symlink_to(member.socket)
+        printed = run(terminal, save, repair)
     assert re.search(r"(?s)verified .* OUTVOTED .*dry run.*repaired in .*members agree", printed)
 
 

@@ -42,7 +42,7 @@ CALLS = {
     "watch": lambda client: next(client.kv.watch("balance", start_revision=1)),
     "log": lambda client: next(client.log_read(applied=True)),
     "lease": lambda client: client.call(admin.leases([1])),
-    "lock": lambda client: client.lock("job").acquire(timeout=DEADLINE),
+    "holder of a lock": lambda client: client.holder("job"),
 }
 FOR_ADMINISTRATORS = {
     "campaign": lambda client: client.campaign(),

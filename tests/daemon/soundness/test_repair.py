@@ -13,6 +13,7 @@ from tests.daemon.soundness.incident import Incident, is_withheld, logged, reaso
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl, run_ctl
 from tests.harness.processes import DEADLINE, environment, wait_for
+from tests.harness.remote import TlsCluster
 
 
 @pytest.fixture
@@ -39,8 +40,11 @@ def test_a_repair_shows_its_plan_keeps_the_former_state_and_can_be_repeated(clus
     elsewhere = on(cluster[1], "repair", "--yes").out
     assert "nothing to do: node 1 is not outvoted\nnode 3 is outvoted" in elsewhere
     assert "one node" in run_ctl("-s", str(node.socket), "-s", str(cluster[1].socket), "repair").err
-    assert is_withheld(node)
     assert not saved(node)
+    (node.data_dir / "saved").touch()
+    assert "cannot be saved" in repair(node, expect=4)["message"]
+    (node.data_dir / "saved").unlink()
+    assert is_withheld(node)
 
     ran = on(node, "repair", "--yes")
     assert ran.code == 0, ran.err
@@ -141,12 +145,26 @@ def test_without_a_majority_for_one_state_it_is_refused(cluster):
 def test_it_needs_no_log_and_follows_a_change_of_the_members(cluster):
     raftctl("snapshot", "create", node=cluster[2])
     node = cluster.join(4, 1)
-    raftctl("member", "add", f"4={node.address}", node=cluster[1])
+    raftctl("member", "add", 4, node.address, node=cluster[1])
     cluster.put("later")
     cluster.catch_up()
     cluster.compact(1, 2, 3)
     repair(cluster[3])
     cluster.check_sound(balance="right", later="right")
+
+
+@pytest.mark.long
+def test_an_administrator_repairs_it_from_another_host():
+    with TlsCluster(3, "--state-machine", "kv") as cluster:
+        faulty.prepare(cluster[3])
+        faulty.go_wrong(cluster[3])
+        cluster.start()
+        remote = cluster.by("tls")
+        raftctl(*remote.flags(1), "kv", "put", "balance", "right")
+        faulty.wait_until_outvoted(cluster[3])
+        assert raftctl(*remote.flags(3), "repair", "--yes")["node"] == 3
+        with cluster[3].client(DEADLINE) as client:
+            assert client.kv.get("balance").value == b"right"
 
 
 @pytest.mark.long

@@ -110,7 +110,7 @@ def test_a_dispute_ends_when_the_wrong_member_is_replaced():
         assert not is_withheld(cluster[2])
         raftctl("member", "remove", 2, "--yes", node=cluster[1])
         cluster[2].kill()
-        raftctl("member", "add", f"3={cluster.join(3, 1).address}", node=cluster[1])
+        raftctl("member", "add", 3, cluster.join(3, 1).address, node=cluster[1])
         cluster.check_sound(balance="right")
 
 
