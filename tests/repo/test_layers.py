@@ -51,6 +51,7 @@ REAL: Final = (
     "tests.harness.ctl",
     "tests.harness.fake_node",
     "tests.harness.false_peer",
+    "tests.harness.faulty",
     "tests.harness.forking",
     "tests.harness.processes",
     "tests.harness.proxied",
