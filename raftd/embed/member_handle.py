@@ -32,6 +32,7 @@ class MemberHandle:
         self.member: Member | None = None
         self.failure: BaseException | None = None
         self.closed = False
+        self._ended_outvoted: AdminError | None = None
         self._pid = 0
         self._thread = 0
         self._lock = threading.Lock()  # No work is handed to a member that was withdrawn.
@@ -43,6 +44,7 @@ class MemberHandle:
 
     def withdraw(self) -> None:
         with self._lock:
+            self._ended_outvoted = self.outvoted_error()
             self.member, self.closed = None, True
 
     def forked(self) -> None:
@@ -74,6 +76,13 @@ class MemberHandle:
         if member.consensus.cluster.outvoted_at:
             raise member.consensus.cluster.outvoted_error()
         return member
+
+    def outvoted_error(self) -> AdminError | None:
+        """Return the refusal of reads if the member is outvoted, or was when it stopped."""
+        if (member := self.member) is None:
+            return self._ended_outvoted and self._ended_outvoted.with_traceback(None)
+        view = member.consensus.cluster
+        return view.outvoted_error() if view.outvoted_at else None
 
     def not_running(self) -> AdminError:
         if self._pid == os.getpid():

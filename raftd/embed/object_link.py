@@ -13,7 +13,13 @@ from raftd.objects.apply.recording import key_commands
 from raftd.objects.calling.retries import Retries, Steps, Unanswered, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall
-from raftd.objects.format.features import ROWS_VERSION, SCHEMAS_VERSION, features_at, using_schemas
+from raftd.objects.format.features import (
+    ROWS_VERSION,
+    SCHEMAS_VERSION,
+    applying,
+    features_at,
+    using_schemas,
+)
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
@@ -58,6 +64,11 @@ class NodeLink(ObjectRoute):
 
     def not_running(self) -> Exception:
         return self.access.not_running()
+
+    def require_sound(self) -> None:
+        # A call must still read: an outvoted member applies the log.
+        if (error := self.access.outvoted_error()) is not None and not applying.version:
+            raise error
 
     def attach(self) -> None:
         """Make this the link of the object.

@@ -7,6 +7,7 @@ from raftd.objects.calling.methods import Marker, readonly, replicated
 from raftd.objects.format.features import ROWS_VERSION, applying
 from raftd.objects.object import Replicated
 from raftd.objects.representation import represent
+from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import built_in
 
 if TYPE_CHECKING:
@@ -26,6 +27,9 @@ class ReplicatedCounter(Replicated, Generic[N]):
     Attributes:
         value: The number.
     """
+
+    if not TYPE_CHECKING:
+        __getattribute__ = get_attribute  # An outvoted member withholds ``value``.
 
     def __init__(self, value: N = 0) -> None:  # type: ignore[assignment]
         self.value: N = value

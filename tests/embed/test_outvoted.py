@@ -96,3 +96,26 @@ def test_it_starts_outvoted_and_its_program_can_repair_it(start):
         client.repair()
     assert shop.sell("cake", 1) == 2
     assert shop.balance == 101
+
+
+def test_its_program_cannot_read_attributes_or_items_either(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop = cluster.object(3, "shop")
+    sales, prices = shop.sales, shop.prices
+    reads = (
+        *(lambda: shop.balance, shop.total, lambda: sales.value, lambda: int(sales), sales.get),
+        *(lambda: prices["tea"], lambda: len(prices), lambda: "tea" in prices, prices.copy),
+        *(lambda: list(prices), lambda: prices.items, lambda: shop.prices.get("tea")),
+    )
+    outvote(cluster, 3)
+    check_refused(*reads)
+    assert repr(sales) == "<ReplicatedCounter, not available>"
+    cluster.object(1, "shop").sell("jam", 5)
+    cluster.stop(3)
+    check_refused(*reads)
+    cluster.restart(3)
+    shop = cluster.object(3, "shop")
+    check_refused(lambda: shop.balance)
+    cluster.leader()
+    raftctl("-s", cluster.socket(3), "repair", "--yes")
+    assert (shop.balance, int(shop.sales), shop.prices["tea"]) == (105, 2, 100)

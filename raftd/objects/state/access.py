@@ -129,6 +129,8 @@ def get_attribute(instance: Stateful, name: str) -> Any:
         if name[:1] == "_" and (watch := _watch_of(instance, state, name)):
             return watch.get(instance, (path, name))
         return _own(instance, name)
+    if not row.startswith(OBJECT):
+        state.link.require_sound()
     value = _own(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
         state.handed_out.add((path, name))

@@ -93,6 +93,7 @@ class ItemTable:
         if not isinstance(place, Place):
             raise AttributeError(self._name)
         state, path = place.state, join(place.path, self._name)
+        state.link.require_sound()
         with state.lock:
             if state.row(path) != self.marker:
                 raise AttributeError(self._name)

@@ -63,6 +63,9 @@ class ObjectRoute(ABC):
         """Return the error of using an object whose node has not started."""
         return RuntimeError("the object's node does not run")
 
+    def require_sound(self) -> None:  # noqa: B027  (only a node can be outvoted)
+        """Raise AdminError if the program may not read the state in this process."""
+
     @abstractmethod
     def invoke(self, call: ObjectCall) -> Any:
         """Run a replicated method, and return its result."""
