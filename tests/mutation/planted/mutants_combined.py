@@ -39,7 +39,7 @@ plant(
 plant(
     "combined-no-checksum",
     "a damaged frame is taken as it is",
-    "I3 I5 I14 I8 I9",
+    "I3 I5 I6 I8 I9 I14",
     ("raftd.transport.checksums:SealedDecoder.feed", "if not is_intact(frame):", "if False:"),
     needs={"profile": "wrong-members"},
 )
@@ -63,7 +63,7 @@ plant(
     "a Rollback that only new voters hold leaves the cluster without a leader",
     "liveness",
     ("raftd.membership.rollback:StrandedRollback.heard", "if report.rollback_index", "if False"),
-    needs=_with("operator", "handicaps", "power_cuts"),
+    needs=_with("operator", "handicaps"),
 )
 plant(
     "combined-done-too-early",

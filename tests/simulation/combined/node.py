@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import nullcontext
 from dataclasses import replace
+from itertools import count
 
 from raft.eraftpb import MsgSnapshot
 from raftd.consensus.flush import Threads
+from raftd.consensus.log_size import InheritedLog
 from raftd.member import Member
 from raftd.service.handlers.maintenance import DataService
 from raftd.service.handlers.soundness import SoundnessService
@@ -33,6 +35,8 @@ ROLLOUTS = (0, 0, 0, 0, *ELECTION_TICKS)
 _MARK = b"~"
 """A wrong command also writes a key with this prefix, which follows the state wherever it goes."""
 _ENDS_KEPT = 3
+_SLOW_ENTRY_SECONDS = 0.04
+"""What a slow host measures for each entry, so that its turns end within a Ready."""
 
 
 class _Threads(Threads):
@@ -119,7 +123,12 @@ class FullNode(EngineNode):
             self.world.state_copied(self)
 
         replica.replace_state = go_back
-        self.snapshots = Snapshots(self.consensus, replica, self.witnesses, self._dial, _Threads())
+        if self.id % 2 and "handicaps" in self.world.settings.mechanisms:
+            replica._clock = count(step=_SLOW_ENTRY_SECONDS).__next__
+        node = self.consensus
+        self.snapshots = Snapshots(
+            node, replica, self.witnesses, self._dial, _Threads(), InheritedLog(node, self.store)
+        )
         return self, (self.snapshots.consider,)
 
     # -- Writes --------------------------------------------------------------------------------
@@ -142,6 +151,10 @@ class FullNode(EngineNode):
         self.replica.save()
 
     def _persist_daemon(self, ready):
+        replaces = ready.entries and ready.entries[0].index <= self.store.last_index()
+        if replaces and "lost_sectors" in self.world.settings.mechanisms:
+            self.note_end()  # Such a record is the worst one to lose.
+            self.world.run.moment()
         self._is_writing = True
         results = super()._persist_daemon(ready)
         self._is_writing = False

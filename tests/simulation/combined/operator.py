@@ -13,18 +13,28 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import NamedTuple
 
 from raft import majority
 from raftd.storage.entry_text import change_in_words
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
-from tests.harness.checkers import FINALIZE, read_change
+from tests.harness.checkers import FINALIZE, Conf, read_change
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.operating.commands import draw_command
 
 _NODES_MAX = 9
+_COMMAND_SECONDS = 6.0
 _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
+
+
+class _Before(NamedTuple):
+    """The cluster when a command was sent."""
+
+    conf: Conf
+    plan: Change | None
+    time: float
 
 
 class Operator(Mechanism):
@@ -54,13 +64,26 @@ class Operator(Mechanism):
         members = run.responsive(conf.members() & world.nodes.keys())
         if not members:
             return
-        if self.is_in_force() and rng.random() < 0.5:
-            command = Change(kind=Change.ABORT)
+        node_id, chance = rng.choice(members), rng.random()
+        if conf.joint and chance < 0.3:
+            target = rng.choice(sorted(conf.new_voters))
+            run.tell(f"transfer to {target}")
+            run.ask(node_id, 2.0, transfer_leader={"id": target})
+        elif self.is_in_force() and chance < 0.7:
+            self._send(self.some_node().id, Change(kind=Change.ABORT))
         else:
             newcomers, planned = self._newcomers(), self._plan() is not None
             addresses = world.nodes[1].where_all_are()
             command = draw_command(rng, conf, newcomers, addresses, planned=planned)
-        self._send(rng.choice(members), command)
+            if newcomers and chance > 0.75:
+                # Most voters are new: the two majorities then have least in common.
+                voters = sorted({*newcomers, *rng.sample(sorted(conf.voters), rng.randrange(2))})
+                kind, addrs = (
+                    rng.choice((Change.BEGIN, Change.CHANGE)),
+                    {i: addresses[i] for i in voters},
+                )
+                command = Change(kind=kind, voters=voters, addrs=addrs)
+            self._send(node_id, command)
 
     def before_storm(self):
         self.later(self.run.between((0.0, 500.0)), self.strike)
@@ -83,8 +106,9 @@ class Operator(Mechanism):
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
-        then = partial(self._answered, command, self._changes, self._conf().voters)
-        self.run.ask(node_id, 6.0, then, member_change=command)
+        before = _Before(self._conf(), self._plan(), self.run.now)
+        then = partial(self._answered, command, self._changes, before)
+        self.run.ask(node_id, _COMMAND_SECONDS, then, member_change=command)
 
     def _is_only_change(self, number):
         """Return whether no other command than this one can begin or finish a change."""
@@ -94,7 +118,7 @@ class Operator(Mechanism):
             for other, (node_id, incarnation) in self._unanswered.items()
         )
 
-    def _answered(self, command, number, voters_before, answer):
+    def _answered(self, command, number, before, answer):
         run, error = self.run, answer.error
         run.tell(f"{change_in_words(command)}: {error or 'done'}")
         run.moment()
@@ -108,9 +132,10 @@ class Operator(Mechanism):
             self._check_aborted(answer.response.member_change)
         elif command.kind == Change.ABORT:
             refused = error.code in _TOO_LATE and error.outcome is Outcome.NOT_APPLIED
-            if refused and not self._unanswered and self._can_be_aborted():
+            timed_out = run.now > before.time + 900 * _COMMAND_SECONDS
+            if refused and not timed_out and self._can_be_aborted(before):
                 raise run.violation("abort_refused", "an abort is refused, but is not too late")
-        elif error is None and not self._conf().joint and self._conf().voters != voters_before:
+        elif error is None and not self._conf().joint and self._conf().voters != before.conf.voters:
             reply = answer.response.member_change
             if {*reply.after.voters} == self._conf().voters and self.rng.random() < 0.7:
                 run.end_storm_with(self._drill_after_done)
@@ -126,14 +151,13 @@ class Operator(Mechanism):
         changes = (entry for log in logs for entry in log if entry.entry_type)
         return any(e.index > begin and read_change(e)[0] == FINALIZE for e in changes)
 
-    def _can_be_aborted(self):
-        conf = self._conf()
-        if conf.joint and conf.new_voters != conf.voters:
-            return not self._finalize_is_in_a_log()
-        # The newcomers of a change are added by a step that leaves the plan as it is.
-        plan, leader = self._plan(), self.world.leader()
-        known = leader is not None and leader.applier.index == self.world.checker.committed
-        return known and plan is not None and plan.kind != Change.FINALIZE and conf.joint
+    def _can_be_aborted(self, before):
+        """Return whether the change that the abort was sent for is still short of its end."""
+        conf, plan = self._conf(), self._plan()
+        if plan is not None and plan.kind != Change.FINALIZE:
+            return plan == before.plan
+        is_same = before.conf == conf or (before.plan and before.plan.kind != Change.FINALIZE)
+        return conf.joint and is_same and not self._finalize_is_in_a_log()
 
     def _check_aborted(self, reply):
         conf = self._conf()

@@ -6,6 +6,7 @@ from functools import partial
 
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import kv
+from raftwire.peer import ControlCommand
 from tests.harness.cluster import Op
 from tests.harness.restoring import restored
 from tests.simulation.combined.mechanism import Mechanism
@@ -21,14 +22,29 @@ class Handicaps(Mechanism):
         ids = sorted(self.world.nodes.keys() - self.world.deleted)
         node_id = getattr(self.some_node(), "id", ids[0])
         kind = rng.choice(("kill", "freeze", "fill", "slow_down", "cut", "cut", "isolate"))
-        if kind in ("cut", "isolate"):
+        conf = self.world.checker.conf
+        if conf.joint and rng.random() < 0.5:
+            new = conf.new_voters - conf.voters
+            run.tell(f"cut {sorted(new)} from the others")
+            run.sever({link for a in new for b in {*ids} - new for link in ((a, b), (b, a))})
+            for other in sorted(new):
+                self.later(run.between((1000.0, 6000.0)), partial(run.reconnect, other))
+        elif kind in ("cut", "isolate"):
             others = [i for i in ids if i != node_id and (kind == "isolate" or rng.random() < 0.5)]
             run.tell(f"cut {node_id} from {others}")
             run.sever({link for i in others for link in ((node_id, i), (i, node_id))})
+            if self.world.leader() is self.world.nodes[node_id] and node_id not in run.paused:
+                self.world.perform(node_id, partial(_append_some, rng.choice((0, 10, 50))))
         else:
             run.tell(f"{kind} {node_id}")
             getattr(run, kind)(node_id)
         self.later(run.between((100.0, 6000.0)), partial(run.mend, node_id))
+        run.moment()  # An operator often reacts to a fault.
+
+
+def _append_some(count, node):
+    for _ in range(count):
+        node.engine.proposals.submit(ControlCommand(noop={}), 1.0, local=True)
 
 
 class ReadLeases(Mechanism):

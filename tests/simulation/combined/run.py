@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 import os
 import random
-import shutil
 import tempfile
 from contextlib import ExitStack
 from functools import partial
@@ -63,7 +62,8 @@ class CombinedRun(OperatorRun):
     def __init__(self, seed, settings):
         # Snapshots are real files, and a disk would take most of the time for syncing them.
         in_memory = _MEMORY if os.access(_MEMORY, os.W_OK) else None
-        self.folder = Path(tempfile.mkdtemp(prefix="raft-simulation-", dir=in_memory))
+        self._folder = tempfile.TemporaryDirectory(prefix="raft-simulation-", dir=in_memory)
+        self.folder = Path(self._folder.name)
         self.storm = None  # An object for each storm; None while it is calm.
         self._after_storm = None
         self._aims = 0
@@ -105,7 +105,7 @@ class CombinedRun(OperatorRun):
         """End the nodes' tasks, and delete their files."""
         for node in self.world.nodes.values():
             node.loop.close()
-        shutil.rmtree(self.folder)
+        self._folder.cleanup()
 
     def phases(self):
         """Run the rounds."""

@@ -567,7 +567,8 @@ class EngineNode(DaemonNode, Wiring):
         if (failure := self._dead or self.loop.failure) is not None:
             raise failure
         self.drop_unwanted_snapshot()
-        if not self.engine.has_work and self.raw.has_ready():
+        waits_for_budget = self.replica.budget.left <= 0 and self.loop.ready
+        if not (self.engine.has_work or waits_for_budget) and self.raw.has_ready():
             raise Violation("liveness", f"node {self.id} has a Ready and has scheduled no turn")
         refused = self.engine.counters.messages_refused
         if refused != self.refused_before:
