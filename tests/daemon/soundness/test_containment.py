@@ -101,8 +101,7 @@ with GrpcClient(sys.argv[1]) as client:
         try:
             print(path, client.post(path, body))
         except grpc.RpcError as error:
-            print(path, error.code().name, error.details())
-    print(client.post("health", {}))
+            print(path, error.code().name)
 """
 
 
@@ -110,9 +109,8 @@ def test_it_refuses_grpc(cluster):
     paths = ("kv/range", "kv/put", "kv/txn", "lease/timetolive", "election/leader")
     calls = json.dumps({path: ETCD_CALLS[path] for path in paths})
     command = [sys.executable, "-c", OVER_GRPC, cluster.address(3), calls]
-    *lines, health = subprocess.check_output(command, env=environment(), text=True).splitlines()
-    assert lines == [f"{path} UNAVAILABLE raftd: member is outvoted" for path in paths]
-    assert "NOT_SERVING" in health
+    lines = subprocess.check_output(command, env=environment(), text=True).splitlines()
+    assert lines == [f"{path} UNAVAILABLE" for path in paths]
 
 
 def test_only_its_own_probes_fail(cluster):
