@@ -288,9 +288,7 @@ def test_a_wrong_leader_does_not_overwrite_a_member_that_lags():
             cluster.put(f"k{number}")
         cluster.compact(3)
         cluster[2].start()
-        wait_for("node 2 to follow", lambda: cluster.settle() == 3)
-        # The advice of raftctl-repair(1): node 1 has the entries that make node 2 a witness.
-        cluster.lead(1)
+        # It hands over to node 1, which has the entries that make node 2 a witness.
         faulty.wait_until_outvoted(cluster[3])
         wait_for("node 2 to serve", lambda: serves(cluster[2]))
         with cluster[2].client(DEADLINE) as client:
