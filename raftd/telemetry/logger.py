@@ -16,7 +16,7 @@ from typing import Any, Final, TextIO
 
 from structlog.stdlib import BoundLogger, filter_by_level
 
-from raftd.telemetry.output import Output, device_of
+from raftd.telemetry.output import Output, device_of, is_journal
 from raftwire.errors import SEPARATOR
 
 Log = BoundLogger
@@ -212,7 +212,6 @@ def with_priority(level_name: str, text: str) -> str:
 def in_journal(stream: TextIO | Output) -> bool:
     """Return whether what is written to a stream goes to systemd's journal."""
     try:
-        found = os.fstat(stream.fileno())
+        return is_journal(stream.fileno())
     except (OSError, ValueError):
         return False
-    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"

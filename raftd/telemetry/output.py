@@ -104,12 +104,44 @@ def device_of(directory: Path) -> int:
 
 
 def nonblocking_stderr() -> int:
-    """Return a descriptor of standard error for signal handlers, which cannot use a thread."""
+    """Return a descriptor of standard error for signal handlers, which cannot use a thread.
+
+    The mode of the inherited descriptor is shared with other processes and outlasts this one.
+    """
     mode = os.fstat(2).st_mode
-    if stat.S_ISSOCK(mode):
-        os.set_blocking(2, False)  # It cannot be opened again. The journal's is this process's own.
-    elif not stat.S_ISREG(mode):
-        # Opened again, because other processes share the mode of the inherited descriptor.
-        with contextlib.suppress(OSError):
+    if stat.S_ISREG(mode):
+        return 2
+    if not stat.S_ISSOCK(mode):
+        try:
             return os.open("/proc/self/fd/2", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
-    return 2
+        except OSError:
+            return 2
+    if os.environ.get("SYSTEMD_EXEC_PID") == str(os.getpid()) and is_journal(2):
+        os.set_blocking(2, False)  # systemd has connected it for this process alone.
+        return 2
+    return _relay_to_stderr()
+
+
+def _relay_to_stderr() -> int:
+    """Return a non-blocking pipe that is copied to a socket, which cannot be opened again.
+
+    A process copies it, because a thread would die with the crash whose stacks it should deliver.
+    That process ends when this one has.
+    """
+    source, sink = os.pipe()
+    try:
+        actions = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
+        os.posix_spawn("/bin/cat", ["cat"], {}, file_actions=actions, setsid=True)
+    except (OSError, NotImplementedError):
+        os.close(sink)
+        return 2
+    finally:
+        os.close(source)
+    os.set_blocking(sink, False)
+    return sink
+
+
+def is_journal(descriptor: int) -> bool:
+    """Return whether what is written to a descriptor goes to systemd's journal."""
+    found = os.fstat(descriptor)
+    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"

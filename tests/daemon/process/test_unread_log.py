@@ -1,6 +1,7 @@
 """A log that nobody reads stops no node: its lines are dropped and counted."""
 
 import contextlib
+import os
 import signal
 import socket
 import subprocess
@@ -80,3 +81,26 @@ def test_ready_is_repeated_if_the_service_manager_did_not_take_it(tmp_path):
         notifier.alive()
         notifier.alive()
         assert [manager.recv(100), manager.recv(100)] == [b"READY=1\nWATCHDOG=1", b"WATCHDOG=1"]
+
+
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGABRT])
+def test_a_shared_socket_keeps_its_mode_and_gets_the_stacks(short_dir, end):
+    ours, shared = socket.socketpair()
+    command = [sys.executable, "-m", "raftd", "--id=1", f"--peers=1=127.0.0.1:{free_port()}"]
+    command += [f"--data-dir={short_dir}/data", f"--admin-socket={short_dir}/1.sock"]
+    ours.settimeout(DEADLINE)
+    with ours, shared, ours.makefile() as lines:
+        process = subprocess.Popen(command, env=environment(), stderr=shared, cwd=short_dir)
+        try:
+            assert any('"serving"' in line for line in lines)
+            assert os.get_blocking(shared.fileno())
+            process.send_signal(signal.SIGUSR1)
+            assert any("most recent call first" in line for line in lines)
+            process.send_signal(end)
+            process.wait(DEADLINE)
+        finally:
+            process.kill()
+        assert os.get_blocking(shared.fileno())
+        shared.close()
+        # It is read to its end, so no process that has the socket is left.
+        assert ("Fatal Python error" in lines.read()) == (end == signal.SIGABRT)
