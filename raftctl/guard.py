@@ -158,8 +158,10 @@ class Guard:
             self._start(argv, group, ignored)
         while self._reap():
             self._enforce_deadlines()
-            sources = [woken, self._control] if self._connected else [woken]
-            for source in select.select(sources, [], [], self._sleep_seconds())[0]:
+            sources = select.poll()  # select() refuses descriptors from 1024 on.
+            for source in (woken, self._control) if self._connected else (woken,):
+                sources.register(source, select.POLLIN)
+            for source, _ in sources.poll(1000 * self._sleep_seconds()):
                 if source == woken:
                     os.read(woken, 4096)
                 else:

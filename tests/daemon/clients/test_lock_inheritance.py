@@ -130,3 +130,13 @@ def test_programs_are_found_and_started_in_the_same_way(run, tmp_path):
 def test_a_signal_that_ends_the_command_is_reported_as_by_flock(run):
     flock, _, ours = run(["sh", "-c", "kill -USR1 $$"])
     assert ours == flock == (128 + signal.SIGUSR1, "")
+
+
+@pytest.mark.skipif(resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 2048, reason="too few files")
+def test_more_descriptors_than_select_takes_are_inherited(run):
+    def prepare():
+        resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+        for number in range(3, 1100):
+            os.dup2(0, number)
+
+    assert run(["readlink", "/proc/self/fd/1099"], prepare) == [(0, "/dev/null\n")] * 3
