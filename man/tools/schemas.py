@@ -491,7 +491,7 @@ def _answers() -> dict[str, Answer]:
         "snapshot save": Answer(
             record(message(wire.SnapshotInfo), file=TEXT, optional={"stale": BOOL})
         ),
-        "snapshot inspect": Answer(record(SNAPSHOT_FILE, sha256=HEX, ok=BOOL)),
+        "snapshot inspect": Answer(record(SNAPSHOT_FILE, sha256=HEX, ok=BOOL, format_version=UINT)),
         "snapshot restore": Answer(
             record(
                 SNAPSHOT_FILE,

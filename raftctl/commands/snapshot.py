@@ -245,6 +245,7 @@ def _regular(file: Path) -> str:
 
 def _described(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     config = found["config"]
+    yield "format version", found["format_version"]
     yield "cluster", found["cluster_id"]
     yield "state machine", found["state_machine"]
     yield "index", found["index"]

@@ -18,7 +18,12 @@ def inspect(arguments: Arguments) -> Result:
     """Verify a snapshot file and describe it."""
     with open(arguments["file"], "rb") as stream:
         reader = verify_file(stream)
-    return {"sha256": reader.sha256.hex(), "ok": True, **describe_file(reader)}
+    return {
+        "sha256": reader.sha256.hex(),
+        "ok": True,
+        "format_version": reader.version,
+        **describe_file(reader),
+    }
 
 
 def history(arguments: Arguments) -> Result:

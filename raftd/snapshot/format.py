@@ -198,6 +198,7 @@ class StreamReader:
             )
         if length > HEADER_BYTES_MAX:
             raise SnapshotDamaged(f"the snapshot's header claims {length} bytes")
+        self.version: int = version
         self.header = SnapshotHeader.decode(self._read(length))
 
     def chunks(self) -> Iterator[list[tuple[ColumnFamily, bytes, bytes]]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import stat
 import subprocess
@@ -12,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from raftctl.ports import free_port
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import AdminError, Code, kv
 from raftwire.admin import new_key
-from tests.harness.ctl import raftctl
+from tests.harness.ctl import raftctl, run_ctl
 from tests.harness.processes import Cluster, Node, environment, running_cluster, wait_for
 
 
@@ -60,6 +62,9 @@ def test_a_saved_snapshot_makes_a_new_cluster(cluster: Cluster, short_dir: Path)
     term = max(status.term for node in cluster.running() if (status := node.status()))
 
     found = raftctl("snapshot", "inspect", file)
+    assert found["format_version"] == found["settings"]["cluster_version"] == CLUSTER_VERSION_MAX
+    shown = run_ctl("snapshot", "inspect", str(file)).out
+    assert re.search(rf"format version:? +{CLUSTER_VERSION_MAX}\n", shown)
     assert (found["index"], found["sha256"]) == (saved["index"], saved["sha256"])
     assert (found["cluster_id"], found["state_machine"]) == (old_cluster, "kv")
     assert found["config"]["voters"] == [1, 2, 3]
