@@ -29,6 +29,7 @@ from raftctl.commands.doctor_checks import (
     disk_speed,
     worst,
 )
+from raftctl.commands.doctor_settings import check_settings
 from raftctl.errors import CtlError, ExitCode
 from raftctl.files import FILE, FOLDER
 from raftctl.launch import command_line, run_tool
@@ -72,7 +73,8 @@ def doctor(
     that data into place, as raftd would.
     """
     try:
-        findings = check_running(_collect(session))
+        facts = _collect(session)
+        findings = check_running(facts) + check_settings(facts)
     except CtlError as error:
         if _is_remote(session) and not (config_file or data_dir):
             advice = f"{error.hint}; " if error.hint else ""

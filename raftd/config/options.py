@@ -147,6 +147,7 @@ class DaemonConfig:
         "What to do with an empty data directory. auto: use --peers and start when all of them "
         "have met, or --join. new: use --peers without waiting for all. join: use --join. "
         "never: do not start.",
+        reload=True,
     )
     cluster_token: str = _option(
         "cluster.token",

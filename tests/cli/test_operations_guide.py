@@ -164,11 +164,14 @@ def machines(short_dir: Path) -> Iterator[Machines]:
 
 
 def start_cluster(machines: Machines) -> str:
-    certificates, start, look, _ = section("Starting a cluster")
+    certificates, start, look, protect, _ = section("Starting a cluster")
     machines.run(certificates, 1)
     for number in (1, 2, 3):
         machines.run(start, number)
-    return machines.run(look, 2)
+    seen = machines.run(look, 2)
+    for number in (1, 2, 3):
+        assert "cluster.bootstrap" in machines.run(protect, number)
+    return seen
 
 
 def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
@@ -187,12 +190,13 @@ def test_starting_a_cluster_and_replacing_a_node(machines: Machines) -> None:
     assert "changed settings: none" in machines.run(*section("Changing settings"), 2)
 
     machines.kill(3)
-    issue, join, replace = section("Replacing a dead node")
+    issue, join, replace, protect = section("Replacing a dead node")
     machines.run(issue, 1)
     machines.run(join, 4)
     seen = machines.run(replace, 1)
     assert "REPLACED 3 by 4" in seen
     assert re.search(r"config stable@\d+ · voters 1,2,4\n", seen)
+    assert "cluster.bootstrap" in machines.run(protect, 4)
 
 
 @pytest.mark.long

@@ -1,9 +1,10 @@
-"""A reload that fails changes no setting."""
+"""A reload that fails changes no setting, and settings that would prevent a start are reported."""
 
 import pytest
 
 from raftwire import AdminError
 from tests.daemon.security.issuing import arguments, make_certificates
+from tests.harness.ctl import on
 from tests.harness.processes import Cluster
 
 
@@ -31,3 +32,25 @@ def test_a_file_that_cannot_be_used_leaves_all_settings_as_they_were():
                 assert status.versions.cluster_version == 1
                 assert not status.tls.error
         assert '"settings reloaded"' not in node.log_path.read_text()
+
+
+def findings_of(node, check):
+    return [one for one in on(node, "--json", "doctor").data["findings"] if one["check"] == check]
+
+
+def test_doctor_suggests_that_a_start_without_data_be_refused():
+    with Cluster(1) as cluster:
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        file.write_text("")
+        node.arguments += ["--config", str(file)]
+        cluster.start()
+        (finding,) = findings_of(node, "bootstrap")
+        assert finding["state"] == "warn"
+        assert 'bootstrap = "never"' in finding["advice"]
+        file.write_text('[cluster]\nbootstrap = "never"')
+        assert on(node, "reload").code == 0
+        assert [one["state"] for one in findings_of(node, "bootstrap")] == ["ok"]
+        assert node.terminate() == 0
+        node.data_dir.rename(cluster.folder / "not mounted")
+        node.start()
+        assert node.wait() == 4
