@@ -1,0 +1,1 @@
+"""The operations page and the shipped unit under a real systemd: `make systemd`."""
