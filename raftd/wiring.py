@@ -145,7 +145,7 @@ class Wiring(ABC):
 
     def _maintain(self) -> None:
         self._maintained_index, self._maintained_saves = self.applier.index, self._replica.saves
-        # Limits of a few entries would be exceeded by far within one tick.
+        # Run again after an eighth of a limit; once per tick would overshoot small ones.
         limits = (self.config.compact_entries, self.config.snapshot_entries)
         self._maintain_at = self.applier.index + min(filter(None, limits), default=2**32) // 8
         for step in self._maintenance:

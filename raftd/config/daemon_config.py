@@ -357,7 +357,7 @@ def _check_numbers(values: dict[str, Any]) -> list[str]:
             "--max-uncommitted-size is below --max-size-per-msg: no message could be filled"
         )
     if values["snapshot_rate"] and values["snapshot_rate"] < 2**16:
-        problems.append("--snapshot-rate below 64KiB a second would never finish; 0 is no limit")
+        problems.append("--snapshot-rate below 64KiB a second would never finish; 0 means no limit")
     return problems
 
 

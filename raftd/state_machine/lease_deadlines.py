@@ -64,7 +64,7 @@ class LeaseDeadlines(Records):
         changed.clear()
 
     def apply(self, command: Command) -> None:
-        """Carry out the command of a leader."""
+        """Advance the lease clock, and update deadlines."""
         if command.clock_ms > self.clock_ms:
             self.clock_ms = command.clock_ms
             self.unsaved[keys.LEASE_CLOCK] = _U64.pack(self.clock_ms)

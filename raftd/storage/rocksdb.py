@@ -254,8 +254,8 @@ class RocksStore:
     def _require_database(path: Path) -> None:
         if exists(path / f"{INITIALIZING}.json"):
             raise DataDirError(
-                f"the creation of the store in {path} did not finish; nothing was promised from"
-                " it yet; run the same bootstrap or join again"
+                f"the creation of the store in {path} did not finish; it holds no acknowledged"
+                " data; run the same bootstrap or join again"
             )
         if exists(path / DB_DIR / "CURRENT"):
             return

@@ -352,7 +352,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         context.put(FULL, U64.pack(self.revision))
 
     def restored(self, context: ApplyContext) -> None:
-        """Leave out the revisions that lost changes may have had."""
+        """After a restore, skip every revision that lost writes may have used."""
         self.history.skip(context, self.revision)
         self.revision = self.history.last
 

@@ -34,7 +34,7 @@ from raftwire.proto import kv_pb2 as pb
 
 REWINDS_MAX: Final = 64
 REWIND_KEYS_MAX: Final = 100_000
-"""Rewinds that are remembered, and their keys together beside the largest and the one used last."""
+"""Rewinds that are remembered, and their total keys, not counting the largest and the newest."""
 
 REWIND_STEPS_MAX: Final = 4
 """Pages of the history that one query reads; the client asks again if there are more."""
