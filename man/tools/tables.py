@@ -13,8 +13,9 @@ from man.tools.python import attribute_docs
 from man.tools.text import PageError, code, heading, prose, table
 from raftd.config.options import OPTIONS, Option
 from raftd.service.access import RULES, Right
+from raftd.state_machine.kv.refusals import Reason
 from raftd.telemetry.events import NAMES
-from raftd.web.metrics import TEXTS
+from raftd.web.metrics import _LABELS, TEXTS
 from raftwire import Client
 from raftwire.errors import Code
 from raftwire.proto import admin_pb2
@@ -68,8 +69,19 @@ def metric_names() -> dict[str, str]:
 
 def metrics(_level: int) -> Iterator[str]:
     """Yield the table of metrics."""
-    rows = [(code(name), prose(text)) for name, text in metric_names().items()]
-    yield table(("Metric", "Meaning"), rows)
+    rows = [
+        (code(name), ", ".join(map(code, _LABELS[name])), prose(text))
+        for name, text in metric_names().items()
+    ]
+    yield table(("Metric", "Labels", "Meaning"), rows)
+
+
+def kv_refusals(_level: int) -> Iterator[str]:
+    """Yield the table of the reasons for which ``kv`` refuses a request."""
+    texts = attribute_docs(Reason)
+    if lacking := [reason.name for reason in Reason if reason.name not in texts]:
+        raise PageError(f"{', '.join(lacking)} of kv's Reason needs a #: comment")
+    yield table(("Reason", "Meaning"), [(code(one), prose(texts[one.name])) for one in Reason])
 
 
 def events(_level: int) -> Iterator[str]:
@@ -87,8 +99,8 @@ def limits(_level: int, module_name: str = "raftwire.limits") -> Iterator[str]:
         if name.isupper() and isinstance(number, int | float):
             # The value is shown with its unit.
             meaning = re.sub(r", (bytes|milliseconds)(?=[.;:,])", "", prose(text))
-            rows.append((_with_unit(name, number), meaning))
-    yield table(("Limit", "Meaning"), rows)
+            rows.append((code(name), _with_unit(name, number), meaning))
+    yield table(("Limit", "Value", "Meaning"), rows)
 
 
 def _with_unit(name: str, number: float) -> str:
@@ -102,7 +114,7 @@ def _with_unit(name: str, number: float) -> str:
         for unit, size in (("h", 3_600_000), ("min", 60_000), ("s", 1000)):
             if number and number % size == 0:
                 return f"{int(number // size):,} {unit}"
-        return f"{number:,} ms"
+        return f"{number:,g} ms"
     return f"{number:,g} s" if "SECONDS" in words else f"{number:,}"
 
 

@@ -50,7 +50,7 @@ _BY_KIND: Final = {
         "leadership": "This node's role, or the leader it knows, has changed.",
         "candidate": "This node asks for votes.",
         "pre-candidate": "This node has started a pre-vote.",
-        "ignored: no member": "A node that is no member asked for votes, or claims to lead.",
+        "ignored: no member": "A non-member asked for votes, or claims to lead.",
         "leader": "This node has been elected.",
         "no quorum heard of: stepping down": "A leader does not hear from a majority.",
         "stepping down: no voter any more": "A leader is not a voter any more.",

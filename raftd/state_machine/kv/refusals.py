@@ -10,19 +10,33 @@ from raftd.state_machine.interface import CommandRefused
 class Reason(enum.StrEnum):
     """The codes of refusals. They are replicated with the results: never rename one."""
 
+    #: The request is malformed, such as a key that is empty or too long; the message says how.
     INVALID = "invalid"
+    #: A put should keep the value or the lease of a key that does not exist.
     KEY_NOT_FOUND = "key_not_found"
+    #: A transaction changes one key twice.
     DUPLICATE_KEY = "duplicate_key"
+    #: A transaction has too many commands and comparisons. Split it.
     TOO_MANY_OPERATIONS = "too_many_operations"
+    #: The command would read, compare or delete too much. Use smaller ranges.
     TOO_MANY_KEYS = "too_many_keys"
+    #: The keys and values that the command would return are too large. Ask for fewer.
     ANSWER_TOO_LARGE = "answer_too_large"
+    #: The lease has expired, was revoked, or never existed. Its keys and locks are gone.
     LEASE_NOT_FOUND = "lease_not_found"
+    #: A lease with this id exists already.
     LEASE_EXISTS = "lease_exists"
+    #: The time to live is 0, or above the limit.
     LEASE_TTL = "lease_ttl"
+    #: A former leader wanted to expire a lease that has more time now. The lease stays.
     LEASE_RENEWED = "lease_renewed"
+    #: The cluster has as many leases as it allows. Revoke some, or share them.
     TOO_MANY_LEASES = "too_many_leases"
+    #: The list of denied clients is full, or the command names too many.
     TOO_MANY_DENIED = "too_many_denied"
+    #: The revision is older than the history that is kept. Read the current state.
     COMPACTED = "compacted"
+    #: The revision does not exist yet.
     FUTURE_REVISION = "future_revision"
 
 

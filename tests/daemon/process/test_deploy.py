@@ -21,7 +21,7 @@ from raftctl.commands.tls_authority import describe
 from raftctl.ports import free_port
 from tests.daemon.process.watched import Watched
 from tests.harness.needs import needs
-from tests.harness.processes import environment, running_cluster, wait_for
+from tests.harness.processes import DEADLINE, environment, running_cluster, wait_for
 from tests.repo.tree import ROOT
 
 DEPLOY = Path(raftd.__file__).parent / "deploy"
@@ -37,6 +37,17 @@ def test_every_file_is_installed_with_the_wheel() -> None:
 
 
 # --- alerts -----------------------------------------------------------------------------------
+
+
+def test_every_alert_links_to_its_section_of_the_manual() -> None:
+    page = ROOT / "man/raftd-troubleshooting.7.md"
+    rows = re.findall(r"^\| (`Raftd.*) \| \[.*\]\((#.*)\) \|$", page.read_text(), re.MULTILINE)
+    listed = {name: anchor for names, anchor in rows for name in re.findall(r"\w+", names)}
+    rules = yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]
+    assert {rule["alert"]: rule["annotations"]["runbook_url"] for rule in rules} == {
+        name: f"file:///opt/raftd/share/doc/raftd/{page.name}{anchor}"
+        for name, anchor in listed.items()
+    }
 
 
 @needs("promtool")
@@ -64,6 +75,12 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         cluster[2].kill()
         wait_for("no quorum", lambda: cluster.web[1].status("/readyz") == 503)
         scrapes["RaftdServesNothing RaftdToleratesNoFailure"] = scrape(cluster, 1)
+    with Watched(3) as cluster:
+        cluster.start()
+        with cluster[1].client(DEADLINE) as client:
+            client.member_remove(3)
+        wait_for("the removal", lambda: cluster[3].status().role == "removed")
+        scrapes["RaftdNotAMember"] = scrape(cluster, 3)
     with Watched(1, "--min-free-disk", "9999GiB") as cluster:
         cluster.start()
         wait_for("the alarm", lambda: cluster.web[1].status("/readyz") == 503)
@@ -71,10 +88,10 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
     for alerts, changes in {
         "RaftdNodeDown": {"up": "0"},
         "RaftdDataDiffers": {'raftd_health_reason{cause="data_differs"}': "1"},
-        "RaftdOutvoted": {'raftd_health_reason{cause="outvoted"}': "1"},
-        "RaftdDamagedFrames": {"raftd_damaged_frames_total": "0+1x60"},
+        "RaftdMemberLags": {'raftd_health_reason{cause="link_down"}': "1"},
         "RaftdMemberFull": {'raftd_health_reason{cause="member_full"}': "1"},
-        "RaftdCertificateEnds": {"raftd_tls_not_after_seconds": "86400"},
+        "RaftdCertificateEnds": {"raftd_tls_renewal_due": "1"},
+        "RaftdDamagedFrames": {"raftd_damaged_frames_total": "0+1x60"},
         "RaftdStateNearLimit": {"raftd_snapshot_bytes": str(49 * 2**30)},
         "RaftdClockDiffers": {'raftd_peer_clock_ahead_seconds{peer="2"}': "-5"},
         "RaftdChangeUnfinished": {"raftd_joint": "1"},
@@ -85,6 +102,8 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         },
     }.items():
         scrapes[alerts] = {"up": "1", **healthy, **changes}
+    outvoted = {'raftd_health_reason{cause="outvoted"}': "1", "raftd_failure_tolerance": "0"}
+    scrapes["RaftdOutvoted"] = healthy | outvoted
     rules = yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]
     names = [rule["alert"] for rule in rules]
     assert {name for alerts in scrapes for name in alerts.split()} == set(names)
