@@ -7,29 +7,18 @@ from pathlib import Path
 
 import click
 
-from man.tools import html, pages
+from man.tools import pages
 from man.tools.text import PageError
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.argument("chosen", metavar="[PAGE]...", nargs=-1, type=click.Path(True, path_type=Path))
 @click.option("--no-roff", is_flag=True, help="Write only the Markdown files.")
-@click.option(
-    "--html",
-    "html_directory",
-    metavar="DIR",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="Write the manual as web pages to DIR, and nothing else.",
-)
-def main(chosen: tuple[Path, ...], no_roff: bool, html_directory: Path | None) -> None:
+def main(chosen: tuple[Path, ...], no_roff: bool) -> None:
     """Refresh the generated parts of each PAGE (a Markdown file) and write its roff form.
 
     Without PAGE: all pages, and the shell completions.
     """
-    if html_directory is not None:
-        html.write(html_directory)
-        click.echo(html_directory / "index.html")
-        return
     files = {} if chosen or no_roff else pages.completions()
     for page in chosen or pages.pages():
         if page.suffix != ".md":

@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import pytest
 
-from man.tools import html, pages, python
+from man.tools import pages, python
 from man.tools.text import MAN, anchors, parse
 from raftctl.cli import cli
 from raftd.cli import main as raftd_command
@@ -116,7 +116,8 @@ def test_every_limit_is_described():
 
 
 @pytest.mark.parametrize(
-    "name", ["options raftctl", "exit-codes", "environment", "metrics", "events", "limits"]
+    "name",
+    ["options raftctl", "exit-codes", "environment", "metrics", "kv-refusals", "events", "limits"],
 )
 def test_the_table_is_in_the_manual(name):
     assert f"<!-- begin {name} " in whole_manual()
@@ -151,12 +152,17 @@ def test_the_index_links_to_every_page():
     assert {page.name for page in MAN.glob("*.md")} - linked == {"README.md"}
 
 
-def test_links_of_the_web_pages_resolve(tmp_path):
-    html.write(tmp_path)
-    assert len(list(tmp_path.glob("*.html"))) == len(list(MAN.glob("*.md")))
-    for page in tmp_path.glob("*.html"):
-        for link in re.findall(r'(?:href|src)="([^"#:]+)["#]', page.read_text()):
-            assert (tmp_path / link).exists(), f"{page.name}: {link}"
+@pytest.mark.long
+def test_the_site_has_every_page_a_search_and_no_broken_link(tmp_path):
+    subprocess.run(["make", "html", f"HTML={tmp_path}"], cwd=ROOT, check=True)
+    texts = {page: page.read_text() for page in tmp_path.rglob("*.html")}
+    assert {page.stem for page in MAN.glob("*.md")} <= {page.stem for page in texts}
+    assert "no_quorum" in (tmp_path / "searchindex.js").read_text()
+    for page, text in texts.items():
+        for name, anchor in set(re.findall(r'(?:href|src)="([^"#:?]*)(?:#([^"]*))?["?]', text)):
+            target = (page.parent / name).resolve() if name else page
+            assert target.is_file(), f"{page.name}: {name}"
+            assert not anchor or f'id="{anchor}"' in texts[target], f"{page.name}: {name}#{anchor}"
 
 
 def test_the_changelog_and_the_manual_have_the_version_of_the_package():
