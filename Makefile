@@ -28,16 +28,39 @@ make format    format the code
 make proto     regenerate the code of the .proto files (needs Python 3.11 or 3.12)
 make manual    regenerate the manual pages, completions and schemas
 make lock      resolve requirements.lock from pyproject.toml (needs uv)
-make html      write the manual as web pages: dist/html/index.html
+make html      write the manual as a site with search: dist/html/index.html
 make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
 make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14 (1 h)
 make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
 
+# The order in which `make help` shows them. A target that is in no group comes last.
+define HELP_GROUPS
+Every day: setup demo quick test lint format coverage
+Generated files: proto manual html lock
+Faults and correctness: sim sim-weak search torture matrix objects class-changes fuzz siege soak long
+Checks of the checks: mutants search-mutants mutation
+With other programs: systemd hosts patroni kubernetes etcd3
+Measurements: bench bench-quick sizing volume costs failover
+Releases: wheel upgrade release add-release
+Cleaning: clean distclean
+endef
+
+define HELP_PROGRAM
+$$1 == "make" { line[$$2] = $$0; next }
+{
+  split($$0, part, ":"); print (groups++ ? "\n" : "") part[1]
+  for (at = 1; at <= NF; at++) if ($$at in line) { print "  " line[$$at]; delete line[$$at] }
+}
+END { for (name in line) print (others++ ? "" : "\nOther\n") "  " line[name] }
+endef
+
 .PHONY: help
+help: export HELP_TEXT = $(HELP)$(NEWLINE)$(HELP_GROUPS)
+help: export HELP_AWK = $(HELP_PROGRAM)
 help:
-	@: $(info $(HELP))
+	@awk "$$HELP_AWK" <<<"$$HELP_TEXT"
 
 # ---- environment ---------------------------------------------------------------------------------
 
@@ -66,6 +89,9 @@ lock:
 	  -o tests/hosts/requirements.lock
 	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	  --no-emit-find-links --no-header --quiet --no-deps tests/repo/protoc.txt -o tests/repo/protoc.lock
+	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+	  --no-emit-find-links --no-header --quiet man/tools/site/requirements.txt \
+	  -o man/tools/site/requirements.lock
 
 # ---- use -----------------------------------------------------------------------------------------
 
@@ -143,6 +169,7 @@ endef
 
 $(eval $(call long,bench,tests.bench,measure throughput and latency$(comma) beside etcd where it is installed))
 $(eval $(call long,bench-quick,tests.bench,one short run of the rows with 10$(comma)000 keys and no TLS,--quick))
+$(eval $(call long,sizing,tests.bench.sizing,measure the CPU$(comma) memory$(comma) disk and latency of a node for man/sizing.md))
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
@@ -169,6 +196,11 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too
 upgrade: setup
 	@$(BIN)/python -m pytest -q --timeout 900 tests/releases/upgrade/{rolling,objects,classes,refusals,unequal}.py $(ARGS)
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make upgrade') build the releases from git, upgrade their clusters under load (7 min)
+
+.PHONY: systemd
+systemd: setup
+	@$(BIN)/python -m pytest -q --timeout 1800 tests/systemd/operations.py $(ARGS)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make systemd') follow the operations page on machines with a real systemd, in namespaces (needs root)
 
 .PHONY: siege
 siege: setup
@@ -226,7 +258,10 @@ release: setup
 HTML ?= dist/html
 .PHONY: html
 html: setup
-	@$(BIN)/python -m man.tools --html $(HTML)
+	@test -x $(VENV)/site/bin/python || $(PYTHON) -m venv $(VENV)/site
+	@$(VENV)/site/bin/pip install -qq --disable-pip-version-check --require-hashes -r man/tools/site/requirements.lock
+	@$(VENV)/site/bin/sphinx-build -q -W -E -c man/tools/site -d $(VENV)/site/doctrees . $(HTML)
+	@echo $(HTML)/index.html
 
 .PHONY: clean
 clean:
