@@ -34,6 +34,7 @@ GENERATORS: Final[dict[str, Callable[..., Iterator[str]]]] = {
     "exit-codes": commands.exit_codes,
     "settings": tables.settings,
     "metrics": tables.metrics,
+    "causes": tables.causes,
     "kv-refusals": tables.kv_refusals,
     "events": tables.events,
     "limits": tables.limits,

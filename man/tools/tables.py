@@ -12,6 +12,7 @@ from typing import Final
 from man.tools.python import attribute_docs
 from man.tools.text import PageError, code, heading, prose, table
 from raftd.config.options import OPTIONS, Option
+from raftd.consensus.causes import Cause
 from raftd.service.access import RULES, Right
 from raftd.state_machine.kv.refusals import Reason
 from raftd.telemetry.events import NAMES
@@ -74,6 +75,11 @@ def metrics(_level: int) -> Iterator[str]:
         for name, text in metric_names().items()
     ]
     yield table(("Metric", "Labels", "Meaning"), rows)
+
+
+def causes(_level: int) -> Iterator[str]:
+    """Yield the table of the causes of bad health."""
+    yield table(("Cause", "Meaning"), [(code(cause), prose(cause.meaning)) for cause in Cause])
 
 
 def kv_refusals(_level: int) -> Iterator[str]:

@@ -19,6 +19,7 @@ from man.tools.text import MAN, anchors, parse
 from raftctl.cli import cli
 from raftd.cli import main as raftd_command
 from raftd.config.options import OPTIONS
+from raftd.consensus.causes import Cause
 from raftwire import limits
 from tests.harness.needs import needs
 from tests.repo.tree import ROOT, project_files
@@ -121,6 +122,13 @@ def test_every_limit_is_described():
 )
 def test_the_table_is_in_the_manual(name):
     assert f"<!-- begin {name} " in whole_manual()
+
+
+def test_every_cause_is_listed_and_has_advice():
+    page = (MAN / "raftd-troubleshooting.7.md").read_text()
+    advice, found, _ = page.partition("<!-- begin causes -->")
+    assert found
+    assert [cause for cause in Cause if f"`{cause}`" not in advice] == []
 
 
 def links(document: Path) -> Iterator[str]:
