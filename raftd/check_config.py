@@ -5,7 +5,7 @@ import importlib.util
 import os
 import socket
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -67,11 +67,46 @@ def check_start(config: DaemonConfig) -> list[str]:
     If the node is already running, its ports and its socket may be in use.
     """
     running = _is_running(config.data_dir)
-    problems = [
+    return [
         *_check_data(config, running),
         *_check_admin_socket(config, running),
-        *_check_ports(config, running),
+        *_check_ports(config, lambda port: running and _node_has_port(config, port)),
+        *_check_process(config),
     ]
+
+
+def check_restart(running: DaemonConfig, config: DaemonConfig) -> list[str]:
+    """Return the problems that this process, which runs with ``running``, would have at a restart.
+
+    It is called regularly, so it examines the data only if a setting about it has changed.
+    """
+    problems = check_environment(config)
+    if os.path.realpath(config.data_dir) != os.path.realpath(running.data_dir):
+        problems += _check_data(config, running=False)
+        if not problems and not is_initialized(config.data_dir):
+            problems.append(
+                f"--data-dir {config.data_dir} holds no data: the node has it in {running.data_dir}"
+            )
+    elif _claims_of(config) != _claims_of(running):
+        problems += _check_data(config, running=True)
+    if running.cluster_token and config.cluster_token not in ("", running.cluster_token):
+        problems.append("--cluster-token is not the one that the data belongs to")
+    own = {split_address(address)[1] for address in _ports_of(running).values()}
+    return [
+        *problems,
+        *_check_admin_socket(config, running=config.admin_socket == running.admin_socket),
+        *_check_ports(config, own.__contains__, skip=_ports_of(running).values()),
+        *_check_process(config),
+    ]
+
+
+def _claims_of(config: DaemonConfig) -> object:
+    """Return the settings that a start compares with the identity of the data."""
+    return config.node_id, config.state_machine, config.origins["state_machine"]
+
+
+def _check_process(config: DaemonConfig) -> list[str]:
+    problems = []
     file = config.log_file
     if (
         file is not None
@@ -206,16 +241,24 @@ def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
         yield f"--admin-group: user {os.geteuid()} is not in the group {config.admin_group}"
 
 
-def _check_ports(config: DaemonConfig, running: bool) -> Iterator[str]:
-    for flag, address in (
-        ("--listen", config.listen),
-        ("--metrics-listen", config.metrics_listen),
-        ("--client-listen", config.client_listen),
-    ):
-        if address is None or (error := _bind_error(address)) is None:
+def _ports_of(config: DaemonConfig) -> dict[str, str]:
+    """Return the addresses on which a node listens, by flag."""
+    addresses = {
+        "--listen": config.listen,
+        "--metrics-listen": config.metrics_listen,
+        "--client-listen": config.client_listen,
+    }
+    return {flag: address for flag, address in addresses.items() if address is not None}
+
+
+def _check_ports(
+    config: DaemonConfig, is_own: Callable[[int], bool], skip: Container[str] = ()
+) -> Iterator[str]:
+    for flag, address in _ports_of(config).items():
+        if address in skip or (error := _bind_error(address)) is None:
             continue
         if error.errno == errno.EADDRINUSE:
-            if not (running and _node_has_port(config, split_address(address)[1])):
+            if not is_own(split_address(address)[1]):
                 yield f"{flag} {address} is in use by another process"
         # A start waits until the host name in --listen resolves to this host.
         elif (

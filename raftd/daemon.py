@@ -24,6 +24,7 @@ from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
 from raftd.etcd.port import etcd_server
 from raftd.member import Member
+from raftd.next_start import NextStart
 from raftd.process import memory as heap
 from raftd.process.stopped import forget_stop, note_stop
 from raftd.process.systemd import Notifier
@@ -223,6 +224,9 @@ class Daemon:
         self._reloader.cluster = member.duties
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
         ports = self._set_up_services(member, admin, watchdog)
+        next_start = NextStart(self.config, self.log, partial(setattr, member, "settings_problems"))
+        self._reloader.on_reload = next_start.check_soon
+        checking = self._loop.create_task(next_start.run(), name="next start")
         watching: asyncio.Task[None] | None = None
         stopped = False
         try:
@@ -249,6 +253,7 @@ class Daemon:
                     server.wind_down()
                 await self._wind_down(member)
         finally:
+            checking.cancel()
             if watching is not None:
                 watching.cancel()
             for _, _, server in ports:

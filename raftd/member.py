@@ -86,6 +86,7 @@ class Member(Wiring):
         self.store = store
         self.security = security
         self.started = loop.time()
+        self.settings_problems: tuple[str, ...] = ()  # Why it would not start again.
         self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
         self._resting_index, self._rests_since = 0, math.inf

@@ -97,7 +97,9 @@ def load(
     warnings += warnings_of(values, origins)
     kept = {name: value for name, value in environ.items() if name.startswith("RAFTD_")}
     read_again = partial(load, dict(flags), kept, file)
-    return DaemonConfig(origins=origins, read_again=read_again, warnings=tuple(warnings), **values)
+    return DaemonConfig(
+        origins=origins, read_again=read_again, file=file, warnings=tuple(warnings), **values
+    )
 
 
 def _unknown_variables(environ: Mapping[str, str]) -> list[str]:
@@ -266,7 +268,10 @@ def _check_tls(values: dict[str, Any]) -> None:
     if missing and values["tls_crl"] is not None:
         raise ConfigError("--tls-crl means nothing without --tls-cert, --tls-key and --tls-ca")
     if not missing and values["insecure_peers"]:
-        raise ConfigError("--insecure-peers and --tls-cert contradict each other: drop one")
+        raise ConfigError(
+            "--insecure-peers and --tls-cert contradict each other: drop one; while other members "
+            "have no TLS yet, give --tls-optional instead of --insecure-peers"
+        )
 
 
 def _check_schemes(values: dict[str, Any], schemes: Mapping[str, str]) -> None:

@@ -211,6 +211,14 @@ class DaemonConfig:
         "Certificate revocation lists (PEM), a current one of each CA.",
         reload=True,
     )
+    tls_optional: bool = _option(
+        "tls.optional",
+        _SWITCH,
+        False,
+        "Use TLS with the members that have it, and plain connections with the others, as "
+        "--insecure-peers does. Only for the time in which a running cluster moves to TLS.",
+        reload=True,
+    )
     tls_reload: float = _option(
         "tls.reload_interval",
         _INTERVAL,
@@ -556,6 +564,8 @@ class DaemonConfig:
         "Event loop: asyncio or uvloop. auto: uvloop if it is installed.",
     )
 
+    file: Path | None = None
+    """The settings file, if there is one."""
     warnings: tuple[str, ...] = ()
     """Warnings about settings that are valid but have no effect, or a surprising one."""
 

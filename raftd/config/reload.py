@@ -33,6 +33,8 @@ class Reloader:
 
         A step whose effect cannot be undone must come after all steps that can fail.
         """
+        self.on_reload: Callable[[], None] = lambda: None
+        """Called after every reload, also one that was refused."""
         self.cluster: Cluster | None = None  # None until the node's data is open.
 
     def overrides(self) -> Mapping[str, Any]:
@@ -74,6 +76,8 @@ class Reloader:
         except ConfigError as error:
             self._log.error("settings not reloaded", reason=str(error))
             raise
+        finally:
+            self.on_reload()
         self._log.info("settings reloaded", changed=adopted.changed)
         for text in found.warnings:
             self._log.warning("setting adjusted", reason=text)

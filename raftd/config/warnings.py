@@ -16,6 +16,7 @@ _NEEDS: Final = {
     "insecure_clients": "client_listen",
     "plaintext_clients": "client_listen",
     "client_tls_min_version": "client_ca",
+    "tls_optional": "tls_cert",
     "tls_reload": "tls_cert",
 }
 """Options that have no effect unless another one is set."""
@@ -46,6 +47,11 @@ def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterat
         yield (
             f"the election timeout is {seconds_text(values['election_timeout'])}: the cluster is "
             "without a leader for as long after each failure; a number without a unit is in seconds"
+        )
+    if values["tls_optional"] and values["tls_cert"] is not None:
+        yield (
+            "with --tls-optional, a peer without a certificate can act as a member: remove it once "
+            "all members have TLS"
         )
     for network in values["plaintext_clients"]:
         if not any(network.subnet_of(one) for one in _PRIVATE if one.version == network.version):

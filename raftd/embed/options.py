@@ -35,6 +35,7 @@ class NodeOptions(TypedDict, total=False):
     tls_key: Path | None
     tls_ca: Path | None
     tls_crl: Path | None
+    tls_optional: bool | None
     tls_reload: Duration
     admin_mode: int | str | None
     admin_group: str | None

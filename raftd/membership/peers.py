@@ -73,7 +73,7 @@ _REMOVED_GRACE_SECONDS: Final = 0.5
 
 _TLS_DIFFERS: Final = (
     "it runs, but only one side uses TLS; give --tls-cert, --tls-key and --tls-ca to all members "
-    "or to none, and restart those that differ"
+    "or to none, and restart those that differ; to move to TLS one by one, add --tls-optional"
 )
 
 

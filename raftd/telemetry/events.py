@@ -28,6 +28,8 @@ _BY_KIND: Final = {
         "settings reloaded": "These settings have changed.",
         "settings not reloaded": "The new settings or their files are invalid; the old ones stay.",
         "settings need a restart": "They changed in the file, and take effect after a restart.",
+        "settings would prevent a start": "The node runs, and would not start again.",
+        "settings allow a start again": "That problem has been corrected.",
         "setting adjusted": "A setting is valid but has no effect, or a surprising one.",
         "log level set": "A client changed the level, or its temporary change expired.",
         "admin socket missing": "The socket file was deleted and cannot be recreated.",

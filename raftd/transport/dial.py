@@ -8,6 +8,7 @@ import ssl
 import struct
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, cast
 
 from raftd.transport import checksums
@@ -154,6 +155,7 @@ class Dialer(asyncio.Protocol):
     Args:
         to: The node to reach; 0 in a JOIN.
         on_frame: Called with each frame after the reply; None ignores them.
+        plain: The connection has no TLS, although ``security`` has.
     """
 
     def __init__(
@@ -164,12 +166,15 @@ class Dialer(asyncio.Protocol):
         on_frame: OnFrame | None = None,
         security: Security = PLAINTEXT,
         timeouts: Timeouts = ONCE,
+        *,
+        plain: bool = False,
     ) -> None:
         loop = asyncio.get_running_loop()
+        self._is_plain = plain or security.client is None
         self._timeouts = timeouts
         self._mine = mine
         self._to = to
-        self.is_sealed = security.client is None and mine.protocol_max >= checksums.PROTOCOL
+        self.is_sealed = self._is_plain and mine.protocol_max >= checksums.PROTOCOL
         """Whether its frames carry checksums; until the reply, whether it has offered that."""
         self.encode = seal_frame if self.is_sealed else encode_frame
         self._hello = self.encode(make_hello(mine, to, kind).SerializeToString())
@@ -294,7 +299,7 @@ class Dialer(asyncio.Protocol):
     def _unanswered(self, exc: Exception | None) -> OSError:
         """Return the error for a connection that was closed before the reply to the hello."""
         reason = "closed before it answered the hello"
-        if self._security.client is None:
+        if self._is_plain:
             return HandshakeClosedError(
                 str(exc) if exc else f"{reason}, as by a node with --tls-cert"
             )
@@ -319,6 +324,36 @@ class Dialer(asyncio.Protocol):
         self.abort()
 
 
+async def _connect(
+    address: str,
+    make: Callable[[], Dialer],
+    context: ssl.SSLContext | None,
+    to: int,
+    timeouts: Timeouts,
+) -> Dialer:
+    """Open a connection, with a TLS handshake if there is a ``context``."""
+    loop = asyncio.get_running_loop()
+    host, port = split_address(address)
+    # Certificates identify nodes by id, so there is no host name to check.
+    name = None if context is None else ""
+    try:
+        async with asyncio.timeout(timeouts.connect):
+            _, dialer = await loop.create_connection(
+                make, host, port, ssl=context, server_hostname=name
+            )
+    except ssl.SSLCertVerificationError as error:
+        raise DiagnosedError(why_not(error), _certificate_advice(to)) from None
+    except ssl.SSLError as error:
+        raise HandshakeClosedError(why_not(error)) from None
+    except ConnectionResetError:
+        raise HandshakeClosedError(
+            "closed during the TLS handshake, as by a node without --tls-cert"
+        ) from None
+    except TimeoutError:
+        raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
+    return dialer
+
+
 async def dial(
     address: str,
     mine: Expectations,
@@ -335,30 +370,14 @@ async def dial(
         HelloRefused: The node refuses the connection; the error says why.
         RemoteError: It does not speak the protocol.
     """
-    loop = asyncio.get_running_loop()
-    host, port = split_address(address)
-    context = security.client
-    # Certificates identify nodes by id, so there is no host name to check.
-    name = None if context is None else ""
+    make = partial(Dialer, mine, kind, to, on_frame, security, timeouts)
     try:
-        async with asyncio.timeout(timeouts.connect):
-            _, dialer = await loop.create_connection(
-                lambda: Dialer(mine, kind, to, on_frame, security, timeouts),
-                host,
-                port,
-                ssl=context,
-                server_hostname=name,
-            )
-    except ssl.SSLCertVerificationError as error:
-        raise DiagnosedError(why_not(error), _certificate_advice(to)) from None
-    except ssl.SSLError as error:
-        raise HandshakeClosedError(why_not(error)) from None
-    except ConnectionResetError:
-        raise HandshakeClosedError(
-            "closed during the TLS handshake, as by a node without --tls-cert"
-        ) from None
-    except TimeoutError:
-        raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
+        dialer = await _connect(address, make, security.client, to, timeouts)
+    except HandshakeClosedError:
+        # Not after a refused certificate, which must be noticed before TLS becomes mandatory.
+        if not security.is_optional:
+            raise
+        dialer = await _connect(address, partial(make, plain=True), None, to, timeouts)
     try:
         async with asyncio.timeout(timeouts.hello):
             return dialer, await dialer.accepted

@@ -26,6 +26,7 @@ from raftd.transport.tls import (
     Admission,
     Security,
     SecurityError,
+    begins_with_tls,
     why_not,
 )
 from raftwire import limits
@@ -404,11 +405,13 @@ class Inbound:
 
     async def _handshake(self, sock: socket.socket, connection: Connection) -> None:
         try:
+            plain = self.security.is_optional and not await begins_with_tls(sock, HANDSHAKE_SECONDS)
+            context = None if plain else self.security.server
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
                 sock,
-                ssl=self.security.server,
-                ssl_handshake_timeout=HANDSHAKE_SECONDS if self.security.server else None,
+                ssl=context,
+                ssl_handshake_timeout=HANDSHAKE_SECONDS if context else None,
             )
         except Exception as error:
             self.count("tls", why_not(error), connection.peer)

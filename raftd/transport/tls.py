@@ -11,6 +11,8 @@ is not accepted for a member, nor a member's for a client.
 
 Each connection records the generation of the TLS files that verified it. It is closed when the CA
 certificates or the revocation list change, or when its certificate expires.
+
+With ``--tls-optional`` a node also has plain connections with members, until that is switched off.
 """
 
 import asyncio
@@ -61,6 +63,7 @@ class Admission:
     generation: int  # The generation of the files that verified it.
     not_after_ms: int  # When the certificate, or the first of its CAs, expires.
     client: ClientName | None = None  # The client that its certificate names, if any.
+    is_plain: bool = False  # A member's connection without TLS.
 
 
 class Security:
@@ -117,6 +120,11 @@ class Security:
                 advice=f"issue it with --host {host}, or name another URL with --client-advertise",
             )
 
+    @property
+    def is_optional(self) -> bool:
+        """Whether this node has TLS, and also talks to members that have none."""
+        return self._config is not None and self._config.tls_optional
+
     def admit(
         self, transport: asyncio.BaseTransport, node_id: int, close: Callable[[str], None]
     ) -> Admission | None:
@@ -128,10 +136,13 @@ class Security:
             close: Called to close the connection when it is no longer allowed.
 
         Raises:
-            SecurityError: Its certificate is for another cluster or another node.
+            SecurityError: Its certificate is for another cluster or another node, or it has none
+                and needs one.
         """
         if self.material is None:
             return None
+        if transport.get_extra_info("ssl_object") is None:
+            return self._register(Admission(None, 0, 0, is_plain=True), close)
         name, mine = name_in(_certificate(transport)), self.material.name
         if name.cluster != mine.cluster:
             raise SecurityError(
@@ -165,7 +176,10 @@ class Security:
             now = self._now_ms()
             self._resumable = {one: end for one, end in self._resumable.items() if end > now}
             self._resumable[key] = until_ms
-        admission = Admission(member, connection.context.generation, until_ms, client)
+        generation = connection.context.generation
+        return self._register(Admission(member, generation, until_ms, client), close)
+
+    def _register(self, admission: Admission, close: Callable[[str], None]) -> Admission:
         if reason := self._rejection(admission):
             raise SecurityError(reason)
         self._open[admission] = close
@@ -208,6 +222,8 @@ class Security:
         self._open.pop(admission, None)
 
     def _rejection(self, admission: Admission) -> str:
+        if admission.is_plain:
+            return "" if self.is_optional else "it does not use TLS, which is no longer optional"
         if self.material is None or admission.generation != self.material.generation:
             return "CA certificates or revocation list were replaced: it has to connect again"
         return "its certificate has expired" if admission.not_after_ms <= self._now_ms() else ""
@@ -281,6 +297,18 @@ class Security:
 
 
 PLAINTEXT: Final = Security(None, new_log())
+
+
+async def begins_with_tls(sock: socket.socket, seconds: float) -> bool:
+    """Return whether the first byte is a handshake's, and leave it there; TimeoutError if none."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(sock.fileno(), readable.set)
+    try:
+        async with asyncio.timeout(seconds):
+            await readable.wait()
+    finally:
+        loop.remove_reader(sock.fileno())
+    return sock.recv(1, socket.MSG_PEEK) == b"\x16"
 
 
 def _certificate(transport: asyncio.BaseTransport) -> dict[str, Any]:

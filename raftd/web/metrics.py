@@ -43,6 +43,7 @@ _HELP: Final = {
     "raftd_apply_lag": "Entries committed and not applied.",
     "raftd_event_loop_stalls_total": "Times the process stalled.",
     "raftd_watchdog_withheld_total": "Times the watchdog was not fed.",
+    "raftd_settings_invalid": "Whether the settings on disk would prevent the next start.",
     "raftd_members{role}": "Members by role.",
     "raftd_joint": "Whether a membership change is in progress.",
     "raftd_config_index": "The entry that made the configuration.",
@@ -177,6 +178,7 @@ class Metrics:
             "raftd_apply_lag": log.committed - log.applied,
             "raftd_event_loop_stalls_total": counters.stalls,
             "raftd_watchdog_withheld_total": self._watchdog.withheld,
+            "raftd_settings_invalid": bool(member.settings_problems),
         }
 
     def _cluster(self) -> dict[str, Samples]:

@@ -15,7 +15,7 @@ from raftd import open_files
 from raftd.service.capacity import Capacity, OverLimit, places
 from raftd.telemetry.logger import Log
 from raftd.transport.listen import listen
-from raftd.transport.tls import PLAINTEXT, Security
+from raftd.transport.tls import PLAINTEXT, Security, begins_with_tls
 from raftd.web.connection import HTTP1, HTTP2, RAFTWIRE, Connection, ConnectionPool, Limits
 from raftd.web.http1 import Answer, Handler, Http1, Pending, Request, encode_last
 from raftwire.errors import AdminError
@@ -37,8 +37,6 @@ __all__ = [
 METRICS_KIND: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The content type of Prometheus' text format."""
 
-_TLS_HANDSHAKE: Final = b"\x16"
-"""The first byte that a client of TLS sends. None of the port's protocols begins with it."""
 
 ARRIVALS_MAX: Final = 1024
 """Connections in their handshake, or being told that there is no place for them."""
@@ -131,7 +129,7 @@ class HttpServer:
         security, seconds = self._security, self._limits.request
         try:
             plaintext = security.clients is None or (
-                self._admits_plaintext(host) and await _peek(sock, seconds) != _TLS_HANDSHAKE
+                self._admits_plaintext(host) and not await begins_with_tls(sock, seconds)
             )
             if (context := security.clients) is not None:
                 context.set_alpn_protocols(list(self.protocols))  # A reload makes a new context.
@@ -155,15 +153,3 @@ class HttpServer:
     async def wait_closed(self, seconds: float) -> None:
         """Give the clients ``seconds`` to read their last answers, after `close`."""
         await self._pool.wait_closed(seconds)
-
-
-async def _peek(sock: socket.socket, seconds: float) -> bytes:
-    """Return the first byte of a connection, and leave it there; TimeoutError if none arrives."""
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(sock.fileno(), readable.set)
-    try:
-        async with asyncio.timeout(seconds):
-            await readable.wait()
-    finally:
-        loop.remove_reader(sock.fileno())
-    return sock.recv(1, socket.MSG_PEEK)

@@ -225,6 +225,23 @@ def test_a_rolling_restart_waits_for_a_slow_member(machines: Machines) -> None:
     assert "all members agree" in machines.run("raftctl verify", 1)
 
 
+@pytest.mark.long
+def test_moving_to_tls(machines: Machines) -> None:
+    start = section("Starting a cluster")[1]
+    plain = re.sub(r"\[tls\].*(?=\[http\])", "[listen]\ninsecure_peers = true\n", start, flags=re.S)
+    for number in (1, 2, 3):
+        machines.run(re.sub("chgrp .*", "", plain), number)
+    certificates, optional, mandatory = section("Moving to TLS")
+    machines.run(certificates, 1)
+    for number in (1, 2, 3):
+        machines.run(optional, number)
+        machines.run(*section("Rolling restart"), number)
+    assert "all members have TLS" in machines.run("raftctl doctor", 1)
+    for number in (1, 2, 3):
+        assert "tls.optional" in machines.run(mandatory, number)
+        assert machines.status(number).tls.name == f"raftd://blue/{number}"
+
+
 def test_the_manual_names_installed_files() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     shared = project["tool"]["hatch"]["build"]["targets"]["wheel"]["shared-data"].values()

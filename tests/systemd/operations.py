@@ -137,9 +137,16 @@ def test_a_reload_applies_settings_and_a_wrong_file_stops_nothing(cluster):
     wait_for("the new limit", lambda: status(machine)["limits"]["connections_max"] == 1234)
     machine.run("sed -i s/1234/many/ /etc/raftd/$N.toml; systemctl reload raftd@$N")
     wait_for("the refusal", lambda: "settings not reloaded" in machine.journal("-p err"))
-    machine.run("sed -i s/many/2000/ /etc/raftd/$N.toml")
+    wait_for("the check", lambda: status(machine).get("settings_problems"))
+    assert "node 1 would not start again" in cluster[2].attempt("raftctl doctor").stdout
+    # Root could read this key. The node finds that it cannot.
+    machine.run("sed -i s/many/2000/ /etc/raftd/$N.toml; chmod 600 /etc/raftd/node-$N.key")
+    machine.run("systemctl reload raftd@$N")
+    wait_for("the key", lambda: "node-1.key" in str(status(machine).get("settings_problems")))
+    machine.run("chmod 640 /etc/raftd/node-$N.key")
     assert "limits.max_clients" in machine.run(*section("Changing settings"))
     assert (machine.unit("MainPID"), machine.unit("SubState")) == (pid, "running")
+    wait_for("the correction", lambda: not status(machine).get("settings_problems"))
 
 
 def test_a_node_that_crashes_is_restarted_and_its_stacks_are_in_the_journal(network, cluster):

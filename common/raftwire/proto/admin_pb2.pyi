@@ -702,7 +702,7 @@ class MemberVersion(_message.Message):
     def __init__(self, id: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., obstacle: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "versions", "apply", "shared_settings", "python", "members")
+    __slots__ = ("id", "role", "leader", "term", "vote", "commit", "applied", "last_index", "first_index", "config", "peers", "cluster_id", "snapshot", "storage", "health", "limits", "version", "uptime_ms", "state_machine", "addr", "incarnation", "lead_transferee", "promotable", "leader_contact_ms", "pid", "rss_bytes", "protocol_min", "protocol_max", "loop", "counters", "tls", "now_ms", "propose", "versions", "apply", "shared_settings", "python", "settings_problems", "members")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -754,6 +754,7 @@ class StatusReply(_message.Message):
     APPLY_FIELD_NUMBER: _ClassVar[int]
     SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     PYTHON_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     id: int
     role: str
@@ -792,8 +793,9 @@ class StatusReply(_message.Message):
     apply: Latency
     shared_settings: _containers.ScalarMap[str, str]
     python: str
+    settings_problems: _containers.RepeatedScalarFieldContainer[str]
     members: _containers.RepeatedCompositeFieldContainer[MemberAnswer]
-    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., versions: _Optional[_Union[VersionStatus, _Mapping]] = ..., apply: _Optional[_Union[Latency, _Mapping]] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., python: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., role: _Optional[str] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., vote: _Optional[int] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last_index: _Optional[int] = ..., first_index: _Optional[int] = ..., config: _Optional[_Union[Configuration, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., snapshot: _Optional[_Union[SnapshotInfo, _Mapping]] = ..., storage: _Optional[_Union[StorageStatus, _Mapping]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., limits: _Optional[_Union[LimitsStatus, _Mapping]] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., state_machine: _Optional[str] = ..., addr: _Optional[str] = ..., incarnation: _Optional[int] = ..., lead_transferee: _Optional[int] = ..., promotable: _Optional[bool] = ..., leader_contact_ms: _Optional[int] = ..., pid: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., loop: _Optional[str] = ..., counters: _Optional[_Mapping[str, int]] = ..., tls: _Optional[_Union[TlsStatus, _Mapping]] = ..., now_ms: _Optional[int] = ..., propose: _Optional[_Union[Latency, _Mapping]] = ..., versions: _Optional[_Union[VersionStatus, _Mapping]] = ..., apply: _Optional[_Union[Latency, _Mapping]] = ..., shared_settings: _Optional[_Mapping[str, str]] = ..., python: _Optional[str] = ..., settings_problems: _Optional[_Iterable[str]] = ..., members: _Optional[_Iterable[_Union[MemberAnswer, _Mapping]]] = ...) -> None: ...
 
 class MemberAnswer(_message.Message):
     __slots__ = ("id", "addr", "error", "status")

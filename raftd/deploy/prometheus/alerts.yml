@@ -126,3 +126,11 @@ groups:
           summary: "The network changes bytes between {{ $labels.instance }} and another member"
           description: "raftctl events names the member. No data is wrong; check the hardware between them."
           runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#the-network-damages-frames"
+      - alert: RaftdSettingsInvalid
+        expr: raftd_settings_invalid == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} would not start again with its settings"
+          description: "Do not restart it. raftctl doctor names the mistake; correct it, then raftctl reload."
+          runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#a-node-would-not-start-again"

@@ -77,6 +77,7 @@ def status_reply(member: Member) -> pb.StatusReply:
     )
     if member.applier.hosted.keys() - BUILT_IN:
         reply.python = f"{sys.implementation.name} {sys.version.split()[0]}"
+    reply.settings_problems.extend(member.settings_problems)
     reply.peers.extend(_peers(member))
     reply.health.CopyFrom(health_message(member.health()))
     storage = reply.storage

@@ -1,11 +1,14 @@
 """A reload that fails changes no setting, and settings that would prevent a start are reported."""
 
+import signal
+import socket
+
 import pytest
 
 from raftwire import AdminError
 from tests.daemon.security.issuing import arguments, make_certificates
 from tests.harness.ctl import on
-from tests.harness.processes import Cluster
+from tests.harness.processes import DEADLINE, Cluster, wait_for
 
 
 def settings_of(client):
@@ -36,6 +39,47 @@ def test_a_file_that_cannot_be_used_leaves_all_settings_as_they_were():
 
 def findings_of(node, check):
     return [one for one in on(node, "--json", "doctor").data["findings"] if one["check"] == check]
+
+
+def test_settings_with_which_the_node_would_not_start_are_reported():
+    with Cluster(2) as cluster, socket.create_server(("127.0.0.1", 0)) as taken:
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        good = "[cluster]\ntoken = 'blue'\n"
+        file.write_text(good)
+        node.arguments += ["--config", str(file)]
+        cluster[2].arguments += ["--cluster-token", "blue"]
+        cluster.start()
+
+        def reports(words):
+            found = node.status().settings_problems
+            assert len(found) <= 10
+            return any(words in problem for problem in found) if words else not found
+
+        for text, words in (
+            ("[limits]\nmax_clients = 'many'", "limits.max_clients"),
+            # A reload accepts these, because they only take effect at a restart.
+            ("[tls]\nca = 'a'\ncert = 'b'\nkey = 'missing.key'", "missing.key"),
+            ("[admin]\ngroup = 'no such group'\nmode = '0660'", "no such group"),
+            (f"[http]\nlisten = '127.0.0.1:{taken.getsockname()[1]}'", "in use"),
+            ("[cluster]\nstate_machine = 'kv'", "kv"),
+            ("[cluster]\ntoken = 'green'", "--cluster-token"),
+            ("[raft]\n" + "".join(f"key_{n} = 1\n" for n in range(100)), "key_0"),
+            (good, ""),
+        ):
+            file.write_text(text)
+            node.signal(signal.SIGHUP)
+            wait_for(text, lambda words=words: reports(words))
+        file.unlink()  # Noticed without a reload.
+        wait_for("the missing file", lambda: reports("cannot read"))
+        (finding,) = findings_of(cluster[2], "next start")
+        assert finding["state"] == "fail"
+        assert "node 1 would not start again: cannot read" in finding["text"]
+        with node.client(DEADLINE) as client:
+            assert "raftd_settings_invalid 1\n" in client.metrics()
+            file.write_text(good)
+            wait_for("the correction", lambda: reports(""))
+            assert "raftd_settings_invalid 0\n" in client.metrics()
+        assert not findings_of(node, "next start")
 
 
 def test_doctor_suggests_that_a_start_without_data_be_refused():

@@ -1,0 +1,80 @@
+"""Finds out, while a node runs, whether it would start again with the settings that are on disk.
+
+A mistake in a file shows only at the next start, which may be months away and at the worst time.
+"""
+
+import asyncio
+import contextlib
+import copy
+import os
+from collections.abc import Callable
+from typing import Final
+
+from raftd.check_config import check_restart
+from raftd.config.daemon_config import ConfigError, DaemonConfig
+from raftd.telemetry.logger import Log
+
+_LOOK_SECONDS: Final = 2.0
+"""How soon an edit of the settings file is noticed."""
+CHECK_SECONDS: Final = 60.0
+"""How soon other changes are noticed, such as a deleted key. A check with TLS takes some time."""
+_PROBLEMS_MAX: Final = 10
+_TEXT_MAX: Final = 500
+
+
+def _for_status(problem: str) -> str:
+    """Return a text of bounded length that protobuf accepts, whatever bytes a path has."""
+    return problem[:_TEXT_MAX].encode(errors="backslashreplace").decode()
+
+
+class NextStart:
+    """Checks the settings in a thread, and passes the problems to ``report`` after each check."""
+
+    def __init__(
+        self, config: DaemonConfig, log: Log, report: Callable[[tuple[str, ...]], None]
+    ) -> None:
+        self._config, self._log, self._report = config, log, report
+        # A pipe, as in --config <(...), cannot be read twice.
+        self._file = config.file if config.file is not None and config.file.is_file() else None
+        self._asked = asyncio.Event()
+
+    def check_soon(self) -> None:
+        self._asked.set()
+
+    async def run(self) -> None:
+        loop = asyncio.get_running_loop()
+        known: tuple[str, ...] = ()
+        checked_stamp, due = None, loop.time() + CHECK_SECONDS  # The start itself was a check.
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LOOK_SECONDS if self._file else CHECK_SECONDS):
+                    await self._asked.wait()
+            stamp = await asyncio.to_thread(self._stamp) if self._file else None
+            if not self._asked.is_set() and stamp == checked_stamp and loop.time() < due:
+                continue
+            self._asked.clear()
+            checked_stamp, due = stamp, loop.time() + CHECK_SECONDS
+            problems = await asyncio.to_thread(self._check, copy.copy(self._config))
+            problems = tuple(map(_for_status, problems[:_PROBLEMS_MAX]))
+            self._report(problems)
+            if problems and problems != known:
+                self._log.error("settings would prevent a start", reason="; ".join(problems))
+            elif known and not problems:
+                self._log.info("settings allow a start again")
+            known = problems
+
+    def _stamp(self) -> object:
+        assert self._file is not None
+        try:
+            found = os.stat(self._file)
+        except OSError as error:
+            return error.errno
+        return found.st_ino, found.st_size, found.st_ctime_ns
+
+    def _check(self, running: DaemonConfig) -> tuple[str, ...]:
+        try:
+            return tuple(check_restart(running, running.read_again() if self._file else running))
+        except ConfigError as error:
+            return error.problems
+        except Exception as error:  # As from a plug-in; it must not stop the node that runs.
+            return (f"the settings cannot be checked: {error!r}",)
