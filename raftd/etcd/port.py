@@ -1,6 +1,5 @@
 """The client port: one server for the protocols in which etcd's API is offered."""
 
-import asyncio
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -12,7 +11,7 @@ from raftd.service.remote import STALL_SECONDS
 from raftd.service.service import Service
 from raftd.state_machine.kv import KvMachine
 from raftd.telemetry.logger import Log
-from raftd.web.server import HTTP1, HTTP2, Connection, Http1, HttpServer, Limits
+from raftd.web.server import HTTP1, HTTP2, Http1, HttpServer, Limits
 from raftwire.limits import MIB
 
 LIMITS: Final = Limits(body_bytes=6 * MIB, idle=300.0, grace=2.0, stall=STALL_SECONDS, write=30.0)
@@ -25,14 +24,13 @@ _HELD_LEAST: Final = 32 * MIB
 
 def etcd_server(service: Service, log: Log) -> HttpServer:
     """Return the server of the client port; it does not listen yet."""
+    # Not for a node without this port, and not at the first client: by then pip may have replaced
+    # the package, whose modules would not fit those that are loaded.
+    from raftd.etcd.grpc import GrpcConnection
+
     machine = service.member.applier.hosted["kv"].machine
     assert isinstance(machine, KvMachine)
     backend = Backend(service, machine)
-
-    def grpc_protocol(connection: Connection) -> asyncio.Protocol:
-        from raftd.etcd.grpc import GrpcConnection  # Most nodes never need its library.
-
-        return GrpcConnection(backend, connection)
 
     limits = LIMITS
     if (memory := service.capacity.memory) is not None:
@@ -50,7 +48,7 @@ def etcd_server(service: Service, log: Log) -> HttpServer:
     server.protocols[HTTP1] = partial(
         Http1, gateway.answer, log, too_large=gateway.too_large, malformed=service.malformed.note
     )
-    server.protocols[HTTP2] = grpc_protocol
+    server.protocols[HTTP2] = partial(GrpcConnection, backend)
     server.on_listen.append(service.availability.start)
     server.on_close += [
         service.availability.close,
