@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from raftd.consensus.context import EventLoop, Timer
-from raftd.service.access import USERS_MAX, User
+from raftd.service.access import USERS_MAX, Role, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused
@@ -338,6 +338,8 @@ def _identity_of(user: User, via: int) -> dict[str, object]:
     identity: dict[str, object] = {"uid": user.uid, "pid": user.pid}
     if user.name:
         identity = {"client": user.name, "role": str(user.role), "serial": user.serial}
+        # The role rw is an administrator here, and a writer in a certificate.
+        identity["rights"] = Role(user.role).name.lower()
     return {**identity, **({"via": via} if via else {})}
 
 

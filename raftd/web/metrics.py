@@ -88,7 +88,9 @@ _HELP: Final = {
     "raftd_sessions": "Idempotency keys remembered.",
     "raftd_refused_connections_total{reason}": "Connections from peers refused or closed.",
     "raftd_refused_messages_total{reason}": "Raft messages refused.",
-    "raftd_refused_clients_total{what}": "Clients and requests refused.",
+    "raftd_refused_clients_total{what}": "Clients and requests refused. Leave what=slow_requests "
+    "out of a sum: it repeats raftd_slow_requests_total.",
+    "raftd_slow_requests_total": "Steps of requests that held the event loop for too long.",
     "raftd_log_lines_dropped_total": "Log lines lost, because the log was not read or failed.",
     "raftd_tls_not_after_seconds": "When the certificate expires, seconds since 1970.",
     "raftd_tls_ca_not_after_seconds": "When the first CA expires, seconds since 1970.",
@@ -272,6 +274,7 @@ class Metrics:
             "raftd_refused_messages_total": dict(sorted(member.consensus.refusals.items())),
             "raftd_damaged_frames_total": member.counters()["damaged_frames"],
             "raftd_log_lines_dropped_total": Backlog.dropped,
+            "raftd_slow_requests_total": requests["slow_requests"],
             "raftd_refused_clients_total": {
                 name.removeprefix("refused_"): number for name, number in requests.items()
             },

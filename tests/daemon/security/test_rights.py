@@ -415,6 +415,7 @@ def test_writes_and_large_reads_are_logged_without_values(cluster):
     put, read = (line for line in logged(cluster[1], "client request") if line["serial"] == serial)
     revision = kv.read_result(written.propose.result).revision
     assert (put["verb"], put["key"], put["revision"]) == ("put", "z/1", revision)
+    assert put["rights"] == "writer"
     assert (put["client"], put["role"], put["result"]) == ("audited", "write", "ok")
     assert (read["verb"], read["key"]) == ("range", "z/")
     assert "classified" not in cluster[1].log_path.read_text()
