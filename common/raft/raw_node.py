@@ -95,7 +95,7 @@ class RawNode(Generic[StorageT]):
         self._role = (raft.term, raft.vote, raft.state, raft.leader_id)
         self._commit = raft.raft_log.committed
         if raft.hard_state_repaired:
-            # So the first Ready stores them.
+            # Mark term, vote and commit as changed, so the first Ready stores the repair.
             self._role, self._commit = (0, 0, raft.state, raft.leader_id), 0
         self._durable_term = self._role[0]
         self._stored_commit = self._commit

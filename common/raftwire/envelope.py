@@ -54,7 +54,7 @@ def pack_origin(kind: int, node: int, incarnation: int, sequence: int, key: str 
         return _pack(kind, node, incarnation, sequence)
     raw = check_key(key)
     if kind != PROPOSAL:
-        raise LocalError("only a proposal carries a key")
+        raise LocalError("only a proposal carries an idempotency key")
     return _pack(kind, node, incarnation, sequence) + raw
 
 
@@ -89,9 +89,11 @@ def check_key(key: str) -> bytes:
     try:
         raw = key.encode()
     except UnicodeEncodeError as error:
-        raise LocalError(f"the key is not valid text: {error.reason}") from None
+        raise LocalError(f"the idempotency key is not valid text: {error.reason}") from None
     if len(raw) > KEY_BYTES_MAX:
-        raise LocalError(f"the key is {len(raw)} bytes long; the limit is {KEY_BYTES_MAX}")
+        raise LocalError(
+            f"the idempotency key is {len(raw)} bytes long; the limit is {KEY_BYTES_MAX}"
+        )
     return raw
 
 
@@ -106,13 +108,13 @@ def unpack_origin(context: bytes) -> Origin | None:
         raise MessageError(f"unknown kind of entry: {kind:#04x}")
     name, key = split_named(context) if kind == NAMED else (b"", context[ORIGIN_BYTES:])
     if key and kind == CONTROL:
-        raise MessageError("a control entry carries no key")
+        raise MessageError("a control entry carries no idempotency key")
     if len(key) > KEY_BYTES_MAX:
-        raise MessageError(f"a key takes at most {KEY_BYTES_MAX} bytes")
+        raise MessageError(f"an idempotency key takes at most {KEY_BYTES_MAX} bytes")
     try:
         return Origin(kind, node, incarnation, sequence, key.decode(), name.decode())
     except UnicodeDecodeError:
-        raise MessageError("the key is not UTF-8") from None
+        raise MessageError("the idempotency key is not UTF-8") from None
 
 
 def split_origin(context: bytes) -> tuple[Origin | None, bytes]:

@@ -172,7 +172,7 @@ class SharedNode(ClientMethods):
             self._holder = error.pid
         else:
             self._hosting = True
-            # `close` closes it, after stopping the thread that would start it again.
+            # Drop the inner node's exit hook: our `close` stops the standby thread first.
             host.at_exit.pop(self._node, None)
 
     def _warn_of_older_code(self) -> None:

@@ -141,7 +141,7 @@ def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
     _validate(target)
     if request.successor and request.successor not in target.voters:
         raise AdminError(
-            Code.UNKNOWN_MEMBER, f"the successor {request.successor} is no voter of the target"
+            Code.UNKNOWN_MEMBER, f"the successor {request.successor} is not a voter of the target"
         )
     return target
 

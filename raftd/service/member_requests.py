@@ -79,7 +79,7 @@ class MemberRequests:
             service.serve(client, request)
             return True
         service.audit.refused(user, request.WhichOneof("body") or "", peer_id)
-        refused = f"node {peer_id} is no member, as far as this node knows; members alone pass on"
+        refused = f"node {peer_id} is not a member, as far as this node knows; only members pass on"
         client.request_failed(relay.id, AdminError(Code.NOT_MEMBER, f"{refused} requests"))
         # Counted as malformed: a node that continues is disconnected.
         return False

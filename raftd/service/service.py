@@ -255,7 +255,9 @@ class Service(Relaying):
         propose = request.propose
         key, data, expect_index = propose.key, propose.data, propose.expect_index
         if key and len(key.encode()) > limits.KEY_BYTES_MAX:
-            return AdminError(Code.TOO_LARGE, f"a key has at most {limits.KEY_BYTES_MAX} bytes")
+            return AdminError(
+                Code.TOO_LARGE, f"an idempotency key has at most {limits.KEY_BYTES_MAX} bytes"
+            )
         if expect_index or request.no_forward:  # Only the leader may take it.
             if not self._node.is_leader:
                 relays = not request.no_forward

@@ -54,7 +54,7 @@ class Configuration:
         if not self.voters:
             raise ConfigInvalid("There must be at least one voter.")
         if 0 in self.voters or 0 in self.learners:
-            raise ConfigInvalid("0 is no node id: ids start at 1.")
+            raise ConfigInvalid("0 is not a node id: ids start at 1.")
 
     def contains(self, node_id: int) -> bool:
         """Return whether `node_id` is a voter or a learner here."""

@@ -233,7 +233,7 @@ def _node(instance: Stateful) -> list[int]:
 
 
 def _changes(instance: Stateful, since: int | None) -> list[Any]:
-    """Return a revision, and the public changes after ``since`` up to it; None if forgotten."""
+    """Return a revision and the public changes after ``since``, which are None if not kept."""
     state, path = _place(instance)
     history = state.history
     calls = [] if since is None else history.after(since)

@@ -72,7 +72,7 @@ class LogService(HandlerGroup):
         read = request.log_read
         unknown = frozenset(read.types) - {"normal", "noop", "control", "conf"}
         if unknown:
-            raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is no type of entry")
+            raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is not a type of entry")
         entries = _source(self._member, request)
 
         def end() -> int:

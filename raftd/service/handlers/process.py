@@ -50,7 +50,7 @@ class ProcessService:
             if wanted.level not in logging.LEVELS:
                 raise AdminError(
                     Code.INVALID_REQUEST,
-                    f"{wanted.level!r} is no level; there are {', '.join(logging.LEVELS)}",
+                    f"{wanted.level!r} is not a log level; there are {', '.join(logging.LEVELS)}",
                 )
             self._set_level(wanted.level, wanted.for_ms / 1000)
         return pb.LogLevelReply(level=logging.level(), previous=previous)
