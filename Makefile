@@ -39,7 +39,7 @@ endef
 define HELP_GROUPS
 Every day: setup demo quick test lint format coverage
 Generated files: proto manual html lock
-Faults and correctness: sim sim-weak search torture matrix objects class-changes fuzz siege soak long
+Faults and correctness: sim search torture matrix objects class-changes fuzz siege soak long
 Checks of the checks: mutants search-mutants mutation
 With other programs: systemd hosts patroni kubernetes etcd3
 Measurements: bench bench-quick sizing volume costs failover
