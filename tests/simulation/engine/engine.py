@@ -564,9 +564,9 @@ class EngineNode(DaemonNode, Wiring):
         self._watch()
 
     def _after_turn(self) -> None:
+        self.drop_unwanted_snapshot()
         if (failure := self._dead or self.loop.failure) is not None:
             raise failure
-        self.drop_unwanted_snapshot()
         waits_for_budget = self.replica.budget.left <= 0 and self.loop.ready
         if not (self.engine.has_work or waits_for_budget) and self.raw.has_ready():
             raise Violation("liveness", f"node {self.id} has a Ready and has scheduled no turn")

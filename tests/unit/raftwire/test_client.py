@@ -215,7 +215,7 @@ def test_a_proposal_and_its_answer(make: Make, node: Node) -> None:
         data=b"hello", key="key-1", wait=pb.ProposeRequest.WAIT_COMMITTED, expect_index=42
     )
     assert request.id
-    assert request.protocol == 3
+    assert request.protocol == 4
     assert 2000 < request.deadline_ms <= 3000
     assert not request.no_forward
 
