@@ -70,6 +70,9 @@ _GOAWAY: Final = Struct(">9sII")
 _GOAWAY_HEAD: Final = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 """The last frame is made here: a session that has failed or finished sends nothing more."""
 
+_GO_FAREWELL: Final = b"GOAWAY: invalid last_stream_id"
+"""The library's words when a client of grpc-go closes: its GOAWAY names a stream of its own."""
+
 _CODE_NAMES: Final = {code.value: code.name for code in ErrorCode}
 
 
@@ -314,7 +317,8 @@ class Http2Server(PacedProtocol):
     def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
         """End after the GOAWAY for an error, or after the last call that a GOAWAY had left open."""
         if event.error_code:
-            self._rejected("a connection was closed", event.error_code)
+            if event.debug_data != _GO_FAREWELL:
+                self._rejected("a connection was closed", event.error_code)
             self.close(None)
             return
         self._say_goaway(ErrorCode.NO_ERROR)

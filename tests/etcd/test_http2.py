@@ -11,7 +11,7 @@ import pytest
 from h2 import events
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
-from hyperframe.frame import ContinuationFrame, HeadersFrame
+from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame
 
 from raftctl.ports import free_port
 from raftd.etcd import port as client_port
@@ -149,6 +149,15 @@ def test_requests_that_http_rejects_are_logged_and_counted():
             ("127.0.0.1", "HTTP/2: a connection was closed with PROTOCOL_ERROR"),
             ("127.0.0.1", "HTTP/1.1: Bad Request"),
         ]
+
+
+def test_the_farewell_of_a_go_client_is_not_called_malformed():
+    with running_raftd() as cluster, contextlib.closing(Peer(cluster.ports[1])) as peer:
+        stream = peer.open(PUT, A_PUT)
+        peer.outcome()
+        peer.socket.sendall(GoAwayFrame(last_stream_id=stream).serialize())
+        peer.until(events.ConnectionTerminated)
+        assert cluster[1].status().counters["refused_requests"] == 0
 
 
 # --- flow control -----------------------------------------------------------------------------
