@@ -159,6 +159,9 @@ class _Exchange(Pending):
         """Wait until a node that has just started knows whether it may serve."""
         call = self._call
         availability = call.backend.service.availability
+        consensus = call.backend.member.consensus
+        if consensus.closing or consensus.failed:
+            raise EtcdError(*errors.STOPPED)
         if availability.starting:
             again = partial(call.later, self._begin_when_open, body, costly=True)
             call.backend.member.loop.call_later(_START_POLL_SECONDS, again)

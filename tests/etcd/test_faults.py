@@ -242,3 +242,16 @@ def test_at_a_stop_every_stream_gets_its_status():
         assert "error" not in {
             json.loads(line)["level"] for line in cluster[1].last_lines().splitlines()
         }
+
+
+def test_a_call_that_waits_for_the_start_gets_its_status_at_a_stop():
+    with PlainCluster(2, "--shutdown-timeout", "100s") as cluster:
+        port = cluster.ports[1]
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        with port.connect() as connection:
+            connection.request("POST", "/v3/kv/range", json.dumps(STALE))
+            port.get("/version")  # By now the node has read the call.
+            cluster[1].signal(signal.SIGTERM)
+            assert json.load(connection.getresponse())["code"] == 14
+        assert cluster[1].wait() == 0
