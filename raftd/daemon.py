@@ -323,6 +323,7 @@ class Daemon:
         metrics = Metrics(member, watchdog).text
         process = ProcessService(config, self._reloader, self._events, metrics, self.log)
         admin.service.handlers |= process.handlers
+        admin.service.stale_reads_need_data = True
         pages = Pages(member, watchdog, Overview(member, self._events), metrics)
         view = member.consensus.cluster
         logging.set_context(lambda: {"term": view.term, "index": view.position().applied})

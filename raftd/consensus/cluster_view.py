@@ -142,6 +142,11 @@ class ClusterView:
         return MemberStatus.MEMBER if member else MemberStatus.WAITING
 
     @property
+    def has_data(self) -> bool:
+        """False while this node waits to be added, or for the first start of its cluster."""
+        return not self.unmet and self.status is not MemberStatus.WAITING
+
+    @property
     def role(self) -> str:
         """This node's role, one of `ROLES`."""
         raft, status = self._raft, self.status

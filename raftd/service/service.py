@@ -65,6 +65,8 @@ class Service(Relaying):
         self.audit = AuditLog(log, member.loop, member.identity.state_machine)
         self.gate = Gate(member, self.audit)
         self.availability = Availability(member, log)
+        # Not in an embedded node: its program reads the same objects directly, from the start.
+        self.stale_reads_need_data = False
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
         self.malformed = Malformed(log)
@@ -327,6 +329,8 @@ class Service(Relaying):
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
             )
             if not query.max_stale_ms or stale_ms <= query.max_stale_ms:
+                if self.stale_reads_need_data and not self._view.has_data:
+                    return self._view.no_leader_error()
                 answer = self.answers.read(request.id, wanted, stale_ms)
                 caller.send_encoded(request.id, answer)
                 node.reads.refresh()

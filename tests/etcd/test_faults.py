@@ -14,12 +14,12 @@ from h2.settings import SettingCodes
 
 from raftctl.ports import free_port
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftwire import AdminError, Client, Code
+from raftwire import AdminError, Client, Code, kv
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.peer import PUT, WATCH, Peer, framed
 from tests.etcd.servers import PlainCluster, Port, b64, running_raftd
 from tests.harness.ctl import raftctl, run_ctl
-from tests.harness.processes import environment, wait_for
+from tests.harness.processes import Cluster, environment, wait_for
 from tests.harness.proxied import ProxiedCluster
 from tests.torture.proxy import between
 
@@ -255,3 +255,18 @@ def test_a_call_that_waits_for_the_start_gets_its_status_at_a_stop():
             cluster[1].signal(signal.SIGTERM)
             assert json.load(connection.getresponse())["code"] == 14
         assert cluster[1].wait() == 0
+
+
+@pytest.mark.parametrize("joins", [True, False])
+def test_the_admin_socket_does_not_answer_from_a_store_without_data(joins):
+    with Cluster(1 if joins else 2, "--state-machine", "kv") as cluster:
+        if joins:
+            cluster.start()
+            node = cluster.join(2, 1)
+        else:  # As a member whose disk is not mounted.
+            (node := cluster[2]).start()
+            wait_for("node 2", node.status)
+        with Client(str(node.socket), retries=False) as client:
+            with pytest.raises(AdminError) as raised:
+                client.query(kv.get("k"), consistency="stale")
+            assert raised.value.code == (Code.NO_LEADER if joins else Code.NO_QUORUM)
