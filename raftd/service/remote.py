@@ -52,7 +52,8 @@ class RemoteConnection(AdminConnection):
         super().__init__(server)
         self._port = port
         # At a stop the node answers the requests in flight, then closes its connections itself.
-        port.on_shutdown = lambda: None
+        port.on_shutdown = self._shut_down
+        self._stopping = self._cancels_work = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._held = self._unread = 0  # Bytes of a partial request, and of answers.
@@ -133,9 +134,29 @@ class RemoteConnection(AdminConnection):
         error.outcome = Outcome.UNKNOWN if self._unanswered else Outcome.NOT_APPLIED
         self._refuse(error)
 
+    # --- a node that stops --------------------------------------------------------------------
+
+    def _shut_down(self) -> None:
+        self._stopping = True
+        # The stop cancels tasks without an answer, and only a watch surely has no effect.
+        self._cancels_work = not self._watches.issuperset(self.tasks)
+
+    def close(self) -> None:
+        """At a stop, tell the client whether it may repeat its unanswered requests elsewhere."""
+        if not self._stopping or self.gone:
+            super().close()
+            return
+        unknown = self._cancels_work or self._unanswered > len(self.tasks) + len(self._ready)
+        outcome = Outcome.UNKNOWN if unknown else Outcome.NOT_APPLIED
+        # As for an idle connection: at this code the clients of every release connect again.
+        self._refuse(AdminError(Code.CONNECT, "the node has stopped", hint="", outcome=outcome))
+
     # --- a node that may not serve ------------------------------------------------------------
 
     def _take(self, request: Request) -> None:
+        if self._stopping:
+            self.request_failed(request.id, AdminError(Code.SHUTTING_DOWN, "the node is stopping"))
+            return
         body = request.WhichOneof("body")
         if body in FOR_DATA and (refused := self._availability.refusal()) is not None:
             self.request_failed(request.id, refused)

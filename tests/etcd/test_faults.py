@@ -6,6 +6,7 @@ import json
 import os
 import select
 import signal
+import socket
 
 import grpc
 import pytest
@@ -14,7 +15,8 @@ from h2.settings import SettingCodes
 
 from raftctl.ports import free_port
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftwire import AdminError, Client, Code, kv
+from raftwire import AdminError, Client, Code, Outcome, admin, kv
+from raftwire.frame import FrameDecoder, encode_frame
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.peer import PUT, WATCH, Peer, framed
 from tests.etcd.servers import PlainCluster, Port, b64, running_raftd
@@ -270,3 +272,29 @@ def test_the_admin_socket_does_not_answer_from_a_store_without_data(joins):
             with pytest.raises(AdminError) as raised:
                 client.query(kv.get("k"), consistency="stale")
             assert raised.value.code == (Code.NO_LEADER if joins else Code.NO_QUORUM)
+
+
+def answers_until_closed(connection):
+    data = b"".join(iter(lambda: connection.recv(1 << 16), b""))
+    return [admin.parse_response(frame) for frame in FrameDecoder(1 << 20).feed(data)]
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+def test_a_stop_tells_raftwire_whether_unanswered_requests_had_an_effect(cancels):
+    with running_raftd() as cluster:
+        port = cluster.ports[1]
+        port.post("kv/put", {"key": b64("k")})
+        watch = admin.Request(id=1, state_machine="kv", watch={"data": b"\n\x01k"})
+        # Stands for any request that a stop cancels without an answer.
+        other = admin.Request(
+            id=2, deadline_ms=60_000, wait={"what": "INDEX_APPLIED", "index": 10**9}
+        )
+        with socket.create_connection(("127.0.0.1", port.number), timeout=60) as connection:
+            for request in (other, watch) if cancels else (watch,):
+                connection.sendall(encode_frame(request.SerializeToString()))
+            assert select.select([connection], [], [], 60)[0]
+            assert cluster[1].terminate() == 0
+            last = answers_until_closed(connection)[-1]
+        # A write that crosses this notice is repeated at another member.
+        outcome = Outcome.UNKNOWN if cancels else Outcome.NOT_APPLIED
+        assert (last.id, admin.error_from_response(last).outcome) == (0, outcome)
