@@ -194,6 +194,7 @@ def test_a_long_answer_does_not_hold_up_a_short_one(port, peer):
 
 
 def test_closed_streams_do_not_count_against_the_limit(peer):
+    peer.flush()  # The preface has a deadline, and the rest takes long to encode.
     for _ in range(STREAMS_MAX - 1):
         peer.open(WATCH)
     for _ in range(5):
@@ -221,6 +222,7 @@ def test_the_windows_open_again_for_one_stream_and_for_many(peer, path):
 
 
 def test_a_stream_beyond_the_limit_is_refused(peer):
+    peer.flush()  # The preface has a deadline, and the rest takes long to encode.
     for _ in range(STREAMS_MAX + 1):  # The client has not seen the limit yet.
         last = peer.open(WATCH)
     reset = peer.until(events.StreamReset)
@@ -278,6 +280,7 @@ def data_without_a_stream(peer):
     ],
 )
 def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
+    peer.flush()  # The preface has a deadline, and the rest takes long to encode.
     exceed(peer)
     assert peer.until(events.ConnectionTerminated).error_code == code
     assert "header" in port.post("kv/range", {"key": "aw=="})
