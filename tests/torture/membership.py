@@ -301,6 +301,7 @@ class CrashMoving(Crash):
         found = []
         for node in self.scene.all():
             with suppress(AdminError), Client(str(node.socket), no_forward=True) as client:
+                client.waits_for_restarts = False
                 found.append(client.member_status().addrs[self.moves])
         return found == [address] * len(self.scene.nodes)
 

@@ -54,11 +54,10 @@ def test_the_blocking_example() -> None:
             assert who.startswith(f"node {count} answered, node ")
             assert pair == f"orders = {count}"
             cluster[1].kill()
-        for node in cluster.running():
-            node.kill()
-        ran = run("example_blocking.py", *sockets(cluster))
-        assert ran.returncode == 3
-        assert "not counted: CONNECT" in ran.stderr
+    # No node can ever listen on so long a path, so the example does not wait for one.
+    ran = run("example_blocking.py", "/" + "x" * 200)
+    assert ran.returncode == 3
+    assert "not counted: CONNECT" in ran.stderr
 
 
 def test_the_mirror_drops_deleted_keys(logs):

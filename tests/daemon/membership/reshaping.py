@@ -36,6 +36,7 @@ def change(client: Client, kind: MemberKind, **what: Any) -> MemberChangeReply:
 def member_status(cluster: Cluster, node_id: int, no_forward: bool = True) -> MemberStatusReply:
     """Return the state of a change as a node itself knows it."""
     with Client(str(cluster[node_id].socket), timeout=5.0, no_forward=no_forward) as client:
+        client.waits_for_restarts = False
         return client.member_status()
 
 

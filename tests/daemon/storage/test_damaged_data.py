@@ -152,6 +152,7 @@ def answers(node: Node) -> bool:
 def read_all(node: Node) -> None:
     """Read every key and the log; fail if a key is missing."""
     with node.client(30.0) as client:
+        client.waits_for_restarts = False  # The node stops at the damage.
         client.wait("leader", timeout=30.0)
         for number in range(PUTS):
             for prefix in ("k", "later"):

@@ -406,6 +406,7 @@ def test_a_store_without_descriptors_stops_its_node() -> None:
         node = cluster[1]
         acknowledged = client.propose(b"connected").index
         limit_descriptors(node, 0)
+        client.waits_for_restarts = False
         # Until the store opens a new journal or table.
         with contextlib.suppress(AdminError):
             for _ in range(100):
