@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -102,7 +103,14 @@ class Keeper(BaseKeeper):
             self._lost.clear()
 
     def start(self) -> None:
-        self._thread.start()
+        handled = sys.exception()
+        try:
+            self._thread.start()
+        except (RuntimeError, KeyError) as error:
+            # After an interrupt, `threading` may fail in its cleanup, which would hide the cause.
+            if error.__context__ is None or error.__context__ is handled:
+                raise
+            raise error.__context__ from None
 
     def abandon(self) -> None:
         """Withdraw after an interrupt."""

@@ -109,6 +109,29 @@ def test_at_the_very_start_of_exit(client, kind):
         assert held.remaining
 
 
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_while_the_renewing_thread_starts(client, kind):
+    """There, `threading` replaces an interrupt by a RuntimeError."""
+
+    def at_wake_up(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "_acquire_restore":
+            raise Interrupt
+
+    def use_until_interrupted():
+        for _ in range(1000):  # A thread that is quick to start is not waited for.
+            with held:
+                pass
+
+    held = client.lock("thread", ttl=TTL) if kind == "lock" else client.lease(TTL)
+    sys.setprofile(at_wake_up)
+    try:
+        with pytest.raises(Interrupt):
+            use_until_interrupted()
+    finally:
+        sys.setprofile(None)
+    check_free(client, "thread", Points(0))
+
+
 @sampled
 def test_at_each_point_of_giving_up(client, every):
     name = f"busy{every}"
