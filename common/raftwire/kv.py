@@ -178,14 +178,21 @@ def txn(
 def fenced(command: bytes, fence: Fence) -> bytes:
     """Run a command only if a lock is still held; pass the result to ``unfenced``.
 
-    A put of the holder's own key without a lease keeps the key's lease, and so the lock.
+    A put of the holder's own key without a lease, also in a transaction, keeps the lock.
     """
     if fence.key in command:
         parsed = KvCommand.FromString(command)
-        if parsed.put.key == fence.key and not (parsed.put.lease or parsed.put.ignore_lease):
-            parsed.put.lease = fence.lease
-            command = parsed.SerializeToString()
+        _keep_lease(parsed, fence)
+        command = parsed.SerializeToString()
     return txn(fence.compare, [command])
+
+
+def _keep_lease(command: KvCommand, fence: Fence) -> None:
+    put = command.put
+    if put.key == fence.key and not (put.lease or put.ignore_lease):
+        put.lease = fence.lease
+    for nested in (*command.txn.success, *command.txn.failure):
+        _keep_lease(nested, fence)
 
 
 def unfenced(result: KvResult, fence: Fence) -> KvResult:

@@ -81,6 +81,13 @@ def test_a_new_value_wakes_no_waiter_into_the_lock(client):
     second.release()
 
 
+def test_a_fenced_swap_of_the_own_value_keeps_the_lock(client):
+    with client.elect("swapped", "a", ttl=TTL) as lock:
+        assert client.kv.cas(lock.fence.key, "a2", expect_value="a", fence=lock).succeeded
+        assert values([client.holder("swapped")]) == ["a2"]
+    assert client.kv.count("swapped/") == 0
+
+
 def test_a_former_leader_cannot_proclaim(client):
     lock = client.elect("former", "a", ttl=TTL)
     with pytest.raises(LockLost, match="not acquired"):
