@@ -106,8 +106,13 @@ class Certificates:
         if isinstance(error, ssl.SSLCertVerificationError):
             code, (why, hint) = Code.CERTIFICATE_MISMATCH, self._untrusted(host, error)
         elif reason in _NOT_TLS:
-            code, why = Code.CONNECT, "this port does not speak TLS"
-            hint = "check the port; a node with --insecure-clients is reached by http://"
+            return AdminError(
+                Code.CONNECT,
+                f"{endpoint}: this port does not speak TLS",
+                hint="check the port; a node with --insecure-clients is reached by http://",
+                retryable=False,  # This is no node that restarts.
+                details={"socket": endpoint},
+            )
         elif reason.endswith("NO_APPLICATION_PROTOCOL"):
             return not_raftwire(endpoint)
         elif reason.endswith("CERTIFICATE_REQUIRED"):

@@ -195,6 +195,7 @@ def test_an_endpoint_of_another_cluster_is_refused(plain, connect):
         put(ask, "ours")
         cluster_id = ask.client.last.cluster_id
         own[1].kill()
+    ask.client.waits_for_restarts = False
     for client in (ask, connect(plain, cluster_id=cluster_id)):
         with pytest.raises(AdminError, match="belongs to cluster") as caught:
             client(lambda client: client.kv.put("ours", "v"))
@@ -268,7 +269,7 @@ def test_each_failure_to_connect_names_its_cause(cluster, plain, connect, tmp_pa
         "requires a client certificate": connect(url, cacert=files["cacert"]),
         "does not trust the CA of the client certificate": connect(url, **files | strangers),
         "nothing listens on this port": connect(f"https://127.0.0.1:{free_port()}", **once),
-        "does not speak TLS": connect(plain.replace("http", "https"), **once),
+        "does not speak TLS": connect(plain.replace("http", "https"), **files),
         "not the client port": connect(f"https://{cluster[1].address}", **once),
     }
     assert {cause: cause in (said := refusal(ask)) or said for cause, ask in causes.items()} == (
@@ -276,6 +277,13 @@ def test_each_failure_to_connect_names_its_cause(cluster, plain, connect, tmp_pa
     )
     said = refusal(connect(url.replace("https", "http"), timeout=1))
     assert "speaks TLS" in said or "needs https://" in said
+
+
+def test_a_port_without_tls_is_not_waited_for(cluster, plain, connect):
+    ask = connect(plain.replace("http", "https"), timeout=DEADLINE, **cluster.files)
+    with pytest.raises(AdminError, match="does not speak TLS") as caught:
+        ask(lambda client: client.kv.get("k"))
+    assert not caught.value.retryable
 
 
 @pytest.mark.parametrize(
