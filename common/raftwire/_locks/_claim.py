@@ -99,9 +99,10 @@ class Claim(Tenure):
                 reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
+                if (left := self._time_left()) > 0:
+                    yield Pause(min(RETRY_S, left))
                 if self._time_left() <= 0 and not self.waited:
                     raise  # Reporting the lock as held would be a guess.
-                yield Pause(min(RETRY_S, self._time_left()))
             if self._time_left() > 0:
                 continue
             if self.waited:
