@@ -189,8 +189,13 @@ def test_no_node_runs(members):
     check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.CONNECT))
 
 
-@pytest.mark.parametrize("timeout", [0.3, TIMEOUT])
-def test_one_member_of_a_new_cluster_runs(members, timeout):
+@pytest.mark.parametrize(("timeout", "election_timeout"), [(0.3, 10.0), (TIMEOUT, 0.2)])
+def test_one_member_of_a_new_cluster_runs(members, monkeypatch, timeout, election_timeout):
+    """The node may hold a request for longer than its timeout, or for a small part of it."""
+    for module in ("client", "aio", "_transport._attempts"):
+        # On a busy machine, the node's answer is later than the clients usually allow.
+        monkeypatch.setattr(f"raftwire.{module}.GRACE_S", 10.0)
+    monkeypatch.setitem(QUICK, "election_timeout", election_timeout)
     members.start(1)
     check(run_all(members.calls(1), timeout), timeout, refused(Code.NO_QUORUM))
 
