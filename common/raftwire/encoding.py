@@ -1,9 +1,9 @@
-"""Helpers for protobuf's encoding: parsing a message, reading a descriptor, writing a varint."""
+"""Helpers for protobuf's encoding: parsing a message, and writing a varint."""
 
 from __future__ import annotations
 
 import functools
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -18,13 +18,6 @@ def parse(kind: type[M], data: bytes, problem: str) -> M:
         return kind.FromString(data)
     except DecodeError:
         raise MessageError(problem) from None
-
-
-def is_repeated(field: Any) -> bool:
-    """Return whether a ``FieldDescriptor`` is that of a list or a map."""
-    # protobuf 7 has no label, and protobuf 5 has only that.
-    repeated: bool | None = getattr(field, "is_repeated", None)
-    return field.label == field.LABEL_REPEATED if repeated is None else repeated
 
 
 @functools.lru_cache(maxsize=1024)

@@ -10,7 +10,12 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from raftwire.encoding import is_repeated
+
+def is_repeated(field: Any) -> bool:
+    """Return whether a ``FieldDescriptor`` is that of a list or a map."""
+    # protobuf 7 has no label, and protobuf 5 has only that.
+    repeated: bool | None = getattr(field, "is_repeated", None)
+    return field.label == field.LABEL_REPEATED if repeated is None else repeated
 
 
 def to_dict(message: Message, *, drop: frozenset[str] = frozenset()) -> dict[str, Any]:

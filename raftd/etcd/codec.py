@@ -17,8 +17,8 @@ from google.protobuf.message import Message
 from raftd.etcd import errors
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftwire.encoding import is_repeated
 from raftwire.limits import KIB
+from raftwire.message_json import is_repeated
 
 ITEMS_MAX: Final = 10_000
 """Objects, arrays and commas in one request, which is read in one step: other work waits for it."""

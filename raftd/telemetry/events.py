@@ -83,6 +83,8 @@ _BY_KIND: Final = {
         "snapshot damaged": "A file has changed since it was written; it is not sent.",
         "sending snapshot": "A member needs entries that were dropped.",
         "no snapshot came: entries are appended again": "A snapshot request timed out.",
+        "asking for a snapshot with the configuration": "The log does not say who the members are.",
+        "the storage's snapshot is too old": "It is not sent; the storage is asked again.",
         "restoring snapshot": "This node replaces its state by the leader's.",
         "snapshot without this node": "It was refused: this node is not a member in it.",
         "entries of the log differ from the leader's and are replaced": "They were uncommitted.",

@@ -14,8 +14,8 @@ import pytest
 from google.protobuf.message import Message
 
 from raftctl.cli import cli
-from raftwire.encoding import is_repeated
 from raftwire.errors import ExitCode
+from raftwire.message_json import is_repeated
 from raftwire.proto.admin_pb2 import LogEntry, LogReadReply, ProposeReply, Request, Response
 from raftwire.proto.kv_pb2 import KvCommand, KvQueryResult, KvResult, KvWatchEvents
 from tests.cli import fake

@@ -25,7 +25,7 @@ from tests.etcd.in_process import node_in_this_loop
 from tests.etcd.servers import b64
 
 _FRONT_ENDS = tuple(f"{Path(raftd.__file__).parent}/{name}/" for name in ("etcd", "web", "service"))
-_SAMPLES = 15  # More than the writes of one second that go to the audit log.
+_SAMPLES = 15
 _LEASE = 7
 _KEY = {"key": b64("00000001")}
 _PUT = _KEY | {"value": b64(bytes(256))}
@@ -131,6 +131,8 @@ async def measure(folder, protocols, names):
     costs, number = {}, free_port()
     async with node_in_this_loop(folder, fsync="unsafe-never") as port:
         await port.post("lease/grant", {"ID": _LEASE, "TTL": 600})
+        # As at a high rate, however slow this machine is: writes are counted, not logged.
+        port.backend.service.audit._written._most = 0
         with contextlib.closing(etcd_server(port.backend.service, new_log())) as server:
             await server.listen(f"127.0.0.1:{number}")
             for protocol in protocols:
