@@ -12,6 +12,7 @@ import re
 import subprocess
 import threading
 
+import pydantic
 import pytest
 
 import raftd
@@ -269,7 +270,7 @@ class Shop(raftd.Replicated, local=["_seen", "__last"]):
     def run(self, code):
         self._seen.append(threading.Lock())
         self.__last = code
-        return eval(code, {"self": self, "copy": copy, "heapq": heapq, "json": json})
+        return eval(code, {"self": self, **{m.__name__: m for m in (copy, heapq, json, pydantic)}})
 
 
 def test_a_local_attribute_belongs_to_the_process_and_a_guess_is_named(member, caplog):
@@ -304,11 +305,26 @@ def test_the_values_of_a_large_dict_behave_as_a_list(member, code):
     assert shop.root.stock == plain
 
 
-def test_code_that_passes_over_a_lazy_list_fails_clearly(member):
-    shop = member(Shop, 4)
-    shop.call("stock.update", {str(n): n for n in range(LAZY_ITEMS_LEAST)})
-    with pytest.raises(TypeError, match=r"pass list\(\.\.\.\)"):
-        shop.call("run", "heapq.heapify(self.stock.values())")
+@pytest.mark.parametrize(
+    "code",
+    [
+        "heapq.heappop(d.values())",
+        "len(pydantic.TypeAdapter(list).validate_python(d.keys()))",
+        "pydantic.TypeAdapter(list[int]).dump_json(d.values())",
+        "[(len if d else iter)(d.values()), iter and len(d.values()), [iter, len(d.keys())][1]]",
+        "(lambda iter: iter(d.values()))(len)",
+        "[next(iter(d.values())), next(iter(d.keys()))]",
+        "[[d.pop(key) for key in d.keys()], len(d)]",
+        "[[d.update({'999': -1}), value][1] for value in d.values()]",
+        "[[d.clear(), value][1] for value in d.values()]",
+    ],
+)
+def test_a_large_dict_gives_the_same_lists_at_version_4(member, code):
+    results = []
+    for shop in (member(Shop, 3), member(Shop, 4)):
+        shop.call("stock.update", {str(n): n for n in range(1000)})
+        results.append(shop.call("run", f"(lambda d: {code})(self.stock)"))
+    assert results[0] == results[1]
 
 
 def test_an_iterator_outside_a_call_has_the_items_of_one_moment(member):

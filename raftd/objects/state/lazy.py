@@ -1,77 +1,71 @@
-"""The keys or values of a large dict in a replicated method, which may need only the first."""
+"""The keys or values of a large dict in a replicated method, which may need only the first.
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, Literal, NoReturn
+They are a list. No subclass can fill itself later, because ``heapq`` and pydantic read a list
+without calling its methods. But a list that goes straight into ``for`` or ``iter`` is seen by no
+code, so an iterator over the same items can take its place.
+"""
 
-from raftd.objects.format.codec import ItemView
+import builtins
+import dis
+import sys
+from collections.abc import Mapping
+from functools import lru_cache
+from types import CodeType, FrameType
+from typing import Any, Final, Literal, cast
+
 from raftd.objects.format.features import applying
-from raftd.objects.state.views import DictView, Moment
+from raftd.objects.state.views import DictView
 
-LAZY_ITEMS_LEAST: Final = 1000
-"""A method gets the keys and values of a smaller dict as a plain list."""
+LAZY_ITEMS_LEAST: Final = 100
+"""The list of a smaller dict is always made."""
 
-
-class _NotRead:
-    """What code finds that passes over the methods of a `LazyList`, as ``heapq`` does."""
-
-    def __lt__(self, other: object) -> NoReturn:
-        raise TypeError("the items of this large dict are not read yet; pass list(...) of them")
-
-
-_NOT_READ: Final = _NotRead()
-
-
-class LazyList(list[Any], ItemView):
-    """A list that is filled by its first use other than iteration, ``len`` and ``[0]``."""
-
-    def __init__(self, moment: Moment, items: Callable[[Moment], Iterator[Any]]) -> None:
-        super().__init__([_NOT_READ] * 2)
-        self._moment: Moment | None = moment
-        self._items = items
-
-    def _fill(self) -> None:
-        if self._moment is not None:
-            list.__init__(self, list(self._items(self._moment)))
-            self._moment = None
-
-    def __iter__(self) -> Iterator[Any]:
-        return super().__iter__() if self._moment is None else self._items(self._moment)
-
-    def __len__(self) -> int:
-        return super().__len__() if self._moment is None else self._moment.size
-
-    def __getitem__(self, index: Any) -> Any:
-        if self._moment is not None and type(index) is int and index == 0:
-            return next(iter(self))
-        self._fill()
-        return super().__getitem__(index)
-
-    def __radd__(self, other: list[Any]) -> list[Any]:
-        return other + self.copy()
-
-    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
-        return list, (self.copy(),)
-
-
-def _filling(method: Callable[..., Any]) -> Callable[..., Any]:
-    def filled(*args: Any, **kwargs: Any) -> Any:
-        for each in args:
-            if type(each) is LazyList:
-                each._fill()
-        return method(*args, **kwargs)
-
-    return filled
-
-
-_NOT_OF_ITEMS: Final = ("__getattribute__", "__new__", "__class_getitem__")
-for _name, _method in vars(list).items():
-    if callable(_method) and _name not in (*vars(LazyList), *_NOT_OF_ITEMS):
-        setattr(LazyList, _name, _filling(_method))
+_ATTRIBUTES: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_VARIABLES: Final = ("LOAD_FAST", "LOAD_FAST_BORROW", "LOAD_DEREF")
 
 
 def as_list(items: Mapping[str, Any], part: Literal["keys", "values"]) -> list[Any]:
-    """Return the keys or the values of a dict."""
+    """Return the keys or the values of a dict, for its method of that name."""
     is_lazy = applying.version and applying.features.reads_lazily
     if is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST:
-        return LazyList(items.moment(), Moment.keys if part == "keys" else Moment.values)
+        frame = sys._getframe()
+        while frame.f_back and frame.f_globals.get("__name__", "").startswith("raftd.objects."):
+            frame = frame.f_back
+        if _only_iterates(frame, part):
+            moment = items.moment()
+            return cast("list[Any]", moment.keys() if part == "keys" else moment.values())
     return list(items if part == "keys" else items.values())
+
+
+def _only_iterates(frame: FrameType, method: str) -> bool:
+    has_own_iter = frame.f_globals.get("iter", frame.f_builtins.get("iter")) is not builtins.iter
+    return not has_own_iter and frame.f_lasti in _iterated_calls(frame.f_code, method)
+
+
+@lru_cache(1024)
+def _iterated_calls(code: CodeType, method: str) -> frozenset[int]:
+    """Return the offsets of the calls in ``for _ in x.method()`` and ``iter(x.y.method())``.
+
+    Instructions that it does not know, as of a later Python, only cost the time for the list.
+    """
+    steps = [each for each in dis.get_instructions(code) if each.opname != "PRECALL"]
+    found: set[int] = set()
+    for at in range(2, len(steps) - 1):
+        load, call, after = steps[at - 1 : at + 2]
+        if load.opname not in _ATTRIBUTES or load.argval != method or not _calls(call, 0):
+            continue
+        start = at - 1
+        while steps[start].opname in _ATTRIBUTES:
+            start -= 1
+        callee = steps[start - 1]
+        if after.opname == "GET_ITER" or (
+            _calls(after, 1)
+            and (callee.opname, callee.argval) == ("LOAD_GLOBAL", "iter")
+            and steps[start].opname in _VARIABLES
+            and not any(each.is_jump_target for each in steps[start : at + 2])
+        ):
+            found.update(range(call.offset, after.offset))
+    return frozenset(found)
+
+
+def _calls(step: dis.Instruction, arguments: int) -> bool:
+    return (step.opname, step.arg) == ("CALL", arguments)

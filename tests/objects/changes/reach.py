@@ -123,7 +123,7 @@ _FIRST_ITEMS = (
 )
 _FIRST_IN_CALLS = (
     "next(iter(self.stock.values()))",
-    "self.stock.keys()[0]",
+    "next(iter(self.stock.keys()))",
     "[self.tags.discard(tag) for tag, _ in zip(self.tags, 'a')]",
 )
 
@@ -198,7 +198,7 @@ class Root(raftd.Replicated):
 
     @raftd.replicated
     def call(self, code):
-        eval(code, {"self": self})
+        eval("lambda self: " + code)(self)
 
     @raftd.readonly
     def read(self, code):
