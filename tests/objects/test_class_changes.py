@@ -194,6 +194,39 @@ def test_a_renamed_object_does_not_lose_its_mangled_attributes():
     assert cluster.call(cluster.nodes[0], "add") == 2
 
 
+_JOBS = """
+import dataclasses, datetime, pydantic, raftd
+def today(): return datetime.date(2026, 1, DAY)
+{}
+class Root(raftd.Replicated):
+    def __init__(self): self.jobs = []
+    @raftd.replicated
+    def add(self): self.jobs.append(Job()); return self.jobs[-1]._day.day
+"""
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        "@raftd.storable\n@dataclasses.dataclass(frozen=True)\nclass Job:\n"
+        "    _day: datetime.date = dataclasses.field(init=False, default_factory=today)",
+        "@raftd.storable\nclass Job(pydantic.BaseModel):\n"
+        "    _day: datetime.date = pydantic.PrivateAttr(default_factory=today)",
+        "@raftd.storable\n@dataclasses.dataclass\nclass Base:\n    n: int = DAY\n"
+        "@raftd.storable\n@dataclasses.dataclass\nclass Job(Base):\n"
+        "    _day: datetime.date = today()\n"
+        "    def __init__(self, n=DAY, _day=today()): super().__init__(n); self._day = _day",
+    ],
+)
+def test_a_node_starts_on_another_day_with_a_default_from_the_clock(job):
+    monday, tuesday = (_JOBS.format(job).replace("DAY", day) for day in "56")
+    cluster = Cluster(monday)
+    deploy(cluster, tuesday, cluster.nodes[:1])
+    assert cluster.call(cluster.nodes[0], "add") == 5
+    deploy(cluster, tuesday)
+    assert cluster.call(cluster.nodes[0], "add") == 6
+
+
 def test_a_command_that_no_hook_can_read_is_not_proposed():
     cluster = Cluster(releases("hooks: nothing changes", "list")[0])
     command = b'["put", [{"$raftd": ["class", ["Item", {"x": 1}]]}], {}, [], {"tagged": true}]'

@@ -279,13 +279,15 @@ class Record(Form):
             default = None if value is _MISSING else text(value)
             field = self._validated.get(name)
             is_optional = name in self.defaults or name in self._factories
+            has_factory = name in self._factories or bool(field and field.default_factory)
             found[name] = Part(
                 default,
                 default,
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
-                is_fixed=not self._is_argument(self.own_name(name)),
+                # A factory may be a clock, which gives another value at each start.
+                is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
                 type="" if field is None else _type_name(field.annotation),
             )
         return found
@@ -293,7 +295,7 @@ class Record(Form):
     def _is_compared(self, name: str) -> bool:
         return True
 
-    def _is_argument(self, own: str) -> bool:
+    def is_argument(self, own: str) -> bool:
         """Return whether the constructor can be given another value than the default."""
         parameter = inspect.signature(self.kind).parameters.get(own)
         return parameter is not None and parameter.kind is not parameter.POSITIONAL_ONLY
@@ -445,7 +447,7 @@ class Model(Record):
         )
         return instance
 
-    def _is_argument(self, own: str) -> bool:
+    def is_argument(self, own: str) -> bool:
         return own not in self.kind.__private_attributes__
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from raftd.objects.format import classes
-from raftd.objects.format.codec import decode, own_schema
+from raftd.objects.format.codec import decode, own_schema, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.schemas import Schema
 
@@ -31,7 +31,7 @@ def follow(schemas: dict[str, Schema]) -> None:
         # One model makes those in its fields without calling their constructors.
         differing += [form for form in forms if isinstance(form, classes.Model)]
     for form in differing:
-        if not form.follows_log:
+        if isinstance(form, classes.Record) and not form.follows_log:
             form.follows_log = True
             (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
 
@@ -54,22 +54,37 @@ def _in_effect(kind: type) -> dict[str, bytes]:
     return _differences(form, schema) if form and schema else {}
 
 
-def _wrap_constructor(form: classes.Form) -> None:
+def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
+    """Return whether a field that is no argument still has the value of its factory."""
+    own = own_schema(form).parts[form.stored_name(name)].default
+    return text_of(getattr(instance, name, None)) == own
+
+
+def _wrap_constructor(form: classes.Record) -> None:
     kind, signature = form.kind, inspect.signature(form.kind)
     is_tuple = issubclass(kind, tuple)
     original = kind.__new__ if is_tuple else kind.__init__
 
     @functools.wraps(original)
     def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if defaults := _in_effect(first if is_tuple else type(first)):
-            given = {*list(signature.parameters)[: len(args)], *kwargs}
-            kwargs |= {name: decode(text) for name, text in defaults.items() if name not in given}
-        return original(first, *args, **kwargs)
+        made = first if is_tuple else type(first)
+        # A declared subclass has its own wrapper, and its fields are no arguments here.
+        defaults = _in_effect(made) if classes.BY_TYPE.get(made) is form else {}
+        if not defaults:
+            return original(first, *args, **kwargs)
+        given = {*list(signature.parameters)[: len(args)], *kwargs}
+        arguments = [name for name in defaults if form.is_argument(name)]
+        kwargs |= {name: decode(defaults[name]) for name in arguments if name not in given}
+        result = original(first, *args, **kwargs)
+        for name in defaults.keys() - arguments:
+            if _has_own_default(form, first, name):
+                object.__setattr__(first, name, decode(defaults[name]))
+        return result
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
 
 
-def _wrap_model(form: classes.Form) -> None:
+def _wrap_model(form: classes.Record) -> None:
     kind = form.kind
     kind.__init__ = _setting_defaults(kind.__init__)
     for name in _MODEL_FACTORIES:
@@ -85,7 +100,10 @@ def _setting_defaults(original: Callable[..., Any]) -> Callable[..., Any]:
             given = set(map(id, _models_in([args, kwargs])))
             for model in list(_models_in(first if result is None else result)):
                 for name, text in {} if id(model) in given else _in_effect(type(model)).items():
-                    if name not in model.model_fields_set:
+                    if name in model.__private_attributes__:
+                        if _has_own_default(classes.BY_TYPE[type(model)], model, name):
+                            model.__pydantic_private__[name] = decode(text)
+                    elif name not in model.model_fields_set:
                         vars(model)[name] = decode(text)
         return result
 
