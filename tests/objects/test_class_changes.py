@@ -227,6 +227,20 @@ def test_a_node_starts_on_another_day_with_a_default_from_the_clock(job):
     assert cluster.call(cluster.nodes[0], "add") == 6
 
 
+@pytest.mark.parametrize("encode", ["list", "''.join"])
+def test_hooks_may_write_a_set_in_the_order_of_their_process(encode):
+    source = (
+        "import raftd\nclass Tags(frozenset): pass\n"
+        f"raftd.storable(Tags, encode=lambda t: {encode}(sorted(t)[::ORDER]), decode=Tags)\n"
+        "class Root(raftd.Replicated):\n"
+        "    @raftd.replicated\n    def put(self): self.tags = Tags('abc')"
+    )
+    cluster = Cluster(source.replace("ORDER", "1"))
+    cluster.call(cluster.nodes[0], "put")
+    deploy(cluster, source.replace("ORDER", "-1"))
+    assert cluster.nodes[0].root.tags == {*"abc"}
+
+
 def test_a_command_that_no_hook_can_read_is_not_proposed():
     cluster = Cluster(releases("hooks: nothing changes", "list")[0])
     command = b'["put", [{"$raftd": ["class", ["Item", {"x": 1}]]}], {}, [], {"tagged": true}]'

@@ -1,6 +1,7 @@
 """Decides whether this member's classes can serve the stored data, before it does."""
 
 import json
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -121,7 +122,9 @@ class _Admission:
                 raise
             except Exception as error:
                 again = repr(error)
-            if again != (before := text_of(decode(data))):
+            before = text_of(decode(data))
+            # Unchanged hooks may write the items of a set, which each process orders differently.
+            if Counter(again) != Counter(before):
                 return (
                     f"encode= and decode= of {form.name} have changed: they turn {before:.200} in"
                     f" {where} into {again or 'no value':.200}; restore them, and declare the new"
