@@ -241,6 +241,12 @@ def test_hooks_may_write_a_set_in_the_order_of_their_process(encode):
     assert cluster.nodes[0].root.tags == {*"abc"}
 
 
+def test_the_schema_of_a_large_enum_is_small(member):
+    language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
+    announced = member(raftd.ReplicatedSet, 4).machine.features()
+    assert sum(map(len, announced)) < 30 * len(language)
+
+
 def test_a_command_that_no_hook_can_read_is_not_proposed():
     cluster = Cluster(releases("hooks: nothing changes", "list")[0])
     command = b'["put", [{"$raftd": ["class", ["Item", {"x": 1}]]}], {}, [], {"tagged": true}]'

@@ -158,8 +158,8 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         before = state.schemas.get(name)
         if not schemas.follows(schema, before):
             continue  # Another member has proposed it too.
-        for part in schema.parts.values():
-            decode_given(f"[{part.first or 0},{part.default or 0}]".encode(), set())
+        values = (text for part in schema.parts.values() for text in (part.first, part.default))
+        decode_given(f"[{','.join(filter(None, values))}]".encode(), set())
         own = own_schemas(state).get(name)
         if own is not None and (why := schemas.conflict(name, schema, own)):
             raise CannotApply(why)

@@ -7,7 +7,7 @@ and no key of a set is ever rewritten.
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
 FEATURE_PREFIX: Final = "schema "
@@ -39,6 +39,10 @@ class Part:
     is_retired: bool = False  # No member has it any longer.
 
 
+_USUAL: Final = [(each.name, each.default) for each in fields(Part)]
+"""Left out of the text, which each member announces for all parts of all classes."""
+
+
 @dataclass(frozen=True)
 class Schema:
     """The parts of a class by their stored names, in the order in which they were recorded.
@@ -56,7 +60,10 @@ class Schema:
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
     def text(self) -> str:
-        parts = {name: asdict(part) for name, part in self.parts.items()}
+        parts = {
+            name: {key: value for key, usual in _USUAL if (value := getattr(part, key)) != usual}
+            for name, part in self.parts.items()
+        }
         return json.dumps([self.family, self.number, parts], separators=(",", ":"))
 
     @classmethod
@@ -75,6 +82,8 @@ class Schema:
 
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
     """Return the next schema to record, given those of all members; None if there is none."""
+    if recorded is not None and members and all(each.parts == recorded.parts for each in members):
+        return None
     if recorded is None:
         # Stored values may have any part that some member has.
         parts = {key: part for member in members for key, part in member.parts.items()}
