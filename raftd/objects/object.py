@@ -88,6 +88,9 @@ class Replicated(StateMachineMethods):
                 binding.assigned.add(name)
                 object.__setattr__(self, name, value)
                 return
+            if type(binding) is Place and not vars(binding.state):
+                object.__setattr__(self, name, value)  # ``copy`` or ``pickle`` is filling a slot.
+                return
             if isinstance(value, Stateful) and vars(self).get(name) is value:
                 return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
             if access.intercept(self, name, value):

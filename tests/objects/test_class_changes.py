@@ -307,6 +307,15 @@ def test_declarations_that_cannot_work_are_refused():
         type("Shop", (raftd.Replicated,), {}, local=["public"])
 
 
+@pytest.mark.parametrize("name", ["seen", "_seen"])
+def test_an_object_with_slots_is_copied_before_it_has_a_node(name):
+    part = type("Part", (raftd.Replicated,), {"__slots__": (name,)})()
+    setattr(part, name, [1])
+    root = type("Root", (raftd.Replicated,), {})()
+    root.part = part
+    assert getattr(copy.deepcopy(root).part, name) == [1]
+
+
 class Meter:
     count = 0
 
