@@ -202,7 +202,7 @@ def test_the_verdict_on_a_damaged_table_stays_until_it_is_cleared(store, finder)
         find()
     store.close()
     flip(table, 5000, 1)
-    with pytest.raises(CorruptionError, match=r"was found damaged.*offline check"):
+    with pytest.raises(CorruptionError, match=r"(?s)was found damaged.*offline check"):
         RocksStore.open(store.data_dir)
     clear_damage(store.data_dir)
     assert keys_in(store.data_dir) == list(range(SYNCED))
