@@ -17,7 +17,7 @@ from raft import Config, RawNode, ReadOnlyOption
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.causes import Problem
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
-from raftd.consensus.flush import Threads
+from raftd.consensus.flush import Threads, one_at_a_time
 from raftd.consensus.health import Health, judge, why_not_serving
 from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.persist import Replica
@@ -115,7 +115,7 @@ class Member(Wiring):
             incarnation=incarnation,
             security=security,
             log=log,
-            environment=Environment(loop, store.sync),
+            environment=Environment(loop, one_at_a_time(store.sync)),
         )
         self.membership = Membership(
             self.consensus, self.planned, self.book, self.peers.probe, self.peers.explain

@@ -31,6 +31,17 @@ class FlushTimes(Durations):
         self.note(seconds)
 
 
+def one_at_a_time(sync: Callable[[], None]) -> Callable[[], None]:
+    """Return a ``sync`` that the event loop may call while the `Flusher` is in it."""
+    lock = threading.Lock()
+
+    def locked() -> None:
+        with lock:
+            sync()
+
+    return locked
+
+
 class Flusher:
     """A thread that flushes when asked, then calls ``done`` on the event loop."""
 

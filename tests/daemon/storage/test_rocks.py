@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pickle
 import shutil
@@ -9,13 +10,16 @@ import stat
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from raft.eraftpb import HardState
+from raftd.consensus.flush import one_at_a_time
 from raftd.storage.data_dir import is_initialized
 from raftd.storage.identity import (
     IdentityError,
@@ -344,6 +348,27 @@ def test_a_store_is_created_once(data_dir: Path) -> None:
     with pytest.raises(IdentityError, match="a node already"):
         LogStore.create(kv, identity())
     kv.close()
+
+
+def test_two_threads_may_sync_at_once(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The event loop syncs after a change of the members, also while the flush thread does."""
+    store, both = bootstrap(RocksStore.create(data_dir)), threading.Barrier(2)
+    batch = store.new_batch()
+    store.set_hard_state(batch, HardState(term=9, commit=1))
+    store.write(batch)
+
+    def slow_fsync(fd: int) -> None:
+        with contextlib.suppress(threading.BrokenBarrierError):
+            both.wait(0.5)
+
+    monkeypatch.setattr(os, "fsync", slow_fsync)
+    sync = one_at_a_time(store.sync)
+    with ThreadPoolExecutor(2) as threads:
+        for call in [threads.submit(sync) for _ in range(2)]:
+            call.result()
+    store.close()
+    with contextlib.closing(reopen(data_dir)) as store:
+        assert store.hard_state.term == 9
 
 
 def test_opening_creates_no_store(data_dir: Path) -> None:
