@@ -9,6 +9,7 @@ from raftd.offline.recover import Plan, RecoveryRefused, recovered
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
 from raftd.storage.data_dir import DB_DIR, sync_dir, write_file
+from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
@@ -83,6 +84,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
     save_bounds(kv, bounds)
     bar_earlier_releases(kv, new)
     kv.side_delete(SIDE_INCOMPLETE)  # This log is all that the new cluster has.
+    kv.side_delete(SIDE_GROWTH)
     kv.side_delete(SIDE_RECOVERING)
     return Applied(_if_present(backup), plan.conf_unapplied, resumed=marker is not None)
 
@@ -101,7 +103,7 @@ def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
     try:
         partial.mkdir(mode=0o700)
         kv.checkpoint(str(partial / DB_DIR))
-        for name in (SIDE_BOUNDS, SIDE_IDENTITY, SIDE_INCOMPLETE):
+        for name in (SIDE_BOUNDS, SIDE_IDENTITY, SIDE_INCOMPLETE, SIDE_GROWTH):
             if (data := kv.side_read(name)) is not None:
                 write_file(partial, name, data)
         partial.rename(target)

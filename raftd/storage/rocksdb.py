@@ -45,6 +45,7 @@ from raftd.storage.data_dir import (
     sync_dir,
     write_file,
 )
+from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftd.storage.kvstore import (
@@ -205,7 +206,7 @@ class RocksStore:
                     " --data-dir; do not delete it: it may have the newest data"
                 )
             write_file(path, INITIALIZING, b"{}\n")
-            for name in ("identity", SIDE_INCOMPLETE):
+            for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH):
                 (path / f"{name}.json").unlink(missing_ok=True)
             clear_damage(path)
             shutil.rmtree(path / DB_DIR, ignore_errors=True)

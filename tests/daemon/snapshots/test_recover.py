@@ -156,3 +156,17 @@ def test_data_that_has_changed_since_the_report_is_not_recovered(short_dir: Path
         error = raftctl(*command, "--yes", expect=4)
         assert "changed since it was collected" in error["message"]
         cluster.start()
+
+
+def test_the_copy_from_before_a_recovery_knows_that_others_have_voted(short_dir: Path) -> None:
+    with running_cluster(1) as cluster:
+        first, second = cluster[1], cluster.join(2, 1)
+        with first.client(30.0) as client:
+            client.member_add(2, second.address, wait=True)
+        first.kill()
+        second.kill()
+        growth = (first.data_dir / "growth.json").read_bytes()
+        recovered(cluster, first, short_dir, collected(first, short_dir))
+        (copy,) = cluster.folder.glob("*.before-recovery*")
+        assert (copy / "growth.json").read_bytes() == growth
+        assert not (first.data_dir / "growth.json").exists()

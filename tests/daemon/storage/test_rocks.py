@@ -21,6 +21,7 @@ import pytest
 from raft.eraftpb import HardState
 from raftd.consensus.flush import one_at_a_time
 from raftd.storage.data_dir import is_initialized
+from raftd.storage.growth import Growth, load_growth, save_growth
 from raftd.storage.identity import (
     IdentityError,
     MissingMeta,
@@ -348,6 +349,13 @@ def test_a_store_is_created_once(data_dir: Path) -> None:
     with pytest.raises(IdentityError, match="a node already"):
         LogStore.create(kv, identity())
     kv.close()
+
+
+def test_a_new_store_forgets_the_voters_of_an_earlier_one(data_dir: Path) -> None:
+    with contextlib.closing(RocksStore.create(data_dir)) as kv:
+        save_growth(kv, Growth(7, 100, [1, 2, 3]))
+    with contextlib.closing(RocksStore.create(data_dir)) as kv:
+        assert load_growth(kv) is None
 
 
 def test_two_threads_may_sync_at_once(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
