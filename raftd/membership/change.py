@@ -18,7 +18,7 @@ from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import obstacles, own_problems, repairs
 from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
-from raftd.membership.outcome import Outcomes, superseded
+from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.preview import (
@@ -183,8 +183,6 @@ class Membership:
             return self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, before))
             )
-        if self.planned.was_aborted(request):
-            raise superseded(before)
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             return await self._finalize(end, deadline)
@@ -200,6 +198,14 @@ class Membership:
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
             await self._replicate_address(node_id, address, deadline)
+        # After the last wait, during which an abort may have come.
+        if self.planned.may_revive(request):
+            raise AdminError(
+                Code.CANCELLED,
+                "the leader's answer was lost, and the change may have been aborted since, so it "
+                "was not begun again",
+                hint="see `raftctl member status`, and repeat the command if you want the change",
+            )
         plan = MemberChangeRequest()
         plan.CopyFrom(request)
         plan.repeats_after = 0

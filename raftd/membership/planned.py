@@ -144,9 +144,15 @@ class PlannedChange:
             return None
         return MemberChangeRequest.FromString(plan.request)
 
-    def was_aborted(self, request: MemberChangeRequest) -> bool:
-        """Return whether a repeated request may be for a change that has been aborted since."""
-        return 0 < request.repeats_after < self._applier.aborted_at
+    def may_revive(self, request: MemberChangeRequest) -> bool:
+        """Return whether recording a repeated request could undo an abort.
+
+        For the one request that the leader checks at a time: any other holder is an abort.
+        """
+        if not request.repeats_after:
+            return False
+        aborted_since = request.repeats_after < self._applier.aborted_at
+        return bool(self._holders) or (aborted_since and not self.is_recorded(request))
 
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""

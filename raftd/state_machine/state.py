@@ -66,7 +66,7 @@ class ReplicatedState:
         self.deadline_loader = deadline_loader(log_store.kv)
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
-        self.aborted_at = 0  # The last entry since the start that has given up a membership change.
+        self.aborted_at = 0  # The last entry that has given up a membership change, or may have.
         self.reload()
 
     def _host(self, name: str, machine: StateMachine) -> HostedMachine:
@@ -86,6 +86,7 @@ class ReplicatedState:
         # The last applied entry, and the rolling digest up to it.
         self.index, self.term, self.digest = applied.index, applied.term, applied.digest
         self.digests = DigestHistory(self.index, self.digest)
+        self.aborted_at = max(self.aborted_at, self.index)  # The store does not record it.
         # The replicated addresses of the members; replaced, never changed in place.
         self.addresses: Mapping[int, str] = store.load_addresses()
         self.clock.open(epoch)

@@ -1,0 +1,72 @@
+"""An abort stays final when answers are lost and members repeat requests."""
+
+import asyncio
+
+
+from raftwire.errors import Code
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import REPLACE, cluster, done
+
+__all__ = ["cluster"]
+
+
+def begin_at_a_member_that_freezes(run):
+    """Return the pending answer to a replacement that waits for the disk of its newcomer."""
+    run.fill(4)
+    answer = ask(run.world, 2, 60.0, member_change=Change(**REPLACE))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].planned.request is not None)
+    run.freeze(2)
+    return answer
+
+
+def thaw_without_the_answer(run):
+    run.paused[2].clear()
+    run.links_change()
+    run.revive(2)
+
+
+def test_a_restart_does_not_let_a_member_repeat_an_aborted_change(cluster):
+    run = cluster()
+    answer = begin_at_a_member_that_freezes(run)
+    done(run, 1, kind=Change.ABORT)
+    run.wait(500.0)
+    for node_id in 1, 3:
+        run.kill(node_id)
+        run.world.start(node_id)
+    run.free_space(4)
+    assert run.wait(10_000.0, run.world.leader)
+    run.wait(500.0)
+    run.kill(run.world.leader().id)
+    thaw_without_the_answer(run)
+    assert run.wait(60_000.0, answer.has_come)
+    run.mend_all()
+    run.wait(5000.0)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_an_abort_overtakes_a_repeated_change_that_the_leader_is_checking(cluster):
+    run = cluster()
+    answer = begin_at_a_member_that_freezes(run)
+    run.wait(500.0)
+    run.kill(1)
+    probed = []
+
+    async def silent_host(node_id, address):
+        probed.append(node_id)
+        await asyncio.sleep(1.0)
+        raise TimeoutError
+
+    for node_id in 2, 3:
+        run.world.nodes[node_id].membership._reach._probe = silent_host
+    thaw_without_the_answer(run)
+    assert run.wait(10_000.0, lambda: 1 in probed)
+    done(run, 3, kind=Change.ABORT)
+    run.wait(2000.0)
+    run.mend_all()
+    run.free_space(4)
+    assert run.wait(60_000.0, answer.has_come)
+    run.wait(5000.0)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
