@@ -14,6 +14,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.planned import PlannedChange
+from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
@@ -107,6 +108,8 @@ class Outcomes:
             deadline,
         )
         now = node.cluster.configuration()
+        if plan.kind == Kind.ADD and plan.id in now.awaiting_promotion:
+            raise not_joint(Kind(kind=Kind.ABORT), now)  # The promotion needs no plan.
         if reached(plan, now) or {*now.voters} != {*(before.voters_outgoing or before.voters)}:
             raise superseded(now)
         return self.with_current_state(MemberChangeReply())

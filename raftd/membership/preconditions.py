@@ -28,10 +28,15 @@ def check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
 def require_joint(request: MemberChangeRequest, now: ConfState) -> ConfState:
     """Require that ``now`` is joint and expected, and return it."""
     if not now.voters_outgoing:
-        hint = None
-        if request.kind == Kind.ABORT and now.awaiting_promotion:
-            learner = min(now.awaiting_promotion)
-            hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
-        raise AdminError(Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint)
+        raise not_joint(request, now)
     check_expected_config(request, now)
     return now
+
+
+def not_joint(request: MemberChangeRequest, now: ConfState) -> AdminError:
+    """Return the error for a request that finds no joint configuration to end."""
+    hint = None
+    if request.kind == Kind.ABORT and now.awaiting_promotion:
+        learner = min(now.awaiting_promotion)
+        hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
+    return AdminError(Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint)

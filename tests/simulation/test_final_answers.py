@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
@@ -70,3 +71,25 @@ def test_an_abort_overtakes_a_repeated_change_that_the_leader_is_checking(cluste
     run.wait(5000.0)
     assert run.world.checker.conf.voters == {1, 2, 3}
     assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_an_abort_that_missed_the_addition_of_a_learner_does_not_succeed(cluster, wait):
+    run = cluster(delay_ms=10.0)
+    run.fill(4)
+    ask(run.world, 1, 10.0, member_change=Change(kind=Change.ADD, id=4, addr="host4", wait=wait))
+    assert run.wait(1000.0, lambda: run.world.nodes[2].planned.request is not None)
+    answer = ask(run.world, 2, 60.0, member_change=Change(kind=Change.ABORT))
+    run.cut.add((2, 1))
+    run.wait(1.0)
+    run.freeze(2)
+    members = run.world.nodes[3].raft.prs
+    assert run.wait(10_000.0, lambda: members.awaiting_promotion and not members.auto_leave)
+    run.wait(500.0)
+    run.kill(1)
+    thaw_without_the_answer(run)
+    assert run.wait(60_000.0, answer.has_come)
+    run.mend_all()
+    run.free_space(4)
+    run.wait(5000.0)
+    assert run.world.checker.conf.voters == ({1, 2, 3, 4} if answer.error else {1, 2, 3})
