@@ -375,14 +375,18 @@ class Node:
     async def _retried(
         self, like: requests.Call[Any], attempt: Callable[[float], Awaitable[T]], timeout: float
     ) -> T:
-        """Repeat a request within its timeout, exactly when a client would repeat ``like``."""
+        """Repeat a request within its timeout, when a client would repeat ``like``.
+
+        A full disk and overload are reported at once: the program has no other node to go to, and
+        may want to shed its load.
+        """
         clock = asyncio.get_running_loop().time
         attempts = Attempts(like, clock() + min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000), sockets=1)
         while True:
             try:
                 return await attempt(attempts.deadline - clock())
             except AdminError as error:
-                if not self._access.is_runnable:
+                if error.code in (Code.QUOTA, Code.OVERLOADED) or not self._access.is_runnable:
                     raise attempts.final(error) from None
                 delay = attempts.after(error, clock())
             await asyncio.sleep(delay)

@@ -7,8 +7,10 @@ import raftd
 from raftd.objects.format.batch import batch_command
 from raftd.objects.format.calls import MethodSpec, ObjectCall, initialize_command
 from raftd.objects.format.codec import Unstorable, decode, decode_given, encode, parse
+from raftd.objects.format.features import TYPES_VERSION, features_at, using
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.state_machine.hosted import ApplyOutcome
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from tests.fuzz.target import Finding, Target
 from tests.objects import programs
 from tests.objects.members import Member
@@ -34,6 +36,12 @@ class ObjectValues(Target):
         return list(dict.fromkeys(encode(value, "", exact=True) for value in self._values))
 
     def run(self, data):
+        # Outside an entry, `encode` writes the form for a command, which is not stored.
+        for cluster_version in range(TYPES_VERSION, CLUSTER_VERSION_MAX + 1):
+            with using(features_at(cluster_version)):
+                self._store(data)
+
+    def _store(self, data):
         def stored():
             return encode(decode_given(data, set()), "", quiet=True)
 
