@@ -7,6 +7,9 @@ differ will differ at all later ones. Therefore comparisons in pairs are enough:
   had its digest; see `raftd.consensus.majority` for who counts.
 * A member is *outvoted* if it differs from another at an index that is confirmed for that one.
 * Any other difference is a *dispute*: nobody is outvoted, and a person decides.
+
+A restart, a snapshot or a repair can give a member other digests. So a comparison counts only for
+the state that it was made with; only a dispute lasts until the two members agree.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -36,7 +39,16 @@ class _Witness:
     outvoted_at: int = 0
     agreed: int = 0  # The highest index at which its digest was this node's.
     differs_at: int = 0  # The lowest index at which it has another digest; 0: none.
+    # The same, but only between the present states of both members.
+    contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
+    state_id: int = 0
+
+    def state_replaced(self, state_id: int) -> None:
+        """Forget the comparisons with its former state, except for a dispute."""
+        if self.is_wrong or self.outvoted_at:
+            self.differs_at = 0
+        self.state_id, self.agreed, self.contradicts_at, self.is_wrong = state_id, 0, 0, False
 
 
 class Witnesses:
@@ -56,6 +68,7 @@ class Witnesses:
             # With the number of this opening, which shows if an earlier release comes in between.
             save_standing(self._store, self.standing)
         self.confirmed = 0
+        self._state_id = node.incarnation
         self._witnesses = {k: _Witness(differs_at=at) for k, at in self.standing.disputes.items()}
         self.send_reports: Callable[[], None] = lambda: None
         self._asking = False
@@ -74,6 +87,7 @@ class Witnesses:
             confirmed=self.confirmed,
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
+            state_id=self._state_id,
         )
         # The member cannot know this node's digests, if it lags, before it has applied as much.
         for index in {theirs, checkpoint_before(theirs), checkpoint_before(self._applier.index)}:
@@ -92,6 +106,8 @@ class Witnesses:
     def heard(self, peer_id: int, report: Condition) -> None:
         """Compare the digests in a member's report, and draw the conclusions."""
         witness, testimony = self._witnesses.setdefault(peer_id, _Witness()), report.testimony
+        if testimony.state_id != witness.state_id:
+            witness.state_replaced(testimony.state_id)
         witness.applied, witness.testifies = report.applied, report.HasField("testimony")
         witness.sources = (
             (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
@@ -115,12 +131,13 @@ class Witnesses:
                 continue
             if own != digests[index]:
                 witness.differs_at = min(witness.differs_at or index, index)
-                # It may have applied these entries again, after a restart.
+                witness.contradicts_at = min(witness.contradicts_at or index, index)
+                # An earlier release does not say when it has replaced its state.
                 witness.agreed = min(witness.agreed, index - 1)
                 return
             witness.agreed = max(witness.agreed, index)
             if index >= witness.differs_at:
-                witness.differs_at, witness.is_wrong = 0, False
+                witness.differs_at, witness.contradicts_at, witness.is_wrong = 0, 0, False
 
     # --- conclusions --------------------------------------------------------------------------
 
@@ -154,9 +171,9 @@ class Witnesses:
         """Update the standing after a report."""
         standing, witnesses = self.standing, self._members()
         for one in witnesses.values():
-            one.is_wrong |= one.confirmed < one.differs_at <= self.confirmed
-        if self.confirmed < reporter.differs_at <= reporter.confirmed:
-            outvoted_at = standing.outvoted_at or reporter.differs_at
+            one.is_wrong |= one.confirmed < one.contradicts_at <= self.confirmed
+        if self.confirmed < reporter.contradicts_at <= reporter.confirmed:
+            outvoted_at = standing.outvoted_at or reporter.contradicts_at
             standing = replace(standing, outvoted_at=outvoted_at, repaired_at=0)
         elif 0 < standing.repaired_at <= reporter.agreed and not reporter.outvoted_at:
             standing = replace(standing, outvoted_at=0, repaired_at=0)
@@ -206,8 +223,9 @@ class Witnesses:
         )
         put_standing(batch, self._store, self.standing)
         self.confirmed = 0
+        self._state_id = (self._state_id + 1) % 2**64
         for one in self._witnesses.values():
-            one.agreed, one.differs_at, one.is_wrong = 0, 0, False
+            one.agreed, one.differs_at, one.contradicts_at, one.is_wrong = 0, 0, 0, False
 
     # --- for health, snapshots and compaction -------------------------------------------------
 

@@ -241,3 +241,88 @@ def test_a_majority_of_the_new_release_contains_and_repairs_beside_0_3_0():
         cluster.outvote(3)
         raftctl("repair", "--yes", node=cluster[3])
         cluster.check_sound(balance="right")
+
+
+def go_on_without_the_log(cluster, *ids):
+    """Write and compact on these members, so that another one can only catch up by a snapshot."""
+    for number in range(5):
+        cluster.put(f"k{number}", on=ids[0])
+    cluster.catch_up(ids)
+    cluster.compact(*ids)
+
+
+def test_a_dispute_that_has_ended_meanwhile_does_not_outvote_the_sound_side():
+    with Incident(5) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster[4].kill()
+        cluster[5].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[2], cluster[3])
+        cluster[1].kill()
+        cluster.start(4, 5)
+        faulty.wait_until_outvoted(cluster[3])
+        cluster.put("later", on=2)
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.restart(3)
+        go_on_without_the_log(cluster, 2, 3, 4, 5)
+        cluster.start(1)
+        cluster.catch_up()
+        assert not logged(cluster[1], "outvoted")
+        cluster.check_sound(balance="right")
+
+
+def test_a_member_that_has_missed_a_repair_takes_a_snapshot_of_the_repaired_one():
+    with Incident(5) as cluster:
+        cluster.start()
+        cluster.lead(2)
+        cluster.outvote(3)
+        cluster[1].signal(signal.SIGSTOP)
+        wait_for("node 1 to be missed", lambda: "node 1" in reasons(cluster[3]))
+        cluster[3].terminate()
+        cluster.put("later", on=2)
+        cluster.restart(3)
+        raftctl("repair", "--yes", node=cluster[3])
+        raftctl("transfer-leader", 3, node=cluster[3])
+        with cluster[3].client(DEADLINE) as client:
+            for number in range(40):  # More than the sockets of node 1 hold.
+                client.kv.put(f"large{number}", bytes(500_000))
+        go_on_without_the_log(cluster, 2, 3, 4, 5)
+        cluster.restart(3)
+        cluster.settle([2, 3, 4, 5])
+        raftctl("transfer-leader", 3, node=cluster[3])
+        cluster[1].signal(signal.SIGCONT)
+        cluster.catch_up()
+        cluster.check_sound(balance="right")
+
+
+def test_a_member_that_has_copied_both_sides_in_turn_decides_no_dispute():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(3)
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        go_on_without_the_log(cluster, 3, 1)
+        cluster[1].kill()
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        cluster.start(1)
+        wait_for_dispute(*cluster.nodes.values())
+        cluster[2].kill()
+        cluster.lead(1)
+        go_on_without_the_log(cluster, 1, 3)
+        # Node 3 remembers that node 2 has agreed with it. Now node 2 copies node 1.
+        cluster[3].signal(signal.SIGSTOP)
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        go_on_without_the_log(cluster, 1, 2)
+        cluster.restart(2)
+        cluster[3].signal(signal.SIGCONT)
+        cluster.settle()
+        # It lags, and has no digest in common with node 2.
+        wait_for(
+            "node 3 to have the others' reports",
+            lambda: "catching_up" in faulty.causes(cluster[3]) or is_withheld(cluster[1]),
+        )
+        assert not any(logged(node, "outvoted") for node in cluster.nodes.values())
