@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,7 @@ from raftwire.limits import MIB
 _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
+_FAMILY: Final = re.compile(rb'^\[CFOptions "([a-z]+)"\]', re.MULTILINE)
 _KEY_MARGIN: Final = 32
 """Bytes added to the key width when searching for the next readable key."""
 
@@ -65,6 +67,7 @@ class DamagedStore:
                 " was rebuilt, so ANY record may be missing or outdated, and deleted ones may be"
                 " back"
             )
+            _add_table_for_each_family(self._copy / DB_DIR, work / "families")
             self._kv = _rebuild(self._copy)
 
     def _repair_wal(self, synced: int) -> None:
@@ -175,6 +178,32 @@ class DamagedStore:
     def close(self) -> None:
         """Close the copy."""
         self._kv.close()
+
+
+def _add_table_for_each_family(db_path: Path, scratch: Path) -> None:
+    """Let `_rebuild` keep the WAL's records of column families that have no table.
+
+    The WAL names a family by its number, and a rebuild learns the numbers from tables alone. They
+    differ between databases, but an OPTIONS file lists the families in their order.
+    """
+    names = sorted(family.name.lower() for family in ColumnFamily)
+    for file in sorted(db_path.glob("OPTIONS-*"), reverse=True):
+        order = [name.decode() for name in _FAMILY.findall(file.read_bytes())][1:]  # Not "default".
+        if sorted(order) == names:
+            break
+    else:
+        return
+    try:
+        with closing(rocksdict.Rdict(str(scratch), options_for(None, create=True))) as database:
+            for name in order:
+                with closing(database.create_column_family(name, options_for(None))) as table:
+                    table.delete(b"")  # No record has this key.
+                    table.flush()
+    except Exception as error:  # rocksdict has no narrower type.
+        raise cannot_open(scratch, error) from error
+    last = max((int(file.stem) for file in db_path.iterdir() if file.stem.isdigit()), default=0)
+    for number, file in enumerate(sorted(scratch.glob("*.sst")), last + 1):
+        file.rename(db_path / f"{number:06}.sst")
 
 
 def _rebuild(data_dir: Path) -> RocksStore:

@@ -136,6 +136,19 @@ def test_with_a_missing_file_the_rest_is_salvaged(cluster, pattern):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("pattern", ["MANIFEST-*", "CURRENT"])
+def test_without_the_list_of_tables_keys_that_are_only_in_the_wal_are_salvaged(pattern):
+    with running_cluster(1, "--state-machine", "kv") as cluster:
+        with cluster[1].client(30.0) as client:
+            for key, value in VALUES.items():
+                client.kv.put(key, value)
+        cluster[1].kill()
+        for file in (cluster[1].data_dir / "db").glob(pattern):
+            file.write_bytes(b"")
+        assert salvage(cluster)[1] == []
+
+
+@pytest.mark.long
 def test_a_failing_disk_is_salvaged(cluster):
     """It is mounted read-only, and one read of a table fails."""
     node, failing = cluster[1], cluster.folder / "damaged"
