@@ -255,6 +255,9 @@ def check_hello_reply(reply: HelloReply, mine: Expectations, to_node_id: int) ->
     if relevant and reply.cluster_id == mine.cluster_id and _is_of_another_timeline(reply, mine):
         code = Code.CLUSTER_MISMATCH
         raise HelloRefused(code, _other_timeline(reply.node_id, mine), code.facts.hint)
+    # Nor must that of a node with other data than this one knows: its records are of another past.
+    if not reply.ok and relevant and _has_other_data(reply, mine):
+        raise HelloRefused(Code.DATA_LOST, _other_data(reply.node_id), Code.DATA_LOST.facts.hint)
     if not reply.ok:
         raise RefusedByPeer(reply)
     if wrong := _reply_error(reply, mine, to_node_id):
@@ -281,10 +284,18 @@ def _reply_error(reply: HelloReply, mine: Expectations, to_node_id: int) -> tupl
         return Code.WRONG_NODE, f"the address leads to node {node_id}, not to node {to_node_id}"
     if mine.doubles.get(node_id) == reply.incarnation:
         return Code.SAME_ID, _duplicate_process(node_id)
-    known = mine.data_known.get(node_id, 0)
-    if known and reply.data_made_ms not in (0, known):
-        return Code.DATA_LOST, f"node {node_id} has other data than it had in this cluster"
+    if _has_other_data(reply, mine):
+        return Code.DATA_LOST, _other_data(node_id)
     return None
+
+
+def _has_other_data(reply: HelloReply, mine: Expectations) -> bool:
+    known = mine.data_known.get(reply.node_id, 0)
+    return bool(known) and reply.data_made_ms not in (0, known)
+
+
+def _other_data(node_id: int) -> str:
+    return f"node {node_id} has other data than it had in this cluster"
 
 
 def _is_of_another_timeline(other: Hello | HelloReply, mine: Expectations) -> bool:

@@ -99,6 +99,7 @@ LONG = [
     Row("MEE", 1, 1, ORIGINAL),
     Row("MEE", 1, 2, {OTHER}),
     Row("BBB", 1, 1, ORIGINAL, stops=(1, 2, 3)),
+    Row("DDD", 1, 1, ORIGINAL, stops=(1, 2, 3)),
     # Five voters.
     Row("KKKRE", 4, 1, ORIGINAL, stops=(5,)),
     Row("KKRRR", 1, 1, ORIGINAL),
@@ -169,7 +170,7 @@ def set_up(cluster, members):
         change(node, letters[node.id])
     for node in having(set(members) - set("KLGS")):
         node.start()
-    written = {OLD, NEW} if set(members) & set("KLQMB") else {OLD}
+    written = {OLD, NEW} if set(members) & set("KLQMBD") else {OLD}
     for together in ("RA", "C", "O", "ME" if "M" in members else ""):
         if 2 * len(ids := [node.id for node in having(together)]) > len(members):
             cluster.settle(ids)
@@ -186,10 +187,11 @@ def set_up(cluster, members):
     for node in having("LAM"):
         node.start()
     for node in having("M"):
-        # Each side refuses the other, and the one that hears it first stops.
-        wait_for(
-            "a side to stop", lambda node=node: not node.running or len(cluster.running()) == 1
-        )
+        # Each side refuses the other, and neither stops.
+        for each in (node, *having("E")):
+            wait_for("the refusal", lambda each=each: has_advice(each, members))
+        put(cluster, "serves", *(each.id for each in having("E")))
+        assert len(cluster.running()) == len(members)
     for together in ("KL", "R", "C"):
         ids = [node.id for node in having(together)]
         if 2 * len(ids) > len(members):

@@ -174,6 +174,15 @@ def test_an_id_with_other_data_is_refused(
     assert reply.ok == (not code)
 
 
+@pytest.mark.parametrize("records", [{"data_known": {2: 5}}, {"removed": (2,)}])
+@pytest.mark.parametrize(("known", "binds"), [({}, True), ({1: 1000}, True), ({1: 999}, False)])
+def test_the_refusal_of_a_peer_with_other_data_does_not_bind(records, known, binds) -> None:
+    reply = check_hello(hello(data_made_ms=6), ONE._replace(data_made_ms=1000, **records))
+    with pytest.raises(HelloRefused) as refused:
+        check_hello_reply(reply, TWO._replace(data_known=known), 1)
+    assert isinstance(refused.value, RefusedByPeer) == binds
+
+
 def test_the_dialing_node_refuses_a_peer_with_other_data() -> None:
     reply = check_hello(hello(), ONE._replace(data_made_ms=1000))
     check_hello_reply(reply, TWO._replace(data_known={1: 1000}), 1)
