@@ -313,7 +313,14 @@ REPORT: Final = record(
     format=UINT,
     file=or_null(TEXT),
     report=TEXT,
-    optional={"timeline": TEXT, "birth": TEXT, "history": TEXT, "outvoted_at": UINT},
+    optional={
+        "timeline": TEXT,
+        "birth": TEXT,
+        "history": TEXT,
+        "outvoted_at": UINT,
+        "differs_from": array(UINT),
+        "samples": array(array(UINT)),
+    },
 )
 PLAN: Final = record(
     old_cluster_id=HEX,
@@ -529,6 +536,7 @@ def _answers() -> dict[str, Answer]:
                 lost=array(TEXT),
                 repaired=array(TEXT),
                 next=TEXT,
+                optional={"outvoted_at": UINT},
             )
         ),
         "recover collect": Answer(REPORT),

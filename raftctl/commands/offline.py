@@ -168,11 +168,16 @@ def salvage(
     done = run_offline(session, "salvage", {"data_dir": data_dir, "to": os.path.abspath(to)})
     address = done.pop("address") or "HOST:PORT"
     start = start_line(done["id"], done["data_dir"], {done["id"]: address})
+    wrong = (
+        f"MAY BE WRONG: node {done['id']} was outvoted: after entry {done['outvoted_at']} its data"
+        " differed from that of the majority; prefer the data of another member, or a backup"
+    )
     human = [
         f"salvaged node {done['id']} to {done['data_dir']}: {done['records']} records, the log up"
         f" to index {done['last_index']}, cluster {done['cluster_id']}",
         *(f"repaired: {text}" for text in done["repaired"]),
         *(Styled(f"LOST: {text}", "red") for text in done["lost"]),
+        *([Styled(wrong, "red")] if done["outvoted_at"] else []),
         *(["all that this node had stored was read"] if done["complete"] else []),
         "next:",
         f"  {start}",

@@ -20,8 +20,9 @@ term is reused.
 """
 
 import shlex
+import zlib
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import MISSING, asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, field, fields
 from typing import Final, Self
 
 from raft import majority
@@ -40,6 +41,8 @@ from raftwire.errors import REPLACE, RESTORE_ALL, SALVAGE, in_lines
 _FORMAT: Final = 1
 """Format version of reports and plans."""
 
+_SAMPLED_TERMS: Final = 64
+
 
 class RecoveryRefused(Exception):
     """The recovery is impossible or unsafe; nothing was changed."""
@@ -55,11 +58,11 @@ class _Document:
     @classmethod
     def decode(cls, data: bytes, what: str) -> Self:
         """Parse a document; raise CorruptionError or RecoveryRefused if it is invalid."""
-        values, known = decode_json(data, what), {field.name: field for field in fields(cls)}
+        values, known = decode_json(data, what), {one.name: one for one in fields(cls)}
         kind = known["kind"].default
         if values.get("kind") != kind:
             raise RecoveryRefused(f"{what} is not a {kind}")
-        required = {name for name, field in known.items() if field.default is MISSING}
+        required = {k for k, one in known.items() if one.default is one.default_factory is MISSING}
         if values.get("format") != _FORMAT or not required <= values.keys() <= known.keys():
             raise RecoveryRefused(f"{what} was made by another version of raftd; make it again")
         return cls(**values)
@@ -94,11 +97,13 @@ class Report(_Document):
     learners: list[int]
     addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
     collected_ms: int  # Unix time in milliseconds.
-    # See `raftd.offline.history`. Reports of earlier releases have none of these four.
+    # See `raftd.offline.history`. Reports of earlier releases have none of the next six.
     timeline: str = ""
     birth: str = ""
     history: str = ""
     outvoted_at: int = 0  # An index at which a majority had other data; 0: none.
+    differs_from: list[int] = field(default_factory=list)  # Its opponents in a dispute.
+    samples: list[list[int]] = field(default_factory=list)  # (index, checksum) of some entries.
     kind: str = "raftd recovery report"
     format: int = _FORMAT
 
@@ -135,6 +140,7 @@ def collect(store: LogStore, now_ms: int) -> Report:
     identity, hard_state, conf_state = store.identity, store.hard_state, store.conf_state
     addresses = store.load_addresses()
     last, history = store.last_index(), history_of(store)
+    standing = load_standing(store, opened_before=0)
     return Report(
         cluster_id=identity.cluster_id.hex(),
         node_id=identity.node_id,
@@ -163,8 +169,28 @@ def collect(store: LogStore, now_ms: int) -> Report:
         timeline=history.timeline,
         birth=history.birth,
         history=history.text,
-        outvoted_at=load_standing(store, opened_before=0).outvoted_at,
+        outvoted_at=standing.outvoted_at,
+        differs_from=sorted(standing.disputes),
+        samples=_samples(store),
     )
+
+
+def _samples(store: LogStore) -> list[list[int]]:
+    """Return checksums of entries, at indexes that the report of another log probably has too.
+
+    These are the entries that follow a leader's empty one, and the last multiples of each power
+    of two.
+    """
+    first, last = store.first_index(), store.last_index()
+    indexes = {start + step for start, _ in store.term_runs()[-_SAMPLED_TERMS:] for step in (1, 2)}
+    for shift in range(last.bit_length()):
+        indexes.update(((last >> shift) - back) << shift for back in (0, 1))
+    return [
+        [index, zlib.crc32(entry.context + entry.data)]
+        for index in sorted(indexes)
+        if first <= index <= last
+        for entry, _ in store.iterate(index, index + 1)
+    ]
 
 
 def make_plan(
@@ -352,6 +378,25 @@ def _continues(later: Report, earlier: Report) -> bool:
         and all(one == other for one, other in marks if one and other)
         # Otherwise members with old copies of their data have elected a leader among themselves.
         and common_prefix(later, earlier) >= earlier.commit
+        and not _share_a_term_by_chance(later, earlier)
+    )
+
+
+def _share_a_term_by_chance(one: Report, other: Report) -> bool:
+    """Return whether two logs have different entries of one term, which one history cannot have.
+
+    Members with old copies of their data count the terms again, and so reach the same numbers.
+    """
+    theirs = {index: checksum for index, checksum in other.samples}  # noqa: C416  (not tuples)
+    if any(
+        theirs.get(index, checksum) != checksum and _term_at(one, index) == _term_at(other, index)
+        for index, checksum in one.samples
+    ):
+        return True
+    # A leader begins its term at one index. The first term of a log may have begun before it.
+    starts = {term: start for start, term in other.runs if start > other.first_index}
+    return any(
+        starts.get(term, start) != start for start, term in one.runs if start > one.first_index
     )
 
 
@@ -387,6 +432,12 @@ def _explain(
             )
         elif report.outvoted_at:
             yield f"{_outvoted(report)}; it is not chosen"
+    if opponents := _opponents(best, reports):
+        yield (
+            f"MAY BE WRONG: the data of node {best.node_id} differed from that of node"
+            f" {_ids(opponents)}, and no majority has decided; the new cluster takes it as right,"
+            " so compare the two before you let clients in"
+        )
     for index in best.conf_unapplied:
         yield f"entry {index}, a change of the old membership, becomes an empty one"
     for report in sorted(reports, key=lambda report: report.node_id):
@@ -403,6 +454,16 @@ def _explain(
         )
     gone = sorted({*lost, *others})
     yield f"ids {_ids(gone)} may not return; the new cluster refuses the old nodes"
+
+
+def _opponents(best: Report, reports: Sequence[Report]) -> set[int]:
+    """Return the members that are in a dispute with ``best``."""
+    found = {*best.differs_from}
+    for one in reports:
+        differs = one.applied == best.applied and one.digest != best.digest
+        if differs or best.node_id in one.differs_from:
+            found.add(one.node_id)
+    return found - {one.node_id for one in reports if one.outvoted_at}
 
 
 def common_prefix(one: Report, other: Report) -> int:

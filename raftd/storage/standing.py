@@ -54,6 +54,12 @@ def load_standing(store: LogStore, *, opened_before: int = 1) -> Standing:
     return _of_unknown_origin(store, Standing(**values))
 
 
+def outvoted_in(record: bytes, cluster_id: bytes) -> int:
+    """Return `Standing.outvoted_at` of an unsealed record, for a store that cannot be opened."""
+    values = decode_json(record, _WHAT)
+    return int(values["outvoted_at"]) if values["cluster_id"] == cluster_id.hex() else 0
+
+
 def _of_unknown_origin(store: LogStore, standing: Standing) -> Standing:
     if store.first_index() <= BOOTSTRAP_INDEX + 1:
         return standing  # It has the whole log, so it has applied every entry itself.

@@ -337,6 +337,7 @@ def test_a_report_says_that_its_node_is_outvoted() -> None:
         {"timeline": "pending 00"},
         {"birth": "2@2"},
         {"last": 85, "term": 4},  # Elected among old copies, without entries 80 to 90.
+        {"runs": [[2, 1], [40, 2], [70, 3]]},  # The same, and they have reached the same term.
     ],
 )
 def test_the_operator_chooses_between_histories(other: dict[str, Any]) -> None:
@@ -351,7 +352,7 @@ def test_the_operator_chooses_between_histories(other: dict[str, Any]) -> None:
 
 def test_a_report_of_an_earlier_release_is_read_and_fits_any_history() -> None:
     values = asdict(report(2, last=101, **FIVE))
-    for added in ("timeline", "birth", "history", "outvoted_at"):
+    for added in ("timeline", "birth", "history", "outvoted_at", "differs_from", "samples"):
         del values[added]
     earlier = Report.decode(encode_json(values), "2.json")
     assert plan(report(1, timeline="none", birth="1@2", **FIVE), earlier).node_id == 2

@@ -1,0 +1,74 @@
+"""Recovery and salvage say so when the data that they continue may be wrong, or is not all."""
+
+import shutil
+
+import pytest
+
+from tests.daemon.soundness.incident import Incident, reasons
+from tests.harness.ctl import raftctl, run_ctl
+from tests.harness.processes import wait_for
+
+pytestmark = pytest.mark.long
+
+
+def plan(cluster, *ids):
+    files = [str(cluster.folder / f"{node_id}.json") for node_id in ids]
+    for node_id, file in zip(ids, files, strict=True):
+        raftctl("recover", "collect", "--data-dir", cluster[node_id].data_dir, "--out", file)
+    return run_ctl("recover", "plan", *files, "--force", "--out", str(cluster.folder / "plan"))
+
+
+def stop(cluster):
+    for node in cluster.running():
+        node.kill()
+
+
+def test_old_copies_that_reach_the_same_term_are_another_history():
+    with Incident(suspects=()) as cluster:
+        cluster.start()
+        cluster.put("old")
+        cluster.catch_up()
+        stop(cluster)
+        for node_id in (2, 3):
+            shutil.copytree(cluster[node_id].data_dir, cluster.folder / f"copy{node_id}")
+        cluster.start()
+        cluster.put("only on node 1")
+        cluster.catch_up()
+        stop(cluster)
+        assert plan(cluster, 1, 2, 3).code == 0
+        for file in (*cluster.folder.glob("*.json"), cluster.folder / "plan"):
+            file.unlink()
+        for node_id in (2, 3):
+            shutil.rmtree(cluster[node_id].data_dir)
+            (cluster.folder / f"copy{node_id}").rename(cluster[node_id].data_dir)
+            cluster[node_id].start()
+        cluster.settle()
+        for number in range(5):
+            cluster.put(f"k{number}", on=2)
+        stop(cluster)
+        ran = plan(cluster, 1, 2)
+        assert "different histories" in ran.err, ran.out
+
+
+def test_a_plan_warns_of_a_disputed_survivor():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for("the dispute", lambda: "neither has a majority" in reasons(cluster[3]))
+        cluster[3].terminate()
+        stop(cluster)
+        assert "MAY BE WRONG: the data of node 3 differed" in plan(cluster, 3).out
+
+
+def test_salvage_warns_of_outvoted_data():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.outvote(3)
+        stop(cluster)
+        for node_id in (1, 3):
+            source, target = cluster[node_id].data_dir, cluster.folder / f"salvaged{node_id}"
+            ran = run_ctl("offline", "salvage", "--data-dir", str(source), "--to", str(target))
+            assert ran.code == 0
+            assert ("MAY BE WRONG" in ran.out) == (node_id == 3)
