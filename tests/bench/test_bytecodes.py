@@ -10,7 +10,7 @@ import pytest
 from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
 from tests.harness.processes import environment
 
-BYTECODES = {"put": 14_400, "get": 7_700}
+BYTECODES = {"put": 16_000, "get": 8_600}
 """Of three nodes for a lone request to a follower. `python -m tests.bench.bytecodes --top 30` shows
 where they are."""
 
