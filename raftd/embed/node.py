@@ -32,7 +32,6 @@ from raftd.telemetry.logger import new_log
 from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
-from raftd.web.metrics import Metrics
 from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess, admin as requests
 from raftwire._transport._attempts import Attempts
 from raftwire.envelope import one_key
@@ -196,6 +195,9 @@ class Node:
             return  # It was closed meanwhile.
         watchdog = Watchdog(self._config, Notifier({}), member, self._log)
         self._tasks.add(asyncio.create_task(watchdog.run(), name="raftd watchdog"))
+        # At the start, not at the first request: pip may have replaced the package by then.
+        from raftd.web.metrics import Metrics
+
         metrics = Metrics(member, watchdog).text
         reloader, events = Reloader(self._config, self._log), EventLog(now_ms)
         reloader.cluster = member.duties

@@ -23,8 +23,8 @@ plant(
     "I13 I12 lease",
     (
         "raftd.state_machine.kv.machine:KvMachine.open",
-        "for key, record in reader.scan(LEASE, LEASE_END)",
-        "for key, record in ()",
+        "= found.leases,",
+        "= {},",
     ),
     needs=_LEASES,
 )
@@ -171,10 +171,10 @@ plant(
     ),
     (
         "raftd.etcd.call:EtcdCall.request_failed",
-        "self._then = None",
+        "if self._may_repeat(error):",
         "if hasattr(self, '_proposed') and error.outcome.name == 'UNKNOWN':\n"
         "        return self.later(self.propose, self._proposed, self._then)\n"
-        "    self._then = None",
+        "    if self._may_repeat(error):",
     ),
     needs=_PORT,
 )

@@ -34,11 +34,11 @@ QUICK: Final = (
     ("match-goes-back", 1, "I9"),
     ("joint-by-union", 13, "I10"),
     ("read-before-applied", 3, "I11"),
-    ("result-not-remembered", 2, "I12"),
+    ("result-not-remembered", 6, "I12"),
     ("snapshot-without-data", 6, "I13"),
     ("transfer-to-a-lagging-node", 0, "I14"),
     ("window-not-freed", 2, "liveness"),
-    ("change-finalized-at-once", 1, "change_rollback"),
+    ("change-finalized-at-once", 28, "change_rollback"),
 )
 """At least one planted bug for each check of the simulator."""
 NEIGHBOURS: Final = 25
