@@ -94,7 +94,7 @@ def test_begin_and_finalize_as_the_manual_writes_it(cluster: Cluster, leader: in
     with cluster[1].client(30.0) as client:
         refused(client, Code.NOT_JOINT, "finalize")
         back = {"member": 2, "addr": cluster[2].address}
-        assert "another id" in refused(client, Code.REMOVED_MEMBER, "add", **back).hint
+        assert "a new id" in refused(client, Code.REMOVED_MEMBER, "add", **back).hint
 
 
 def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:

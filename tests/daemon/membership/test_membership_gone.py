@@ -90,11 +90,11 @@ def test_removed_nodes_start_no_election_also_after_a_restart() -> None:
             stays_removed(cluster, gone, *rest)
             # Without its data it is refused, as a first member and with --join.
             wipe(cluster[gone])
-            refused_start(cluster[gone], Code.REMOVED_MEMBER, "another id")
+            refused_start(cluster[gone], Code.REMOVED_MEMBER, "a new id")
             wipe(cluster[gone])
             contacts = ",".join(cluster[node_id].address for node_id in rest)
             cluster[gone].arguments = ["--join", contacts, "--listen", cluster[gone].address]
-            refused_start(cluster[gone], Code.REMOVED_MEMBER, "another id")
+            refused_start(cluster[gone], Code.REMOVED_MEMBER, "a new id")
             writers.wait_for_progress()
             written = writers.finish()
         check_written(written, cluster.check_equal(rest))
