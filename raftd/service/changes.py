@@ -32,7 +32,10 @@ class SharedPages:
         self._index = 0
 
     def read(self, machine: str, watch: bytes, position: int) -> ChangePage:
-        """Return a watch's next changes, as `StateMachine.changes` does."""
+        """Return a watch's next changes, as `StateMachine.changes` does; or raise AdminError."""
+        cluster = self._member.consensus.cluster
+        if cluster.outvoted_at:  # The watch may have begun before.
+            raise cluster.outvoted_error()
         hosted = self._member.applier.named(machine)
         index, key = self._member.applier.index, (hosted.name, watch, position)
         if index != self._index:

@@ -42,7 +42,6 @@ class WatchService(HandlerGroup):
         confirmed = False
         span: Span | None = None
         while True:
-            require_sound(self._member)
             try:
                 page = self._service.pages.read(request.state_machine, watch, position)
             except HistoryAhead as error:
