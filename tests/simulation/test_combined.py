@@ -249,3 +249,18 @@ def test_a_leader_in_a_dispute_lets_the_member_lead_that_can_bring_up_a_witness(
     run.world.start(3)
     assert run.wait(15_000.0, lambda: nodes[1].consensus.cluster.outvoted_at)
     assert not nodes[3].wrong_since()
+
+
+def test_an_abort_without_a_leader_is_not_refused_on_one_members_word(cluster):
+    run = cluster(2, delay_ms=10.0)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.ADD_LEARNER, id=3, addr="host3")
+    run.fill(4)
+    ask(run.world, 1, 1.0, member_change=Change(kind=Change.ADD_VOTER, id=4, addr="host4"))
+    assert run.wait(3000.0, nodes[3].raft.is_in_membership_change)
+    run.cut |= apart([1], [3])
+    assert run.wait(3000.0, lambda: not nodes[2].raft.is_in_membership_change())
+    run.kill(1)
+    run.wait(3000.0)
+    assert nodes[3].raft.is_in_membership_change()
+    assert change(run, 3, kind=Change.ABORT).error.code in (Code.NO_QUORUM, Code.NO_LEADER)

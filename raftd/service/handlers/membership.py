@@ -194,7 +194,9 @@ class MembershipService(HandlerGroup):
             except AdminError as error:
                 if error.outcome is Outcome.UNKNOWN:
                     raise  # It may have been elected, so the request begins anew.
-                failure = error
+                # A member without a leader cannot tell that there is nothing to abort.
+                if error.code != Code.NOT_JOINT:
+                    failure = error
             else:
                 reply.warnings.append(
                     f"there was no leader: node {peer_id} campaigned by the old majority alone"
