@@ -270,8 +270,11 @@ class SnapshotStore:
 
     def prune(self) -> None:
         """Delete all but the newest ``keep`` snapshots and the pinned ones."""
-        for file in self.list()[max(self.keep, 1) :]:
-            if file.id not in self.pinned:
+        files = self.list()
+        # Received files may be newer, and must not displace the one that is to be kept as a backup.
+        own = next(filter(self.is_own, files), None)
+        for file in files[max(self.keep, 1) :]:
+            if file.id not in self.pinned and file is not own:
                 hit("snapshot.prune")
                 self.remove(file)
 

@@ -264,3 +264,14 @@ def test_an_abort_without_a_leader_is_not_refused_on_one_members_word(cluster):
     run.wait(3000.0)
     assert nodes[3].raft.is_in_membership_change()
     assert change(run, 3, kind=Change.ABORT).error.code in (Code.NO_QUORUM, Code.NO_LEADER)
+
+
+def test_newer_received_files_do_not_displace_the_snapshot_of_the_own_state(cluster):
+    run = cluster()
+    files, made = run.world.nodes[2].snapshots.files, []
+    for _ in range(2):
+        run.serves(1000.0)
+        made.append(run.request(2, 3.0, snapshot_create={}).response.snapshot_create.snapshot.id)
+    files.keep, files.is_own = 1, lambda file: file.id == made[0]
+    files.prune()
+    assert {file.id for file in files.list()} == {*made}
