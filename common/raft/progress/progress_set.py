@@ -238,7 +238,8 @@ class ProgressSet:
         Source: Raft §7 (a snapshot carries the configuration); raft-rs ``restore_snapmeta``.
         """
         incoming = Configuration.from_conf_state(conf_state)
-        if conf_state.voters_outgoing:
+        # Without old voters, it is that of a newcomer which has only been told the Begin.
+        if conf_state.voters_outgoing or conf_state.begin_index:
             self.configuration = Configuration(
                 conf_state.voters_outgoing, conf_state.learners_outgoing
             )

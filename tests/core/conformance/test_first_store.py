@@ -174,10 +174,76 @@ def test_a_newcomer_with_the_first_configuration_needs_no_snapshot(changes):
     assert (program.voters(4), program.states[4]) == ([1, 2, 3, 4], b"ab")
 
 
+def with_empty_newcomers(first, *newcomers):
+    stores = {i: with_voters(WithoutSnapshots, first) for i in first}
+    return Program({**stores, **{i: MemStorage() for i in newcomers}}, snapshots=False)
+
+
 def test_an_empty_learner_needs_no_snapshot_and_derives_no_voters():
-    program = Program({**{i: with_voters(WithoutSnapshots) for i in FIRST}, 4: MemStorage()})
-    program.change(change(AddLearnerNode, 4), change(AddNode, 5), ([1, 2, 3], [4]))
+    program = with_empty_newcomers(FIRST, 4)
+    program.change(change(AddLearnerNode, 4), change(AddNode, 5))
     assert (program.voters(4), program.states[4], program.refusals) == ([], b"ab", [])
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        WAYS["joint"],
+        WAYS["joint twice"],
+        [([1, 2, 3], [4]), change(AddNode, 4)],
+        [([1, 2], []), change(AddNode, 5), ([1, 2, 5], []), change(AddNode, 4)],
+    ],
+)
+def test_a_joint_change_tells_an_empty_newcomer_the_configuration(changes):
+    program = with_empty_newcomers(FIRST, 4, 5)
+    program.change(*changes)
+    program.run(50)
+    assert 4 in program.voters(4)
+    assert (program.voters(4), program.states[4]) == (program.voters(1), b"ab")
+    assert not program.refusals
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_newcomer_does_not_campaign_while_it_lacks_the_old_voters(restarts):
+    program = with_empty_newcomers([1], 2, 3)
+    program.leader.propose_membership_change(([2, 3], []), auto_finalize=False)
+    program.run(3)
+    program.leader.propose(b"", b"b")
+    program.run(3)
+    assert program.states[2] == b"ab"
+    for i in (2, 3) if restarts else ():
+        program.start(i, program.nodes[i].store, program.nodes[i].raft.raft_log.applied)
+    del program.nodes[1]
+    program.run(100)
+    assert [node.raft.term for node in program.nodes.values()] == [1, 1]
+    program.nodes[1] = program.leader
+    program.leader.propose_finalize()
+    program.run(100)
+    assert program.voters(2) == program.voters(3) == [2, 3]
+    assert program.nodes[2].raft.leader_id in (2, 3)
+
+
+def test_a_change_that_was_rolled_back_tells_no_configuration():
+    program = with_empty_newcomers(FIRST, 4)
+    program.leader.propose_membership_change(([1, 2, 4], []), auto_finalize=False)
+    program.run(3)
+    program.leader.propose_rollback()
+    program.run(3)
+    program.change(change(AddNode, 4))
+    program.run(50)
+    assert program.voters(4) == []
+    assert "provide a snapshot" in program.refusals[0]
+
+
+def test_a_learner_that_an_earlier_release_has_stored_alone_is_no_configuration():
+    store = with_log([None, change(AddLearnerNode, 4), change(AddNode, 4)])
+    store.set_conf_state(ConfState(learners=[4], config_index=2))
+    node = RawNode(Config(id=4, applied=2), store)
+    ready = node.ready()
+    node.apply_conf_entry(ready.committed_entries[0])
+    node.advance(ready)
+    node.campaign()
+    assert not node.raft.is_leader()
 
 
 def with_log(entries):
@@ -218,4 +284,4 @@ def test_a_change_that_an_earlier_release_has_stored_makes_no_configuration(stor
     apply(node)
     node.advance(ready)
     node.campaign()
-    assert (node.raft.prs.ids(), node.raft.is_leader()) == ((), False)
+    assert (node.raft.prs.configuration.voters, node.raft.is_leader()) == (set(), False)

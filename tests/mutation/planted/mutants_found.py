@@ -119,12 +119,12 @@ plant(
     "found-configuration-derived",
     "a node that was never told the configuration derives one from a change",
     "search",
-    ("raft._membership:lacks_configuration_for", "not raft.prs.progress and", "False and"),
-    ("raft._replication:accept_append", "not raft.prs.progress and", "False and"),
+    ("raft._membership:lacks_configuration_for", "if prs.configuration.voters or", "if True or"),
+    ("raft._replication:accept_append", "not raft.prs.configuration.voters and", "False and"),
 )
 plant(
     "found-voter-without-configuration",
     "a node becomes a voter by the log without asking for the configuration",
     "search",
-    ("raft._replication:accept_append", "not raft.prs.progress and", "False and"),
+    ("raft._replication:accept_append", "not raft.prs.configuration.voters and", "False and"),
 )
