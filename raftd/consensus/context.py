@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 from raft import RawNode
 from raft.eraftpb import ConfState, Message
@@ -129,6 +129,10 @@ class NodeContext:
         if not self._scheduled:
             self._scheduled = True
             self.loop.call_soon(self._turn)
+
+    def unapplied(self, kind: Literal["BEGIN", "FINALIZE", "ROLLBACK"]) -> list[int]:
+        """Return the indexes of the membership entries of one kind that are not applied yet."""
+        return [change.index for change in self.raft.membership_log if change.kind.name == kind]
 
     def refused(self, peer_id: int, reason: Reason, detail: str = "") -> None:
         """Count and log a message that violates the protocol."""

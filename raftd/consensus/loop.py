@@ -326,6 +326,11 @@ class RaftLoop(NodeContext):
         """Ask the leader to hand over to the voter ``target``."""
         self.call(lambda: self.raw.transfer_leader(target))
 
+    def campaign_for_rollback(self) -> None:
+        """Campaign among the old voters alone; ConfChangeError if this node may not."""
+        self.call(self.raw.campaign_for_rollback)
+        self.lost_entries.voters_changed()
+
     def step_down(self) -> None:
         """Stop leading, without a successor."""
         self.call(lambda: self.raft.become_follower(self.raft.term, 0))
@@ -480,6 +485,8 @@ class RaftLoop(NodeContext):
     def _carry_out(self) -> None:
         """Carry out one Ready. If that makes another one ready, it is for the next turn."""
         ready = self.raw.ready()
+        if self.raft.membership_log:
+            self._driver.hold_back_change(ready)
         applied = self._driver.carry_out(ready)
         if ready.soft_state is not None:
             self._soft_state(ready.soft_state)
@@ -582,8 +589,8 @@ class RaftLoop(NodeContext):
         if seen != self._conf_seen:
             if self._conf_seen is not None:  # The first call, at the start, is no change.
                 hit("change.seen")
-                # Before anybody hears of it: see `raftd.membership.spread`.
-                self._sync()
+                if self.raft.raft_log.persisted < self.raft.raft_log.first_index() - 1:
+                    self._sync()  # It came with a snapshot; see `Driver.hold_back_change`.
                 self.lost_entries.note_growth()
             self._conf_seen, self._config_index = seen, prs.config_index
             self.cluster.configuration_applied()

@@ -126,7 +126,7 @@ class LostEntries:
         self._was_only_voter = is_only_voter
         if not grows or self._lost_voters():
             return
-        ends = [one.index for one in raft.membership_log if one.kind.name == "FINALIZE"]
+        ends = self._context.unapplied("FINALIZE")
         index = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *ends)
         growth = Growth(*self._place(index), sorted(raft.prs.voter_ids()))
         if growth != self._growth:
@@ -154,7 +154,7 @@ class LostEntries:
         # Uncommitted entries of a node that cannot be elected must not block all candidates.
         electable = self._raft.promotable() and not self._cluster.outside
         end = self._place(log.last_index() if electable else log.committed)
-        ends = [one.index for one in self._raft.membership_log if one.kind.name == "ROLLBACK"]
+        ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
         return LogReport(
             rollback_term=rollback.term,

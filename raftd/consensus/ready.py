@@ -17,6 +17,8 @@ The order, and why:
 4. ``persisted_messages`` leave, in order, only when their Ready and all before it are durable:
    votes and acknowledgements (Raft figure 2, "updated on stable storage before responding").
 5. Then the core is told, which lets the leader count itself.
+
+A membership entry is applied only after a flush of its commit index (`Driver.hold_back_change`).
 """
 
 from collections import deque
@@ -48,6 +50,26 @@ class Driver(Generic[AppliedT]):
         self.unsynced: deque[Ready] = deque()
         """Readys that are written and wait for a flush, oldest first."""
         self.send: Callable[[Sequence[Message]], None]  # Set by the user of this object.
+        # The last Ready that is flushed for the sake of a membership entry, and its commit index.
+        self._commit_flush: tuple[Ready | None, int] = (None, 0)
+
+    def hold_back_change(self, ready: Ready) -> None:
+        """Postpone the entries from a membership entry on, until its commit index is durable.
+
+        So a node that has applied a configuration has it after a power cut too, and the old voters
+        may be switched off on its word: see `raftd.membership.spread`. Call it before `carry_out`.
+        """
+        flush, commit = self._commit_flush
+        is_flushing = flush in self.unsynced
+        committed = ready.committed_entries
+        for position, entry in enumerate(committed):
+            if entry.entry_type and (is_flushing or entry.index > commit):
+                self.raw.postpone_apply(committed[position:])
+                ready.committed_entries = committed[:position]
+                if not is_flushing:
+                    ready.hard_state, ready.must_sync = self.raw.raft.hard_state(), True
+                    self._commit_flush = (ready, ready.hard_state.commit)
+                return
 
     def carry_out(self, ready: Ready) -> Sequence[AppliedT]:
         """Carry out a Ready, up to what must wait for a flush; return what was applied."""

@@ -86,11 +86,11 @@ class Abort:
         def has_ended() -> bool:
             return prs.config_index > before.config_index
 
-        ending = {change.kind.name for change in node.raft.membership_log}
         # The step that adds a plan's newcomers as learners may end either way.
         plan = self._planned.request
         only_prepares = plan is not None and plan.kind != Kind.FINALIZE
-        if not (has_ended() or "ROLLBACK" in ending or (only_prepares and "FINALIZE" in ending)):
+        is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
+        if not (has_ended() or is_ending):
             self._planned.roll_back()
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
         if has_ended():

@@ -27,13 +27,10 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
 
     while not decided():
         # With a Rollback in its log, a node campaigns among the old voters by itself.
-        waits = raft.ticks < raft.lease_granted_until or any(
-            change.kind.name == "ROLLBACK" for change in raft.membership_log
-        )
+        waits = raft.ticks < raft.lease_granted_until or node.unapplied("ROLLBACK")
         try:
             if not waits:
-                node.call(node.raw.campaign_for_rollback)
-                node.lost_entries.voters_changed()
+                node.campaign_for_rollback()
         except ConfChangeError as error:
             if error.reason is not ConfChangeReason.UNAPPLIED:
                 raise
@@ -72,8 +69,7 @@ class StrandedRollback:
         is_newest = (term, index) > (log.last_term(), log.last_index())
         if leaderless and is_newest and not node.cluster.leader:
             with contextlib.suppress(ConfChangeError, AdminError):
-                node.call(node.raw.campaign_for_rollback)
-                node.lost_entries.voters_changed()
+                node.campaign_for_rollback()
 
 
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:

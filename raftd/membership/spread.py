@@ -2,7 +2,7 @@
 
 A voter that has stored the last entry of a change, but not its commit, still needs the votes of the
 old voters. So those may be switched off only when every majority of the new ones contains a member
-that knows. A member syncs its disk when it applies a configuration, before it reports that.
+that knows. A member applies a configuration only after it has flushed that commit.
 """
 
 import asyncio

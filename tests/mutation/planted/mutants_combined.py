@@ -76,7 +76,7 @@ plant(
     "combined-done-not-synced",
     "a power cut takes the commit of a change from the new voters",
     "done_final",
-    ("raftd.consensus.loop:RaftLoop._note_conf_state", "self._sync()", "pass"),
+    ("raftd.consensus.loop:RaftLoop._carry_out", "if self.raft.membership_log", "if False"),
     needs=_with("operator"),
 )
 plant(

@@ -568,7 +568,10 @@ class EngineNode(DaemonNode, Wiring):
         if (failure := self._dead or self.loop.failure) is not None:
             raise failure
         waits_for_budget = self.replica.budget.left <= 0 and self.loop.ready
-        if not (self.engine.has_work or waits_for_budget) and self.raw.has_ready():
+        log, changes = self.raft.raft_log, self.raft.membership_log
+        change_is_next = bool(changes) and changes[0].index == log.applied + 1 <= log.committed
+        waits = waits_for_budget or (change_is_next and self.engine.flush_waits)
+        if not (self.engine.has_work or waits) and self.raw.has_ready():
             raise Violation("liveness", f"node {self.id} has a Ready and has scheduled no turn")
         refused = self.engine.counters.messages_refused
         if refused != self.refused_before:

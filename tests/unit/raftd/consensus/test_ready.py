@@ -8,6 +8,8 @@ import pytest
 
 from raft import Config, MemStorage, RawNode, Ready
 from raft.eraftpb import (
+    AddLearnerNode,
+    ConfChange,
     Message,
     MsgAppend,
     MsgAppendResponse,
@@ -144,3 +146,31 @@ def test_appends_are_sent_before_the_write() -> None:
     leader.raw.propose(b"", b"x")
     leader.pump()
     assert order == ["send [(2, [3]), (3, [3])]", "write [3]"]
+
+
+def test_a_change_is_applied_only_after_its_commit_is_flushed() -> None:
+    members = three()
+    elect(members, 1)
+    leader, follower = members[1], members[2]
+    leader.raw.propose(b"", b"before")
+    leader.raw.propose_conf_change(b"", ConfChange(change_type=AddLearnerNode, node_id=4))
+    for message in leader.settle():
+        if message.to == 2:
+            follower.raw.step(message)
+    for message in follower.settle():
+        leader.raw.step(message)
+
+    def next_entries() -> list[int]:
+        ready = leader.raw.ready()
+        leader.driver.hold_back_change(ready)
+        for entry in ready.committed_entries:
+            if entry.entry_type:
+                leader.raw.apply_conf_entry(entry)
+        leader.driver.carry_out(ready)
+        return [entry.index for entry in ready.committed_entries]
+
+    assert (next_entries(), next_entries()) == ([3], [])
+    assert [ready.hard_state.commit for ready in leader.driver.unsynced] == [4]
+    leader.driver.end_sync(leader.driver.begin_sync())
+    assert next_entries() == [4]
+    assert not leader.driver.unsynced
