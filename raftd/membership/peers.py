@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import math
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -13,16 +12,16 @@ from raftd.config.daemon_config import DaemonConfig
 from raftd.config.values import is_ip_address
 from raftd.consensus.facts import MemberStatus
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.tolerance import link_advice
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import Versions
 from raftd.membership import sightings
 from raftd.membership.addresses import AddressBook
 from raftd.membership.client_urls import ClientUrls, shares_client_urls
+from raftd.membership.contacts import Contacts
+from raftd.membership.diagnosis import CHECK_SECONDS, Diagnosis
 from raftd.membership.join import announce
 from raftd.membership.moved import propose_new_addresses, warn_if_peers_differ
 from raftd.membership.peer_requests import Relays
-from raftd.membership.reach import Explanation
 from raftd.membership.rollback import StrandedRollback
 from raftd.membership.sessions import JoinSession, PeerSession, Protocol1Session, RelayedRequests
 from raftd.state_machine.applier import Applier
@@ -43,7 +42,7 @@ from raftd.transport.dial import (
     in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
-from raftd.transport.links import Link, Outbound
+from raftd.transport.links import Outbound
 from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code
@@ -62,19 +61,8 @@ from raftwire.values import split_address
 _RETRY_SECONDS: Final = 0.5
 """Interval between attempts to listen while this node's own name does not resolve to it."""
 
-_CHECK_SECONDS: Final = 1.0
-"""Interval of status reports, and of checks for silent or moved peers."""
-
-_REPLACED_SECONDS: Final = 5.0
-"""How long a replaced connection stays open, to deliver its remaining frames."""
-
 _REMOVED_GRACE_SECONDS: Final = 0.5
 """How long removed members stay connected, to receive the entry that removes them."""
-
-_TLS_DIFFERS: Final = (
-    "it runs, but only one side uses TLS; give --tls-cert, --tls-key and --tls-ca to all members "
-    "or to none, and restart those that differ; to move to TLS one by one, add --tls-optional"
-)
 
 
 class Snapshots(Protocol):
@@ -120,8 +108,6 @@ class Peers:
         self._log = log
         self._known_data = KnownData(store.kv)
         self.timeline = load_timeline(store.kv)
-        # During the agreement on a timeline: why each missing voter is absent, and advice.
-        self.absent: dict[int, tuple[str, str]] = {}
         self.book = AddressBook(config.node_id, config.advertise, config.peers)
         self.client_urls = ClientUrls(store.kv)
         self._addresses = applier.addresses
@@ -132,32 +118,25 @@ class Peers:
         self.inbound = Inbound(
             self, log, security, receipt_seconds=min(config.heartbeat, RECEIPT_SECONDS)
         )
-        self._sightings = sightings.Sightings(self.inbound.refusals)
+        self.contacts = Contacts(self.loop.call_later, log)
+        self.diagnosis = Diagnosis(
+            self.outbound, self.inbound.refusals, self.contacts, self._known_data.made
+        )
+        self.absent = self.diagnosis.absent
+        self.remedy = self.diagnosis.remedy
+        self.why_unreachable = self.diagnosis.why_unreachable
+        self.explain = self.diagnosis.explain
         # Bound directly, because every message passes through them.
         self.send = self.outbound.send
         self.send_frame = self.outbound.send_frame
         self.reachable = self.outbound.reachable
         self.relays = Relays(self.send_frame, incarnation)
-        self._not_listening = "this node does not listen yet"
-        """Why this node is not listening or dialing yet; empty once it is."""
-        self.heard: dict[int, float] = {}  # When each peer was last heard from, in loop time.
         self.changed_at = self.loop.time()  # When the configuration last changed, in loop time.
         self._is_new = store.is_new and config.bootstrap != "new"
         self._check_timer: asyncio.TimerHandle | None = None
         self._announcing: list[asyncio.Task[None]] = []
         self._dropped: set[int] = set()
-        # The creation time of each peer's data, from its last hello.
-        self._data_made: dict[int, int] = {}
         self._members: tuple[int, ...] = ()
-        self.connections: dict[int, Connection] = {}
-        self._incarnations: dict[int, int] = {}
-        # Protocol 1 incarnations that have proved not to be release 0.1a.
-        self.vetted: dict[int, int] = {}
-        # Each peer's previous incarnation, and duplicate processes that run under its id.
-        self._replaced: dict[int, int] = {}
-        self._duplicates: dict[int, int] = {}
-        # Replaced connections that are still draining.
-        self._draining: dict[int, Connection] = {}
         # Relayed requests by member. They survive a reconnection of the same process.
         self.requests: dict[int, RelayedRequests] = {}
 
@@ -170,12 +149,12 @@ class Peers:
         requests: RequestServer,
     ) -> None:
         """Set the components that handle frames. Must precede `connect`."""
-        self.node = node
+        self.node = self.diagnosis.node = node
         if self._is_new:
             node.cluster.unmet = {*node.raft.prs.ids()} - {node.id} - self._known_data.made.keys()
         self._snapshots = snapshots
         self.stranded_rollback = StrandedRollback(node)
-        self.conditions = conditions
+        self.conditions = self.diagnosis.conditions = conditions
         conditions.send_reports = self._send_reports
         self.versions = versions
         self._request_server = requests
@@ -204,7 +183,7 @@ class Peers:
 
     def listening(self) -> None:
         """Start dialing the peers, now that they can connect to this node."""
-        self._not_listening = ""
+        self.diagnosis.not_listening = ""
         self._check_peers()
 
     async def _listen(self) -> None:
@@ -218,9 +197,10 @@ class Peers:
                 if is_ip_address(name) or not (unknown or error.errno == errno.EADDRNOTAVAIL):
                     raise
                 reason = "does not resolve" if unknown else "leads to another host"
-                if reason not in self._not_listening:
+                if reason not in self.diagnosis.not_listening:
                     self._log.warning("own address is not known yet", addr=name, reason=reason)
-                self._not_listening = f"this node does not listen yet: its own name {name} {reason}"
+                words = f"this node does not listen yet: its own name {name} {reason}"
+                self.diagnosis.not_listening = words
             await asyncio.sleep(_RETRY_SECONDS)
 
     def close(self) -> None:
@@ -258,7 +238,7 @@ class Peers:
             config=prs.to_conf_state() if member else None,
             data_made_ms=identity.created_ms,
             data_known=self._known_data.made,
-            doubles=self._duplicates,
+            doubles=self.contacts.duplicates(),
             timeline=self._timeline_facts(),
             # Refuse releases that could not apply entries of the current cluster version.
             protocol_min=self._applier.settings.cluster_version,
@@ -322,17 +302,18 @@ class Peers:
 
     def update_links(self) -> None:
         """Dial the members and all connected peers; without a leader, also those in --peers."""
-        if self._not_listening or self.node.held:
+        if self.diagnosis.not_listening or self.node.held:
             return
         self.book.replicated = dict(self._applier.addresses)
         state = self.node.raft.prs.to_conf_state()
         # If this node has moved, a leader that joined meanwhile cannot find it, so dial out.
         named = () if self.node.raft.leader_id else self._config.peers
-        links = self.book.links(state, self.loop.time(), {*self.connections, *named})
+        connected = self.contacts.connected()
+        links = self.book.links(state, self.loop.time(), {*connected, *named})
         if self.node.cluster.turned_away:
             # A removed node stops dialing, except to members that connect to it: such a member has
             # lost the end of the change in a crash, and may need this node's vote.
-            links = {peer_id: links[peer_id] for peer_id in links.keys() & self.connections.keys()}
+            links = {peer_id: links[peer_id] for peer_id in links.keys() & connected}
         self.outbound.set_peers(links)
 
     # --- links: see `raftd.transport.links.LinkOwner` -------------------------------------------
@@ -379,7 +360,7 @@ class Peers:
         )
         seen = []
         if self._applier.settings.cluster_version >= sightings.SHARED_FROM_VERSION:
-            seen = self._sightings.shared(self.node.raft.prs.ids(), self.loop.time())
+            seen = self.diagnosis.sightings.shared(self.node.raft.prs.ids(), self.loop.time())
         for link in self.outbound.links():
             frame.condition.CopyFrom(self.conditions.own(link.peer_id))
             frame.condition.sightings.extend(seen)
@@ -395,17 +376,17 @@ class Peers:
 
     def is_vetted(self, peer_id: int, incarnation: int) -> bool:
         """Return whether a process with protocol 1 is known to be compatible."""
-        return self.vetted.get(peer_id) == incarnation
+        return peer_id in self.contacts and self.contacts[peer_id].vetted == incarnation
 
     def _check_peers(self) -> None:
         """Once a second: update the links, send reports, and check for silent or moved peers."""
-        self._check_timer = self.loop.call_later(_CHECK_SECONDS, self._check_peers)
+        self._check_timer = self.loop.call_later(CHECK_SECONDS, self._check_peers)
         self.update_links()
         self.versions.reconsider()  # The settings may have been reloaded.
         self._store_client_urls()  # The cluster version may have been raised.
         self._send_reports()
         for link in self.outbound.links():
-            link.check_silence(self.heard.get(link.peer_id, 0.0))
+            link.check_silence(self.contacts.heard(link.peer_id, never=0.0))
             link.discard_stale(self.node.leading_term)
         lost_by_leader = self.conditions.unreached().get(self.node.raft.leader_id, ())
         propose_new_addresses(self.node, self.book, self.outbound, lost_by_leader)
@@ -431,71 +412,9 @@ class Peers:
             self.node.turned_away(error.config)
             self.update_links()
 
-    def remedy(self, peer_id: int) -> str:
-        """Return advice for an unreachable peer; empty if there is none."""
-        if self._not_listening:
-            return "correct that name in DNS or /etc/hosts; then this node continues by itself"
-        if peer_id in self.absent:
-            return self.absent[peer_id][1]
-        link = self.outbound.link(peer_id)
-        if link is None:
-            return ""
-        if link.state.advice:
-            return f"for node {peer_id}: {link.state.advice}"
-        if found := self._explain_link(link):
-            return f"for node {peer_id}: {found.advice}"
-        # The others notice the end of a process as soon as this node does, give or take a check.
-        since = link.state.since + _CHECK_SECONDS
-        connects = peer_id in self.connections and self.heard.get(peer_id, 0.0) > since
-        if connects or self.conditions.heard_of(peer_id, since):
-            return f"node {peer_id} runs: {link_advice(self.node.id, peer_id)}"
-        return ""
-
-    def why_unreachable(self, peer_id: int) -> str:
-        """Return the reason why the link to a peer is down, and since when."""
-        if peer_id in self.absent:
-            return self.absent[peer_id][0]
-        link = self.outbound.link(peer_id)
-        if link is None:
-            return self._not_listening or "its address is not known"
-        seconds = self.loop.time() - link.state.since
-        why = f"{link.state.error or 'not connected'} for {seconds:.0f} s"
-        found = None if link.state.advice else self._explain_link(link)
-        return why if found is None else f"{why}, and {found.text}"
-
-    def _explain_link(self, link: Link) -> Explanation | None:
-        address = link.addresses[0] if link.addresses else ""
-        return self.explain(link.peer_id, address, handshake_closed=link.state.handshake_closed)
-
-    def explain(
-        self, peer_id: int, address: str = "", *, handshake_closed: bool = False
-    ) -> Explanation | None:
-        """Return what any member has seen of a node that does not answer at ``address``."""
-        now = self.loop.time()
-        known = [(self.node.id, one) for one in self._sightings.own(now)]
-        known += self.conditions.sightings()
-        # A process that was heard since a refusal is not the one that was refused.
-        accepted = self.inbound.refusals.accepted_at(peer_id)
-        accepted = max(accepted, self.heard.get(peer_id, -math.inf))
-        # A failed handshake names no node, so it is attributed only to one that fails in the same
-        # way when it is dialed, or that has never connected.
-        if handshake_closed and (found := sightings.of_host(known, address)):
-            return Explanation(sightings.sighting_in_words(*found), _TLS_DIFFERS, started=True)
-        found = sightings.of_node(known, peer_id, now - accepted)
-        if found is None and peer_id not in self.heard and peer_id not in self._known_data.made:
-            found = sightings.of_host(known, address)
-        if found is None:
-            return None
-        _, seen = found
-        advice = seen.advice or sightings.announcement_advice(
-            seen, address, is_member=peer_id in self.node.raft.prs.ids()
-        )
-        started = not seen.host and seen.age_ms <= sightings.RECENT_MS
-        return Explanation(sightings.sighting_in_words(*found), advice, started)
-
     def misbehaved(self, peer_id: int) -> None:
         """Count a peer's protocol violation. After a few, it is disconnected."""
-        connection = self.connections.get(peer_id)
+        connection = self.contacts.connection(peer_id)
         if connection is not None:
             connection.strike()
 
@@ -543,10 +462,9 @@ class Peers:
             return JoinSession(self, hello.node_id)
         if hello.kind == Hello.RESTORED:
             return Session()
-        if len(self.heard) >= MEMBERS_MAX:
+        if len(self.contacts) >= MEMBERS_MAX:
             self._forget_others()
-        self.heard[hello.node_id] = self.loop.time()
-        self._data_made[hello.node_id] = hello.data_made_ms
+        self.contacts.greeted(hello.node_id, self.loop.time()).data_made_ms = hello.data_made_ms
         self._record_data_times()
         if self.book.hint(hello.node_id, hello.advertise, connection.host):
             self.update_links()
@@ -558,7 +476,9 @@ class Peers:
             return Session()
         if is_snapshot:
             return self._snapshots.session(hello.node_id, connection)
-        self._adopt_connection(hello, connection)
+        if self.contacts.adopt(hello.node_id, hello.incarnation, connection):
+            self._forget_process(hello.node_id)
+            self.requests[hello.node_id] = self._request_server.for_member(hello.node_id)
         self.update_links()  # A non-member needs a link for replies; see `AddressBook.links`.
         if hello.protocol_max < 2:
             return Protocol1Session(self, hello, connection)
@@ -566,54 +486,11 @@ class Peers:
 
     def _forget_others(self) -> None:
         """Forget peers that are neither connected nor members, to bound memory."""
-        kept = {*self.connections, *self.node.raft.prs.ids()}
-        for table in (
-            self.heard,
-            self._data_made,
-            self._incarnations,
-            self._replaced,
-            self.book.reported,
-            self.book.observed,
-            self.vetted,
-        ):
-            for peer_id in table.keys() - kept:
+        members = self.node.raft.prs.ids()
+        self.contacts.keep_only(members)
+        for table in (self.book.reported, self.book.observed):
+            for peer_id in table.keys() - {*self.contacts, *members}:
                 del table[peer_id]
-
-    def _adopt_connection(self, hello: Hello, connection: Connection) -> None:
-        """Make ``connection`` the peer's current one."""
-        peer_id = hello.node_id
-        previous = self.connections.get(peer_id)
-        present = self._incarnations.get(peer_id, 0)
-        known = present == hello.incarnation
-        if previous is not None and not known:
-            if self._replaced.get(peer_id) == hello.incarnation:
-                # The previous process is back, so both are running. Refuse the newer one.
-                self._duplicates[peer_id] = present
-                self._log.warning("two processes run as one node", peer=peer_id)
-            self._replaced[peer_id] = present
-        self.connections[peer_id], self._incarnations[peer_id] = connection, hello.incarnation
-        if previous is None or not known:
-            self._forget_process(peer_id)
-            self.requests[peer_id] = self._request_server.for_member(peer_id)
-        if previous is None:
-            return
-        older = self._draining.pop(peer_id, None)
-        if older is not None:
-            older.hang_up()
-        if not known:
-            # The peer has restarted, so anything left on the old connection is stale.
-            previous.hang_up()
-            return
-        # The same process has reconnected, for example because this node's address changed. It
-        # closes the old connection after its last frame. Closing it here would lose those frames,
-        # and the client of a forwarded proposal would never get its answer.
-        self._draining[peer_id] = previous
-        self.loop.call_later(_REPLACED_SECONDS, self._end_draining, peer_id, previous)
-
-    def _end_draining(self, peer_id: int, connection: Connection) -> None:
-        if self._draining.get(peer_id) is connection:
-            del self._draining[peer_id]
-            connection.hang_up()
 
     def _forget_process(self, peer_id: int) -> None:
         """Drop what a peer has announced, and end its requests."""
@@ -625,8 +502,8 @@ class Peers:
 
     def arriving(self, peer_id: int) -> None:
         """Handle the progress of a slow frame, on any connection of a peer."""
-        if peer_id in self.heard:
-            self.heard[peer_id] = self.loop.time()
+        if (contact := self.contacts.get(peer_id)) is not None:
+            contact.heard = self.loop.time()
         self.node.frame_arriving(peer_id)
 
     def process_queued(self) -> None:
@@ -635,21 +512,15 @@ class Peers:
 
     def lost(self, peer_id: int, connection: Connection) -> None:
         """Forget a closed connection."""
-        for kept in (self.connections, self._draining):
-            if kept.get(peer_id) is connection:
-                del kept[peer_id]
-        if peer_id not in self.connections and peer_id in self._draining:
-            # The peer dialed two addresses at once, and keeps the connection that came first.
-            self.connections[peer_id] = self._draining.pop(peer_id)
-        if peer_id not in self.connections:
-            self._duplicates.pop(peer_id, None)
+        if self.contacts.closed(peer_id, connection):
             self._forget_process(peer_id)
             self.update_links()  # Drop the link if it only served this connection.
 
     def _disconnect_removed(self, gone: set[int]) -> None:
         """Disconnect removed members. The refusal of their next hello tells them why."""
-        for peer_id in self.connections.keys() & gone - {*self.node.raft.prs.ids()}:
-            self.connections[peer_id].hang_up()
+        for peer_id in gone - {*self.node.raft.prs.ids()}:
+            if (connection := self.contacts.connection(peer_id)) is not None:
+                connection.hang_up()
 
     def _record_data_times(self) -> None:
         """Persist the creation time of each member's data.
@@ -661,7 +532,8 @@ class Peers:
             return
         try:
             for peer_id in self.node.raft.prs.ids():
-                self._known_data.note(peer_id, self._data_made.get(peer_id, 0))
+                if (contact := self.contacts.get(peer_id)) is not None:
+                    self._known_data.note(peer_id, contact.data_made_ms)
         except StoreError as error:
             self.node.fail(error)
 
@@ -674,7 +546,7 @@ class Peers:
         if announce.HasField("support"):
             self.versions.waits(announce.id, announce.support)
         if direct:
-            self._sightings.announced(announce.id, announce.addr, self.loop.time())
+            self.diagnosis.sightings.announced(announce.id, announce.addr, self.loop.time())
         leader_id = self.node.raft.leader_id
         if direct and leader_id and leader_id != self.node.id:
             frame = PeerFrame()
@@ -684,4 +556,4 @@ class Peers:
 
     def announcements_ended(self, peer_id: int) -> None:
         """Note that a joining node has closed the connection on which it announced itself."""
-        self._sightings.hung_up(peer_id)
+        self.diagnosis.sightings.hung_up(peer_id)

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.conditions import Conditions
 from raftd.duties.versions import MemberVersion, Versions
+from raftd.membership.contacts import Contacts
 from raftd.membership.peer_requests import Relays
 from raftd.membership.rollback import StrandedRollback
 from raftd.transport.inbound import Connection, Session
@@ -43,9 +44,7 @@ class FrameReceiver(Protocol):
     conditions: Conditions
     versions: Versions
     stranded_rollback: StrandedRollback
-    heard: dict[int, float]
-    vetted: dict[int, int]
-    connections: dict[int, Connection]
+    contacts: Contacts
     requests: dict[int, RelayedRequests]
 
     def is_vetted(self, peer_id: int, incarnation: int) -> bool:
@@ -72,6 +71,7 @@ class PeerSession(Session):
         self._peers = peers
         self._peer_id = peer_id
         self._connection = connection
+        self._contact = peers.contacts[peer_id]
         self._link_state = LinkState()  # The outgoing link's; looked up again while it is down.
         # By field of `PeerFrame`. A handler returns False for a malformed part.
         self._handlers: dict[str, Callable[[Any], bool | None]] = {
@@ -89,7 +89,7 @@ class PeerSession(Session):
 
     def frame(self, frame: PeerFrame) -> bool:
         """Pass each part of a frame to its handler; False if one is malformed."""
-        self._peers.heard[self._peer_id] = self._peers.loop.time()
+        self._contact.heard = self._peers.loop.time()
         if not self._link_state.reachable:
             self._revive_link()
         for field, part in frame.ListFields():
@@ -120,7 +120,7 @@ class PeerSession(Session):
         return peers.node.raft.ignores(self._peer_id) or peers.announced(announce, direct=False)
 
     def _support(self, support: Support) -> None:
-        if self._peer_id in self._peers.connections:
+        if self._contact.connection is not None:
             self._peers.versions.heard(self._peer_id, support)
 
     def _log_report(self, report: LogReport) -> None:
@@ -129,7 +129,7 @@ class PeerSession(Session):
             self._peers.stranded_rollback.heard(report)
 
     def _lease_promise(self, promise: LeasePromise) -> None:
-        if self._peer_id in self._peers.connections:
+        if self._contact.connection is not None:
             self._peers.node.read_lease.heard(self._peer_id, promise)
 
     def lost(self) -> None:
@@ -152,7 +152,7 @@ class Protocol1Session(PeerSession):
     def frame(self, frame: PeerFrame) -> bool:
         """Dispatch a frame, once the sender's release is known to be compatible."""
         if frame.HasField("condition"):
-            self._peers.vetted[self._peer_id] = self._incarnation
+            self._contact.vetted = self._incarnation
         return not self._peers.is_vetted(self._peer_id, self._incarnation) or super().frame(frame)
 
 

@@ -223,7 +223,7 @@ class Metrics:
         }
 
     def _peers(self) -> dict[str, Samples]:
-        member, heard = self._member, self._member.peers.heard
+        member, contacts = self._member, self._member.peers.contacts
         now = member.loop.time()
         links = {peer: member.outbound.link(peer) for peer in member.peer_ids()}
         known = {peer: link for peer, link in links.items() if link is not None}
@@ -233,7 +233,9 @@ class Metrics:
             },
             "raftd_peer_round_trip_seconds": member.conditions.round_trips(),
             "raftd_peer_queued_bytes": {peer: link.queued_bytes for peer, link in known.items()},
-            "raftd_peer_last_contact_seconds": {p: now - heard[p] for p in links if p in heard},
+            "raftd_peer_last_contact_seconds": {
+                peer: now - contacts[peer].heard for peer in links if peer in contacts
+            },
             "raftd_peer_clock_ahead_seconds": member.conditions.clocks(),
             "raftd_messages_dropped_total": member.outbound.dropped,
         }

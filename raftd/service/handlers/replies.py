@@ -165,9 +165,8 @@ def _peers(member: Member) -> Iterable[pb.PeerStatus]:
             status.rtt_us = int(round_trips.get(peer_id, 0.0) * 1e6)
             status.version = link.state.version
             status.queued_bytes = link.queued_bytes
-        heard = member.peers.heard.get(peer_id)
-        if heard is not None:
-            status.last_contact_ms = int((now - heard) * 1000)
+        if (contact := member.peers.contacts.get(peer_id)) is not None:
+            status.last_contact_ms = int((now - contact.heard) * 1000)
         yield status
 
 

@@ -118,7 +118,7 @@ class HandicappedRun(Run):
             if to in self.paused:
                 self.paused[to].append((False, arrived))
             elif link not in self.cut and nodes[to].incarnation == incarnation:
-                nodes[to].peers.heard[from_] = self.now / 1000
+                nodes[to].peers.contacts.greeted(from_, self.now / 1000)
                 arrive()
             else:
                 lost()

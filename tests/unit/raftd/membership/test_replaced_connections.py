@@ -4,57 +4,48 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftd.membership.peers import Peers
-from raftwire.proto.peer_pb2 import Hello
+from raftd.membership.contacts import Contacts
 
 
 @pytest.fixture
-def peers():
-    peers = object.__new__(Peers)
-    for name in [
-        "connections",
-        "requests",
-        "_draining",
-        "_incarnations",
-        "_replaced",
-        "_duplicates",
-    ]:
-        setattr(peers, name, {})
-    peers.loop, peers.versions, peers._request_server = Mock(), Mock(), Mock()
-    peers.update_links, peers.node = Mock(), Mock()
-    return peers
+def timers():
+    return []
 
 
-def connect(peers, incarnation=1):
+@pytest.fixture
+def contacts(timers):
+    return Contacts(lambda _, *call: timers.append(call), Mock())
+
+
+def connect(contacts, incarnation=1):
     connection = Mock()
-    peers._adopt_connection(Hello(node_id=2, incarnation=incarnation), connection)
+    contacts.greeted(2, 0.0)
+    contacts.adopt(2, incarnation, connection)
     return connection
 
 
-def pass_time(peers):
-    for _, action, *arguments in (call.args for call in peers.loop.call_later.call_args_list):
+def pass_time(timers):
+    for action, *arguments in timers:
         action(*arguments)
 
 
-def test_the_earlier_connection_stays_if_the_peer_closes_the_later(peers):
-    kept, closed = connect(peers), connect(peers)
-    peers.lost(2, closed)
-    pass_time(peers)
-    assert peers.connections == {2: kept}
-    assert 2 in peers.requests
+def test_the_earlier_connection_stays_if_the_peer_closes_the_later(contacts, timers):
+    kept, closed = connect(contacts), connect(contacts)
+    assert not contacts.closed(2, closed)
+    pass_time(timers)
+    assert contacts.connection(2) is kept
     kept.hang_up.assert_not_called()
 
 
-def test_a_replaced_connection_is_closed_in_the_end(peers):
-    replaced, kept = connect(peers), connect(peers)
-    pass_time(peers)
+def test_a_replaced_connection_is_closed_in_the_end(contacts, timers):
+    replaced, kept = connect(contacts), connect(contacts)
+    pass_time(timers)
     replaced.hang_up.assert_called_once()
-    peers.lost(2, kept)
-    assert not peers.connections
+    assert contacts.closed(2, kept)
+    assert not contacts.connected()
 
 
-def test_a_connection_of_an_earlier_process_is_never_used_again(peers):
-    oldest, _, restarted = connect(peers), connect(peers), connect(peers, incarnation=2)
-    peers.lost(2, restarted)
-    assert not peers.connections
+def test_a_connection_of_an_earlier_process_is_never_used_again(contacts):
+    oldest, _, restarted = connect(contacts), connect(contacts), connect(contacts, incarnation=2)
+    assert contacts.closed(2, restarted)
     oldest.hang_up.assert_called_once()

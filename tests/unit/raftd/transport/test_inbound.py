@@ -198,7 +198,7 @@ async def move_over() -> None:
     assert not second.hung_up
     second_session.lost()
     first_session.lost()
-    assert [*peers.connections.values()] == [third]
+    assert peers.contacts.connection(2) is third
     # A new process with the same id: messages of the old one are out of date.
     await connect(peers, 8)
     assert third.hung_up
@@ -232,7 +232,7 @@ async def claim_many_ids() -> None:
     for node_id in range(3, 3 + 4 * MEMBERS_MAX):
         _, session = await connect(peers, 7, node_id)
         session.lost()
-    for said in (peers.heard, peers._data_made, peers._incarnations, peers.book.reported):
+    for said in (peers.contacts, peers.book.reported):
         assert 2 in said
         assert node_id in said
         assert len(said) <= MEMBERS_MAX

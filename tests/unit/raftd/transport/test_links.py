@@ -13,7 +13,7 @@ import pytest
 
 from raft.eraftpb import ConfState
 from raftd.membership.addresses import AddressBook
-from raftd.membership.peers import Peers
+from raftd.membership.diagnosis import Diagnosis
 from raftd.transport.dial import ONCE, Dialer, Timeouts, dial
 from raftd.transport.links import Link, Outbound
 from raftwire.frame import encode_frame
@@ -123,7 +123,9 @@ def test_an_invalid_address_can_be_corrected() -> None:
 
 def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
     async def reasons() -> list[str]:
-        peers = MagicMock(absent={})
+        peers = MagicMock()
+        diagnosis = Diagnosis(peers.outbound, peers.refusals, peers.contacts, ())
+        diagnosis.node, diagnosis.explain = peers, lambda *_, **__: None
         link = peers.outbound.link.return_value = Link(MagicMock(), 1, ())
         link.close()  # It does not dial.
         link._loop = peers.loop
@@ -133,7 +135,7 @@ def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
             peers.loop.time.return_value = second
             link.check_silence(100.0)
             if not link.state.reachable:
-                found.append(Peers.why_unreachable(peers, 1))
+                found.append(diagnosis.why_unreachable(1))
         return found
 
     assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]

@@ -1,0 +1,109 @@
+"""The peers that have connected to this node: their processes, and the connection of each."""
+
+import asyncio
+from collections.abc import Callable, Container
+from dataclasses import dataclass
+from typing import Final
+
+from raftd.telemetry.logger import Log
+from raftd.transport.inbound import Connection
+
+_REPLACED_SECONDS: Final = 5.0
+"""How long a replaced connection stays open, to deliver its remaining frames."""
+
+
+@dataclass(slots=True)
+class Contact:
+    """What this node knows of a peer from its incoming connections."""
+
+    heard: float  # When it was last heard from, in loop time.
+    data_made_ms: int = 0  # The creation time of its data, from its last hello.
+    connection: Connection | None = None
+    draining: Connection | None = None  # A replaced connection that is still read.
+    incarnation: int = 0
+    replaced: int = 0  # Its previous incarnation.
+    duplicate: int = 0  # The incarnation of a second process that runs under its id.
+    vetted: int | None = None  # An incarnation with protocol 1 that has proved not to be 0.1a.
+
+
+class Contacts(dict[int, Contact]):
+    """The `Contact` of each peer, by id."""
+
+    def __init__(self, call_later: Callable[..., asyncio.TimerHandle], log: Log) -> None:
+        self._call_later = call_later
+        self._log = log
+
+    def greeted(self, peer_id: int, now: float) -> Contact:
+        """Return the record of a peer whose hello was accepted."""
+        contact = self.setdefault(peer_id, Contact(now))
+        contact.heard = now
+        return contact
+
+    def heard(self, peer_id: int, never: float) -> float:
+        """Return when a peer was last heard from."""
+        return contact.heard if (contact := self.get(peer_id)) else never
+
+    def connection(self, peer_id: int) -> Connection | None:
+        """Return a peer's current connection."""
+        return contact.connection if (contact := self.get(peer_id)) else None
+
+    def connected(self) -> set[int]:
+        """Return the peers that have a connection."""
+        return {peer_id for peer_id, contact in self.items() if contact.connection is not None}
+
+    def duplicates(self) -> dict[int, int]:
+        """Return the incarnations that are refused, because another process has their id."""
+        return {peer_id: one.duplicate for peer_id, one in self.items() if one.duplicate}
+
+    def keep_only(self, members: Container[int]) -> None:
+        """Forget the peers that are neither connected nor members, to bound memory."""
+        for peer_id in self.keys() - self.connected():
+            if peer_id not in members:
+                del self[peer_id]
+
+    def adopt(self, peer_id: int, incarnation: int, connection: Connection) -> bool:
+        """Make ``connection`` the peer's current one; return whether it replaces none of its own.
+
+        Otherwise the same process has reconnected, and its announcements and requests still hold.
+        """
+        contact = self[peer_id]
+        previous, present = contact.connection, contact.incarnation
+        contact.connection, contact.incarnation = connection, incarnation
+        if previous is None:
+            return True
+        if contact.draining is not None:
+            older, contact.draining = contact.draining, None
+            older.hang_up()
+        if present == incarnation:
+            # For example this node's address has changed. The peer closes the old connection after
+            # its last frame. Closing it here would lose those frames, and the client of a
+            # forwarded proposal would never get its answer.
+            contact.draining = previous
+            self._call_later(_REPLACED_SECONDS, _end_draining, contact, previous)
+            return False
+        if contact.replaced == incarnation:
+            # The previous process is back, so both are running. Refuse the newer one.
+            contact.duplicate = present
+            self._log.warning("two processes run as one node", peer=peer_id)
+        contact.replaced = present
+        previous.hang_up()  # The peer has restarted, so anything left on it is stale.
+        return True
+
+    def closed(self, peer_id: int, connection: Connection) -> bool:
+        """Forget a closed connection; return whether the peer has none left."""
+        if (contact := self.get(peer_id)) is None:
+            return True
+        if contact.draining is connection:
+            contact.draining = None
+        if contact.connection is connection:
+            # A peer that dials two addresses at once keeps the connection that came first.
+            contact.connection, contact.draining = contact.draining, None
+        if contact.connection is None:
+            contact.duplicate = 0
+        return contact.connection is None
+
+
+def _end_draining(contact: Contact, connection: Connection) -> None:
+    if contact.draining is connection:
+        contact.draining = None
+        connection.hang_up()
