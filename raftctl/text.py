@@ -78,11 +78,3 @@ def change_text(before: Iterable[int], after: Iterable[int]) -> str:
     """Return ``1,2,3 -> 1,3``, or the one list when nothing changes."""
     old, new = format_ids(before), format_ids(after)
     return f"{old} -> {new}" if old != new else f"{old} (unchanged)"
-
-
-def time_left(seconds: int) -> str:
-    """Return a time in whole days, or in a smaller unit if it is less than two."""
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds // size} {unit}"
-    return f"{seconds} seconds"

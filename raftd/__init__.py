@@ -41,35 +41,41 @@ from typing import TYPE_CHECKING, Any
 from raftd.version import __version__ as __version__
 
 if TYPE_CHECKING:
-    from raftd.config.daemon_config import ConfigError
-    from raftd.embed import BlockingNode, Node, NodeOptions, SharedNode, Term
+    from raftd.config.daemon_config import ConfigError as ConfigError
+    from raftd.embed import (
+        BlockingNode as BlockingNode,
+        Node as Node,
+        NodeOptions as NodeOptions,
+        SharedNode as SharedNode,
+        Term as Term,
+    )
     from raftd.objects import (
-        BoundMethod,
-        Change,
-        ChangesLost,
-        Delivery,
-        MethodFailed,
-        ObjectClient,
-        QueueEmpty,
-        Replicated,
-        ReplicatedCounter,
-        ReplicatedDict,
-        ReplicatedQueue,
-        ReplicatedSet,
-        Watch,
-        call_version,
-        readonly,
-        replicated,
-        storable,
+        BoundMethod as BoundMethod,
+        Change as Change,
+        ChangesLost as ChangesLost,
+        Delivery as Delivery,
+        MethodFailed as MethodFailed,
+        ObjectClient as ObjectClient,
+        QueueEmpty as QueueEmpty,
+        Replicated as Replicated,
+        ReplicatedCounter as ReplicatedCounter,
+        ReplicatedDict as ReplicatedDict,
+        ReplicatedQueue as ReplicatedQueue,
+        ReplicatedSet as ReplicatedSet,
+        Watch as Watch,
+        call_version as call_version,
+        readonly as readonly,
+        replicated as replicated,
+        storable as storable,
     )
     from raftd.state_machine.interface import (
-        ApplyContext,
-        CannotApply,
-        CommandRefused,
-        Reader,
-        StateMachine,
+        ApplyContext as ApplyContext,
+        CannotApply as CannotApply,
+        CommandRefused as CommandRefused,
+        Reader as Reader,
+        StateMachine as StateMachine,
     )
-    from raftwire.errors import AdminError
+    from raftwire.errors import AdminError as AdminError
 
 _MODULES = {
     "raftd.config.daemon_config": ("ConfigError",),
@@ -104,39 +110,8 @@ _MODULES = {
 }
 """The public names of each module; each module is loaded when one of its names is first used."""
 
-__all__ = [
-    "AdminError",
-    "ApplyContext",
-    "BlockingNode",
-    "BoundMethod",
-    "CannotApply",
-    "Change",
-    "ChangesLost",
-    "CommandRefused",
-    "ConfigError",
-    "Delivery",
-    "MethodFailed",
-    "Node",
-    "NodeOptions",
-    "ObjectClient",
-    "QueueEmpty",
-    "Reader",
-    "Replicated",
-    "ReplicatedCounter",
-    "ReplicatedDict",
-    "ReplicatedQueue",
-    "ReplicatedSet",
-    "SharedNode",
-    "StateMachine",
-    "Term",
-    "Watch",
-    "call_version",
-    "readonly",
-    "replicated",
-    "storable",
-]
-
 if not TYPE_CHECKING:  # Or type checkers would accept any name.
+    __all__ = [name for names in _MODULES.values() for name in names]
 
     def __getattr__(name: str) -> Any:
         for module, names in _MODULES.items():
@@ -147,9 +122,8 @@ if not TYPE_CHECKING:  # Or type checkers would accept any name.
             return import_module("raftd.testing")
         raise AttributeError(f"module 'raftd' has no attribute {name!r}")
 
-
-def __dir__() -> list[str]:
-    return [*__all__, "__version__"]
+    def __dir__() -> list[str]:
+        return [*__all__, "__version__"]
 
 
 @atexit.register  # At import, so that it runs after the program's handlers, which may use a node.

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+CAUGHT_UP_LAG_MAX: Final = 1_000
+"""No limit any more: the lag of a new voter is measured in time."""
+
 _MOVED: Final = {
     "raftwire.admin.Code": "raftwire.errors.Code",
     "raftwire.admin.MessageError": "raftwire.errors.MessageError",
@@ -12,6 +15,7 @@ _MOVED: Final = {
     "raftwire.admin.Whole": "raftwire.admin.Aggregate",
     "raftwire.aio.AsyncKv": "raftwire.kv_methods.AsyncKv",
     "raftwire.client.Kv": "raftwire.kv_methods.Kv",
+    "raftwire.limits.CAUGHT_UP_LAG_MAX": "raftwire._old_names.CAUGHT_UP_LAG_MAX",
     "raftwire.methods.Asyncio": "raftwire.methods.AsyncCaller",
     "raftwire.methods.Blocking": "raftwire.methods.BlockingCaller",
     "raftwire.methods.Requests": "raftwire.methods.AdminMethods",

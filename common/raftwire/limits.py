@@ -5,7 +5,9 @@ code (``raftwire.errors``) or closes the connection with a reason.
 """
 
 import sys
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from raftwire._old_names import module_getattr
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -102,5 +104,6 @@ CLUSTER_ID_BYTES: Final = 16
 ADDR_BYTES_MAX: Final = 262
 #: Members of a cluster, voters and learners of both configurations together.
 MEMBERS_MAX: Final = 64
-#: Entries by which a new voter may lag under a leader of 0.2.0; later leaders measure lag in time.
-CAUGHT_UP_LAG_MAX: Final = 1_000
+
+if not TYPE_CHECKING:
+    __getattr__ = module_getattr(__name__)

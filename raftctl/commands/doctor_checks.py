@@ -16,8 +16,8 @@ from raftctl.commands.cluster_version import cluster_version_advice, cluster_ver
 from raftctl.commands.snapshot_size import near_limit
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
-from raftctl.text import time_left
 from raftwire.errors import SALVAGE, SORT_OUT, in_lines, lines_of
+from raftwire.expiry import RENEWAL, time_left
 from raftwire.limits import SNAPSHOT_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -330,16 +330,13 @@ def _tls(facts: RunningNode) -> Iterator[Finding]:
     if tls.error:
         text = f"newer TLS files are not used: {tls.error}"
         yield Finding("tls", FAIL, text, "correct them; raftctl reload")
-    for what, until, advice in (
-        ("certificate", tls.not_after_ms, f"raftctl tls issue {status.id} --renew"),
-        (
-            "CA certificate",
-            tls.ca_not_after_ms,
-            "raftctl tls init --dir NEW, issue certificates with it",
-        ),
-        ("revocation list", tls.crl_not_after_ms, "raftctl tls revoke"),
-        ("client CA certificate", tls.client_ca_not_after_ms, "see raftctl-tls(1)"),
+    for what, until in (
+        ("certificate", tls.not_after_ms),
+        ("CA certificate", tls.ca_not_after_ms),
+        ("revocation list", tls.crl_not_after_ms),
+        ("client CA certificate", tls.client_ca_not_after_ms),
     ):
+        advice = RENEWAL[what].format(node=status.id)
         if not until:
             continue
         left = (until - status.now_ms) // 1000

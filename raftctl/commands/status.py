@@ -11,8 +11,9 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.options import FROM_ZERO, WATCH, Settings
 from raftctl.output import Styled, format_bytes, format_ms
 from raftctl.session import Session, repeat
-from raftctl.text import config_label, config_text, health_text, print_reasons, time_left, yes
+from raftctl.text import config_label, config_text, health_text, print_reasons, yes
 from raftwire import admin
+from raftwire.expiry import time_left
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import PeerStatus
 

@@ -83,14 +83,6 @@ def validity_of(certificate: Certificate) -> Validity:
     return Validity(ends, ends - begins)
 
 
-def time_left(seconds: float) -> str:
-    """Format a duration, rounded down, such as ``5 hours``."""
-    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return f"{int(seconds // length)} {unit}s"
-    return f"{max(0, int(seconds))} seconds"
-
-
 def verified_chain(connection: ssl.SSLObject) -> list[Certificate]:
     """Return the other side's certificate, followed by the CAs that it was verified with."""
     # The public method exists from Python 3.13 on, and returns the certificates undecoded.

@@ -23,14 +23,7 @@ from raftd.config.certificates import (
     verified_chain,
 )
 from raftd.config.options import DaemonConfig
-
-RENEWAL: Final = {
-    "certificate": "raftctl tls issue {node} --renew",
-    "CA certificate": "raftctl tls init --dir NEW, and issue certificates with it",
-    "revocation list": "raftctl tls revoke",
-    "client CA certificate": "make a new one as in raftctl-tls(1)",
-}
-"""The files that expire, and how each is renewed."""
+from raftwire.expiry import RENEWAL
 
 on_handshake_error: Final = ContextVar[Callable[[ssl.SSLError], None] | None](
     "on_handshake_error", default=None
@@ -213,14 +206,14 @@ def _context(
         context.load_verify_locations(cafile=str(client_ca or config.tls_ca))
     except (ssl.SSLError, OSError) as error:
         raise SecurityError(
-            f"cannot use the authorities in {client_ca or config.tls_ca}: {in_words(error)}"
+            f"cannot use the authorities in {client_ca or config.tls_ca}: {tls_reason(error)}"
         ) from None
     if config.tls_crl is not None and client_ca is None:
         try:
             context.load_verify_locations(cafile=str(config.tls_crl))
         except (ssl.SSLError, OSError) as error:
             raise SecurityError(
-                f"cannot use the revocation list {config.tls_crl}: {in_words(error)}"
+                f"cannot use the revocation list {config.tls_crl}: {tls_reason(error)}"
             ) from None
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     if not context.get_ca_certs():
@@ -230,7 +223,8 @@ def _context(
         context.load_cert_chain(str(config.tls_cert), str(config.tls_key), password=_no_passphrase)
     except (ssl.SSLError, OSError, ValueError) as error:
         raise SecurityError(
-            f"cannot use certificate {config.tls_cert} with key {config.tls_key}: {in_words(error)}"
+            f"cannot use certificate {config.tls_cert} with key {config.tls_key}: "
+            f"{tls_reason(error)}"
         ) from None
     return context
 
@@ -255,7 +249,7 @@ def _own_chain(server: ssl.SSLContext, client: ssl.SSLContext, file: Path) -> li
                 end.do_handshake()
     except ssl.SSLError as error:
         raise SecurityError(
-            f"peers would not accept {file}: {in_words(error)}; is it signed by one of --tls-ca "
+            f"peers would not accept {file}: {tls_reason(error)}; is it signed by one of --tls-ca "
             "(or followed in its file by the intermediate CAs that lead to one), "
             "meant for both server and client use, and valid today, which is "
             f"{time.strftime('%Y-%m-%d')} by this host's clock? Where the CA's key is, "
@@ -331,7 +325,7 @@ def _validity_of_crls(file: Path) -> Validity | None:
     )
 
 
-def in_words(error: Exception) -> str:
+def tls_reason(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return str(error.verify_message)
     if isinstance(error, ssl.SSLError):

@@ -14,8 +14,9 @@ from raft.eraftpb import ConfState
 from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import REMOVED_ADVICE, in_words, outvoted_reason, why_no_leader
+from raftd.consensus.health import REMOVED_ADVICE, missing_in_words, outvoted_reason, why_no_leader
 from raftd.consensus.sync import Sync
+from raftd.consensus.tolerance import ids_in_prose
 from raftwire.errors import AdminError, Code, Outcome
 
 REMOVED_EVENT: Final = "removed from the cluster"
@@ -371,7 +372,7 @@ class ClusterView:
     def not_member_error(self) -> AdminError:
         """Return the refusal of requests that only a member can serve."""
         state = self.configuration()
-        voters = ", ".join(map(str, sorted(state.voters)))
+        voters = ids_in_prose(state.voters)
         return AdminError(
             Code.NOT_MEMBER,
             f"node {self.id} is not a member any more: since entry {state.config_index} the voters "
@@ -414,7 +415,7 @@ class ClusterView:
         missing = self.missing_voters()
         text = "the proposal was sent to a leader, but was not applied here in time"
         if missing:
-            text += f"; unreachable from node {self.id}: {in_words(missing)}"
+            text += f"; unreachable from node {self.id}: {missing_in_words(missing)}"
         return AdminError(Code.TIMEOUT_UNKNOWN, text, details=_unreachable(missing))
 
 

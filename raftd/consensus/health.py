@@ -29,8 +29,8 @@ from raftd.consensus.tolerance import (
     own_problems,
     repairs,
 )
-from raftd.transport.tls import RENEWAL, time_left
 from raftwire.errors import in_lines
+from raftwire.expiry import RENEWAL, time_left
 
 _ORDER = tuple(State)
 
@@ -320,7 +320,7 @@ def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Problem]:
             yield replace(refusal, what=f"takes no writes: {refusal.text}", member=member)
 
 
-def in_words(missing: Mapping[int, str]) -> str:
+def missing_in_words(missing: Mapping[int, str]) -> str:
     """Format disconnected members with their reasons."""
     return ", ".join(f"{member} ({why})" for member, why in missing.items())
 
@@ -359,7 +359,7 @@ def why_no_leader(facts: Facts) -> Problem:
             Cause.FIRST_START,
             State.UNHEALTHY,
             f"a new cluster starts when all its first members have met; missing: "
-            f"{in_words(waits_for)}",
+            f"{missing_in_words(waits_for)}",
             next(remedies, "")
             or "start the missing members; if this cluster existed before, the data of this node "
             "is lost, or its disk is not mounted: check --data-dir",
@@ -392,7 +392,7 @@ def why_no_leader(facts: Facts) -> Problem:
     text = (
         f"no quorum: {counts} reachable, "
         f"{'a majority of each is' if joint else majority(len(without_quorum[0][0]))} needed; "
-        f"unreachable: {in_words(missing)}"
+        f"unreachable: {missing_in_words(missing)}"
     )
     if joint and without_quorum == majorities[:1]:
         text += "; the new voters of a membership change are missing"

@@ -14,8 +14,9 @@ from typing import Final, cast
 from raftd.transport import checksums
 from raftd.transport.checksums import SealedDecoder, seal_frame
 from raftd.transport.flow import Flow
-from raftd.transport.tls import PLAINTEXT, RENEWAL, Admission, Security, SecurityError, why_not
+from raftd.transport.tls import PLAINTEXT, Admission, Security, SecurityError, why_not
 from raftwire.errors import Code, FrameError, HelloRefused, RemoteError
+from raftwire.expiry import RENEWAL
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import HELLO_REPLY_BYTES_MAX, HELLO_TIMEOUT_MS, PEER_FRAME_BYTES_MAX
 from raftwire.peer import (

@@ -32,21 +32,20 @@ from raftd.config.certificates import (
     SecurityError as SecurityError,
     client_in as client_in,
     name_in as name_in,
-    time_left as time_left,
     validity_of,
     verified_chain,
 )
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import (
-    RENEWAL as RENEWAL,
     Material as Material,
-    in_words,
     load as load,
     on_handshake_error,
     stamps_of,
+    tls_reason,
 )
 from raftd.telemetry.logger import Log, new_log
 from raftd.telemetry.timing import now_ms
+from raftwire.expiry import RENEWAL, time_left
 from raftwire.limits import HELLO_TIMEOUT_MS
 
 HANDSHAKE_SECONDS: Final = HELLO_TIMEOUT_MS / 1000
@@ -199,7 +198,7 @@ class Security:
             OSError: The handshake failed, or took more than ``seconds``.
         """
         context, host = None if plaintext else self.clients, sock.getpeername()[0]
-        token = on_handshake_error.set(lambda error: self.refused_client(host, in_words(error)))
+        token = on_handshake_error.set(lambda error: self.refused_client(host, tls_reason(error)))
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
                 protocol, sock, ssl=context, ssl_handshake_timeout=seconds if context else None
@@ -321,5 +320,5 @@ def why_not(error: BaseException) -> str:
     if isinstance(error, (TimeoutError, ConnectionAbortedError)):
         return "the TLS handshake was not finished in time"
     if isinstance(error, ssl.SSLError):
-        return f"TLS: {in_words(error)}"
+        return f"TLS: {tls_reason(error)}"
     return str(error) or "the connection was closed during the TLS handshake"

@@ -1,7 +1,6 @@
 """Certificates for the rows with TLS: raftd and etcd use the same files."""
 
-import subprocess
-import sys
+from tests.harness.remote import make_certificates
 
 CA = "ca.crt"
 CLIENT_CA = "client-ca.crt"
@@ -11,13 +10,7 @@ CLIENT_KEY = "client-bench.key"
 
 def make(folder):
     """Make the files for nodes 1 to 3 and for one client in ``folder``, and return it."""
-    for command in (
-        ["init", "--cluster", "bench"],
-        ["issue", "1", "2", "3", "--host", "127.0.0.1"],
-        ["issue-client", "bench", "--read-write"],
-    ):
-        raftctl = [sys.executable, "-m", "raftctl", "tls", *command, "--dir", folder]
-        subprocess.run(raftctl, capture_output=True, check=True)
+    make_certificates(folder, (1, 2, 3), cluster="bench", client=("bench", "--read-write"))
     return folder
 
 

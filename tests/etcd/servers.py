@@ -17,6 +17,7 @@ from raftctl.ports import free_port
 from tests.etcd.grpc_client import GrpcClient
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, wait_for
+from tests.harness.remote import secure
 
 
 def b64(data):
@@ -79,26 +80,8 @@ class Ports:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.tls = cluster.folder / "tls"
-        self.ports: dict[int, int] = {}
-        raftctl("tls", "init", "--cluster", "blue", "--dir", self.tls)
-        raftctl("tls", "issue", "1", "2", "3", "--host", "127.0.0.1", "--dir", self.tls)
-        self.issue("writer", "--read-write")
+        self.tls, self.ports = secure(cluster, cluster="blue", client=("writer", "--read-write"))
         self.issue("reader")
-        for node in cluster.nodes.values():
-            self.ports[node.id] = free_port()
-            node.arguments += [
-                "--tls-ca",
-                f"{self.tls}/ca.crt",
-                "--tls-cert",
-                f"{self.tls}/node-{node.id}.crt",
-                "--tls-key",
-                f"{self.tls}/node-{node.id}.key",
-                "--client-ca",
-                f"{self.tls}/client-ca.crt",
-                "--client-listen",
-                f"127.0.0.1:{self.ports[node.id]}",
-            ]
 
     def issue(self, name: str, *options: str) -> Any:
         return raftctl("tls", "issue-client", name, "--dir", self.tls, *options)

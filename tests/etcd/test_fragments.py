@@ -15,14 +15,9 @@ from raftd.telemetry.logger import new_log
 from raftwire.limits import MIB
 from tests.etcd.in_process import node_in_this_loop
 from tests.etcd.servers import b64
+from tests.harness.processes import until
 
 KEYS = {"key": b"k", "range_end": b"l"}
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 async def put_together(port, keys):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import shutil
@@ -16,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 import raft
 import raftd
@@ -48,13 +49,21 @@ def slow_steps(node: Node, ask: Callable[[], object]) -> int:
     return min(found)
 
 
-def wait_for(what: str, holds: Callable[[], bool], deadline: float = DEADLINE) -> None:
-    """Wait until ``holds()``; fail after ``deadline`` seconds."""
+def wait_for(what: str, holds: Callable[[], Any], deadline: float = DEADLINE) -> Any:
+    """Return the first true result of ``holds()``; fail after ``deadline`` seconds."""
     end = time.monotonic() + deadline
-    while not holds():
+    while not (found := holds()):
         if time.monotonic() > end:
             raise AssertionError(f"waited {deadline:g} s for {what}")
         time.sleep(0.02)
+    return found
+
+
+async def until(holds: Callable[[], Any], deadline: float = DEADLINE) -> None:
+    """As `wait_for`, on an event loop; raises TimeoutError."""
+    async with asyncio.timeout(deadline):
+        while not holds():  # noqa: ASYNC110  (nothing is there that could be awaited)
+            await asyncio.sleep(0.005)
 
 
 def environment() -> dict[str, str]:

@@ -13,11 +13,22 @@ from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster
 
 
-def make_certificates(folder, ids, hosts="127.0.0.1"):
-    """Make a CA, certificates for these nodes, and one for the client ``app``."""
-    raftctl("tls", "init", "--cluster", "test", "--dir", folder)
+def make_certificates(folder, ids, hosts="127.0.0.1", cluster="test", client=("app", "--admin")):
+    """Make a CA, and certificates for these nodes and for one client."""
+    raftctl("tls", "init", "--cluster", cluster, "--dir", folder)
     raftctl("tls", "issue", *map(str, ids), "--host", hosts, "--dir", folder)
-    raftctl("tls", "issue-client", "app", "--admin", "--dir", folder)
+    raftctl("tls", "issue-client", *client, "--dir", folder)
+
+
+def secure(cluster, **names):
+    """Give each node TLS and a client port; return the folder of the files, and the ports."""
+    folder = cluster.folder / "tls"
+    make_certificates(folder, cluster.nodes, **names)
+    ports = {node_id: free_port() for node_id in cluster.nodes}
+    for node in cluster.nodes.values():
+        listen = f"127.0.0.1:{ports[node.id]}"
+        node.arguments += ["--client-listen", listen, *node_arguments(folder, node.id)]
+    return folder, ports
 
 
 def node_arguments(folder, node_id):
@@ -42,13 +53,8 @@ class TlsCluster(Cluster):
 
     def __init__(self, size=3, *options):
         super().__init__(size, *options)
-        self.tls = self.folder / "tls"
-        make_certificates(self.tls, self.nodes)
+        self.tls, self.ports = secure(self)
         self.files = client_files(self.tls)
-        self.ports = {node_id: free_port() for node_id in self.nodes}
-        for node in self.nodes.values():
-            listen = f"127.0.0.1:{self.ports[node.id]}"
-            node.arguments += ["--client-listen", listen, *node_arguments(self.tls, node.id)]
 
     def url(self, node_id):
         return f"https://127.0.0.1:{self.ports[node_id]}"

@@ -4,29 +4,17 @@ import contextlib
 import socket
 import ssl
 
-from raftctl.ports import free_port
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.proto.admin_pb2 import Response
 from tests.harness.ctl import raftctl
 from tests.harness.processes import DEADLINE, Cluster
+from tests.harness.remote import secure
 
 
 class Secured(Cluster):
     def __init__(self, size=3, *options):
         super().__init__(size, *options)
-        self.tls = self.folder / "tls"
-        self.ports = {node_id: free_port() for node_id in self.nodes}
-        raftctl("tls", "init", "--cluster", "blue", "--dir", self.tls)
-        raftctl("tls", "issue", *self.nodes, "--host", "127.0.0.1", "--dir", self.tls)
-        self.issue("admin", "--admin")
-        for node in self.nodes.values():
-            node.arguments += [
-                f"--tls-ca={self.tls}/ca.crt",
-                f"--tls-cert={self.tls}/node-{node.id}.crt",
-                f"--tls-key={self.tls}/node-{node.id}.key",
-                f"--client-ca={self.tls}/client-ca.crt",
-                f"--client-listen=127.0.0.1:{self.ports[node.id]}",
-            ]
+        self.tls, self.ports = secure(self, cluster="blue", client=("admin", "--admin"))
 
     def issue(self, name, *options):
         return raftctl("tls", "issue-client", name, "--dir", self.tls, *options)

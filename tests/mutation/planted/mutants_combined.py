@@ -55,7 +55,7 @@ plant(
     "combined-abort-refused-early",
     "an abort is refused while the step that adds learners is being finalized",
     "abort_refused",
-    (f"{_ABORT}._leave_joint", ' or (only_prepares and "FINALIZE" in ending)', ""),
+    (f"{_ABORT}._leave_joint", ' or (only_prepares and node.unapplied("FINALIZE"))', ""),
     needs=_with("operator"),
 )
 plant(

@@ -10,7 +10,7 @@ import shutil
 import ssl
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from raftd.transport.tls import PLAINTEXT, Security, SecurityError, name_in
 from raftwire.errors import Code, HelloRefused, RemoteError
 from raftwire.peer import Expectations, Hello, PeerFrame
 from tests.harness.certificates import Authority
+from tests.harness.processes import until
 from tests.unit.raftd.builders import Lines
 
 CLUSTER_ID = bytes(range(16))
@@ -56,13 +57,6 @@ def tls(
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
     return Authority(tmp_path)
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    """Wait for a condition; raise TimeoutError after half a minute."""
-    async with asyncio.timeout(30):
-        while not holds():  # noqa: ASYNC110 - nothing is there that could be waited for
-            await asyncio.sleep(0.005)
 
 
 class Members(Session):
