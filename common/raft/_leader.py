@@ -69,6 +69,10 @@ class LeaderPart(State[StorageT]):
         change = _membership.parse_conf_change(entry)
         if isinstance(change, pb.ConfChange) and change.change_type == pb.BeginMembershipChange:
             change.start_index = index  # Its proposer could not know it.
+            change.ClearField("previous")
+            if self.raft_log.first_index() == 1:
+                # A newcomer gets this log, and no snapshot that would tell it the configuration.
+                change.previous.CopyFrom(self.prs.to_conf_state())
             entry.data = change.SerializeToString()
 
     # -- Replication -------------------------------------------------------------------------

@@ -290,12 +290,8 @@ class State(Generic[StorageT]):
         return self.state is _LEADER
 
     def promotable(self) -> bool:
-        """Return whether this node may campaign: it is a voter, and installs no snapshot.
-
-        In a joint change it must also know the old voters, which a Begin does not name.
-        """
-        is_voter = bool(self.prs.configuration.voters) and self.id in self.prs.deciding_voters()
-        return is_voter and self.raft_log.unstable.snapshot is None
+        """Return whether this node may campaign: it is a voter, and installs no snapshot."""
+        return self.id in self.prs.deciding_voters() and self.raft_log.unstable.snapshot is None
 
     def soft_state(self) -> SoftState:
         """Return the leader that is known, and the role."""

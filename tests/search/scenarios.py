@@ -230,7 +230,7 @@ LAGS = replace(REMOVED, targets=(((3, 4, 5), ()),), outsiders=())
 HANDED_ON = replace(_PAIR, pre_vote=True, max_normal=1, max_term=3, crashing=())
 GROWS = Settings(
     voters=(1,),
-    targets=(((1, 2), ()),),
+    targets=(((1, 2), ()), ((2,), ())),
     singles=((AddLearnerNode, 2), (AddNode, 2), (RemoveNode, 1)),
     empty_logs=True,
     beats=True,

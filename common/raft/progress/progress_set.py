@@ -238,8 +238,7 @@ class ProgressSet:
         Source: Raft §7 (a snapshot carries the configuration); raft-rs ``restore_snapmeta``.
         """
         incoming = Configuration.from_conf_state(conf_state)
-        # Without old voters, it is that of a newcomer which has only been told the Begin.
-        if conf_state.voters_outgoing or conf_state.begin_index:
+        if conf_state.voters_outgoing:
             self.configuration = Configuration(
                 conf_state.voters_outgoing, conf_state.learners_outgoing
             )

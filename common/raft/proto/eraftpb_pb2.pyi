@@ -198,7 +198,7 @@ class ConfState(_message.Message):
     def __init__(self, voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., voters_outgoing: _Optional[_Iterable[int]] = ..., learners_next: _Optional[_Iterable[int]] = ..., auto_leave: _Optional[bool] = ..., learners_outgoing: _Optional[_Iterable[int]] = ..., begin_index: _Optional[int] = ..., config_index: _Optional[int] = ..., awaiting_promotion: _Optional[_Iterable[int]] = ..., removed: _Optional[_Iterable[int]] = ..., successor: _Optional[int] = ..., awaiting_promotion_outgoing: _Optional[_Iterable[int]] = ..., by_v2: _Optional[bool] = ...) -> None: ...
 
 class ConfChange(_message.Message):
-    __slots__ = ("id", "change_type", "node_id", "context", "configuration", "start_index", "hold", "successor", "expected_config_index", "promote_when_caught_up")
+    __slots__ = ("id", "change_type", "node_id", "context", "configuration", "start_index", "hold", "successor", "expected_config_index", "promote_when_caught_up", "previous")
     ID_FIELD_NUMBER: _ClassVar[int]
     CHANGE_TYPE_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -209,6 +209,7 @@ class ConfChange(_message.Message):
     SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_CONFIG_INDEX_FIELD_NUMBER: _ClassVar[int]
     PROMOTE_WHEN_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     id: int
     change_type: ConfChangeType
     node_id: int
@@ -219,7 +220,8 @@ class ConfChange(_message.Message):
     successor: int
     expected_config_index: int
     promote_when_caught_up: bool
-    def __init__(self, id: _Optional[int] = ..., change_type: _Optional[_Union[ConfChangeType, str]] = ..., node_id: _Optional[int] = ..., context: _Optional[bytes] = ..., configuration: _Optional[_Union[ConfState, _Mapping]] = ..., start_index: _Optional[int] = ..., hold: _Optional[bool] = ..., successor: _Optional[int] = ..., expected_config_index: _Optional[int] = ..., promote_when_caught_up: _Optional[bool] = ...) -> None: ...
+    previous: ConfState
+    def __init__(self, id: _Optional[int] = ..., change_type: _Optional[_Union[ConfChangeType, str]] = ..., node_id: _Optional[int] = ..., context: _Optional[bytes] = ..., configuration: _Optional[_Union[ConfState, _Mapping]] = ..., start_index: _Optional[int] = ..., hold: _Optional[bool] = ..., successor: _Optional[int] = ..., expected_config_index: _Optional[int] = ..., promote_when_caught_up: _Optional[bool] = ..., previous: _Optional[_Union[ConfState, _Mapping]] = ...) -> None: ...
 
 class ConfChangeSingle(_message.Message):
     __slots__ = ("change_type", "node_id")

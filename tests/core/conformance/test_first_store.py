@@ -18,7 +18,7 @@ from raft.eraftpb import (
     MsgSnapshot,
     Snapshot,
 )
-from raft.errors import SnapshotTemporarilyUnavailable
+from raft.errors import SnapshotTemporarilyUnavailable, StepPeerNotFound
 
 FIRST = [1, 2, 3]
 
@@ -101,6 +101,8 @@ class Program:
                     self.nodes[message.to].step(message)
             except MessageRefused as refusal:
                 self.refusals.append(str(refusal))
+            except StepPeerNotFound:
+                pass  # The answer of a node that has just been removed.
             if message.msg_type == MsgSnapshot:
                 node.report_snapshot(message.to, SnapshotStatus.Finish)
 
@@ -204,7 +206,7 @@ def test_a_joint_change_tells_an_empty_newcomer_the_configuration(changes):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_newcomer_does_not_campaign_while_it_lacks_the_old_voters(restarts):
+def test_newcomers_need_the_old_voters_until_the_change_is_finalized(restarts):
     program = with_empty_newcomers([1], 2, 3)
     program.leader.propose_membership_change(([2, 3], []), auto_finalize=False)
     program.run(3)
@@ -215,15 +217,16 @@ def test_a_newcomer_does_not_campaign_while_it_lacks_the_old_voters(restarts):
         program.start(i, program.nodes[i].store, program.nodes[i].raft.raft_log.applied)
     del program.nodes[1]
     program.run(100)
-    assert [node.raft.term for node in program.nodes.values()] == [1, 1]
+    assert not any(node.raft.is_leader() for node in program.nodes.values())
     program.nodes[1] = program.leader
-    program.leader.propose_finalize()
+    program.run(100)
+    next(node for node in program.nodes.values() if node.raft.is_leader()).propose_finalize()
     program.run(100)
     assert program.voters(2) == program.voters(3) == [2, 3]
     assert program.nodes[2].raft.leader_id in (2, 3)
 
 
-def test_a_change_that_was_rolled_back_tells_no_configuration():
+def test_a_change_that_was_rolled_back_leaves_a_newcomer_the_old_configuration():
     program = with_empty_newcomers(FIRST, 4)
     program.leader.propose_membership_change(([1, 2, 4], []), auto_finalize=False)
     program.run(3)
@@ -231,8 +234,7 @@ def test_a_change_that_was_rolled_back_tells_no_configuration():
     program.run(3)
     program.change(change(AddNode, 4))
     program.run(50)
-    assert program.voters(4) == []
-    assert "provide a snapshot" in program.refusals[0]
+    assert (program.voters(4), program.refusals) == ([1, 2, 3, 4], [])
 
 
 def test_a_learner_that_an_earlier_release_has_stored_alone_is_no_configuration():
@@ -284,4 +286,4 @@ def test_a_change_that_an_earlier_release_has_stored_makes_no_configuration(stor
     apply(node)
     node.advance(ready)
     node.campaign()
-    assert (node.raft.prs.configuration.voters, node.raft.is_leader()) == (set(), False)
+    assert (node.raft.prs.ids(), node.raft.is_leader()) == ((), False)

@@ -119,7 +119,7 @@ plant(
     "found-configuration-derived",
     "a node that was never told the configuration derives one from a change",
     "search",
-    ("raft._membership:lacks_configuration_for", "if prs.configuration.voters or", "if True or"),
+    ("raft._membership:lacks_configuration_for", "and is_logged", "and False"),
     ("raft._replication:accept_append", "not raft.prs.configuration.voters and", "False and"),
 )
 plant(

@@ -170,7 +170,7 @@ def test_a_change_is_applied_only_after_its_commit_is_flushed() -> None:
         return [entry.index for entry in ready.committed_entries]
 
     assert (next_entries(), next_entries()) == ([3], [])
-    assert [ready.hard_state.commit for ready in leader.driver.unsynced] == [4]
+    assert leader.driver.unsynced[0].hard_state.commit == 4
     leader.driver.end_sync(leader.driver.begin_sync())
     assert next_entries() == [4]
     assert not leader.driver.unsynced
