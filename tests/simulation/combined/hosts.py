@@ -84,12 +84,16 @@ class LostSectors(_Outages):
         if self.rng.random() < 0.3:
             self._note_ends()
 
+    def after_record(self, node):
+        if self.rng.random() < 0.3:
+            self.later(self.rng.choice((30.0, 100.0, 400.0)), lambda: self._lose([node]))
+
     def _note_ends(self):
         for node in self.running():
             node.note_end()
 
     def strike(self):
-        nodes, rng = self.world.nodes.values(), self.rng
+        rng = self.rng
         if rng.random() < 0.3:
             self._note_ends()
             # Entries that a bare majority has are the ones at risk.
@@ -100,9 +104,13 @@ class LostSectors(_Outages):
                 self.start_later(node, 1000.0)
             self.later(self.run.between((100.0, 900.0)), self.strike)
             return
+        self._lose(self.victims())
+
+    def _lose(self, victims):
+        nodes, rng = self.world.nodes.values(), self.rng
         for node in nodes:
             node.has_lost &= node.marked
-        for node in self.victims():
+        for node in [victim for victim in victims if victim.up]:
             cut_power(self.run, node, rng.choice((KEEP_NONE, KEEP_ALL, 1)), torn=True)
             others = sum(other.has_lost for other in nodes if other is not node)
             lost = others < self._tolerated() and self._has_copy(node) and node.lose_sector(rng)

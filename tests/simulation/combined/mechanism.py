@@ -27,6 +27,12 @@ class Mechanism:
     def at_moment(self):
         """An election, a step of a change or an answer to the operator has just happened."""
 
+    def after_fault(self):
+        """Another mechanism has just handicapped a node or a link."""
+
+    def after_record(self, node):
+        """A node has just written a record that replaces entries, or has applied a change."""
+
     def calm(self):
         """End all faults; it may wait."""
 

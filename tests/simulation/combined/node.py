@@ -155,6 +155,8 @@ class FullNode(EngineNode):
         if replaces and "lost_sectors" in self.world.settings.mechanisms:
             self.note_end()  # Such a record is the worst one to lose.
             self.world.run.moment()
+        if replaces or any(entry.entry_type for entry in ready.committed_entries):
+            self.world.run.tell_all("after_record", self)
         self._is_writing = True
         results = super()._persist_daemon(ready)
         self._is_writing = False
@@ -216,7 +218,10 @@ class FullNode(EngineNode):
 
     def note_end(self):
         """Remember the present end of the WAL; the sector after it may be lost later."""
-        self._ends = [*self._ends[1 - _ENDS_KEPT :], (self.kv.clone(), self.disk.view.copy())]
+        view = self.disk.view
+        ends = [end for end in self._ends if (end[1].term, end[1].vote) == (view.term, view.vote)]
+        # The first one stays: the longer the lost part, the more promises it holds.
+        self._ends = [*ends[:1], *ends[1:][2 - _ENDS_KEPT :], (self.kv.clone(), view.copy())]
 
     def lose_sector(self, rng):
         """After a crash, lose all writes since a `note_end`, unless a start would notice that."""
@@ -230,7 +235,7 @@ class FullNode(EngineNode):
         ]
         if not unnoticed:
             return False
-        store, state = rng.choice(unnoticed)
+        store, state = rng.choice((unnoticed[0], unnoticed[-1], rng.choice(unnoticed)))
         self._ends, self.has_lost = [], True
         self._lost.append(platter)
         store._side = self.kv._side

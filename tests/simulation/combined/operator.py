@@ -75,7 +75,9 @@ class Operator(Mechanism):
             newcomers, planned = self._newcomers(), self._plan() is not None
             addresses = world.nodes[1].where_all_are()
             command = draw_command(rng, conf, newcomers, addresses, planned=planned)
-            if newcomers and chance > 0.75:
+            if len(conf.voters) == 1 and chance > 0.4:
+                command = self._growth()
+            elif newcomers and chance > 0.75:
                 # Most voters are new: the two majorities then have least in common.
                 voters = sorted({*newcomers, *rng.sample(sorted(conf.voters), rng.randrange(2))})
                 kind, addrs = (
@@ -88,8 +90,33 @@ class Operator(Mechanism):
     def before_storm(self):
         self.later(self.run.between((0.0, 500.0)), self.strike)
 
-    def _newcomers(self):
-        world, wanted = self.world, self.rng.choice((0, 1, 1, 2, 3))
+    def after_fault(self):
+        """An operator often reacts to a fault during a change."""
+        if self.is_in_force() and self.rng.random() < 0.5:
+            self.later(self.run.between((0.0, 300.0)), self._abort_at_the_leader)
+
+    def _abort_at_the_leader(self):
+        if (leader := self.world.leader()) in self.running():
+            self._send(leader.id, Change(kind=Change.ABORT))
+
+    def after_record(self, node):
+        if node.raft.is_leader() and self.rng.random() < 0.4:
+            self.later(self.run.between((0.0, 200.0)), self._hand_over_to_a_newcomer)
+
+    def _hand_over_to_a_newcomer(self):
+        conf, leader = self._conf(), self.world.leader()
+        if conf.joint and leader in self.running() and (new := conf.new_voters - conf.voters):
+            self.run.tell(f"transfer to {min(new)}")
+            self.run.ask(leader.id, 2.0, transfer_leader={"id": min(new)})
+
+    def _growth(self):
+        """Return the change by which most clusters of one voter go on."""
+        voters = sorted({*self._conf().voters, *self._newcomers(2)})
+        addresses = self.world.nodes[1].where_all_are()
+        return Change(kind=Change.CHANGE, voters=voters, addrs={i: addresses[i] for i in voters})
+
+    def _newcomers(self, wanted=None):
+        world, wanted = self.world, wanted or self.rng.choice((0, 1, 1, 2, 3))
         used = frozenset().union(*(conf.members() for conf in world.checker.confs))
         spare = sorted(world.nodes.keys() - used - world.deleted)
         while len(spare) < wanted and len(world.nodes) < _NODES_MAX:
@@ -109,6 +136,17 @@ class Operator(Mechanism):
         before = _Before(self._conf(), self._plan(), self.run.now)
         then = partial(self._answered, command, self._changes, before)
         self.run.ask(node_id, _COMMAND_SECONDS, then, member_change=command)
+        if "handicaps" in self.run.mechanisms and self.rng.random() < 0.15:
+            self.later(self.run.between((0.0, 60.0)), partial(self._lose_answer, node_id))
+
+    def _lose_answer(self, node_id):
+        """The member that has passed a command on loses its connections, and so repeats it."""
+        run, others = self.run, self.world.nodes.keys() - {node_id}
+        run.tell(f"freeze {node_id}, and cut it off")
+        run.freeze(node_id)
+        run.sever({link for other in others for link in ((node_id, other), (other, node_id))})
+        self.later(run.between((1000.0, 4000.0)), partial(run.mend, node_id))
+        self.after_fault()
 
     def _is_only_change(self, number):
         """Return whether no other command than this one can begin or finish a change."""
@@ -137,7 +175,7 @@ class Operator(Mechanism):
                 raise run.violation("abort_refused", "an abort is refused, but is not too late")
         elif error is None and not self._conf().joint and self._conf().voters != before.conf.voters:
             reply = answer.response.member_change
-            if {*reply.after.voters} == self._conf().voters and self.rng.random() < 0.7:
+            if {*reply.after.voters} == self._conf().voters and self.rng.random() < 0.5:
                 run.end_storm_with(self._drill_after_done)
 
     # -- Aborts --------------------------------------------------------------------------------

@@ -39,7 +39,8 @@ class Handicaps(Mechanism):
             run.tell(f"{kind} {node_id}")
             getattr(run, kind)(node_id)
         self.later(run.between((100.0, 6000.0)), partial(run.mend, node_id))
-        run.moment()  # An operator often reacts to a fault.
+        run.moment()
+        run.tell_all("after_fault")
 
 
 def _append_some(count, node):

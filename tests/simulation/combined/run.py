@@ -197,6 +197,11 @@ class CombinedRun(OperatorRun):
             self.world.checker.count("aimed")
             self._strike_in(self.rng.choice((0.0, 0.0, self.delay[0], 30.0)) * self.rng.random())
 
+    def tell_all(self, event, *arguments):
+        """Let each mechanism aim a fault of its own at what has just happened."""
+        for mechanism in self.mechanisms.values() if self.storm is not None else ():
+            getattr(mechanism, event)(*arguments)
+
     def _show_moment(self):
         for mechanism in self.mechanisms.values():
             mechanism.at_moment()
