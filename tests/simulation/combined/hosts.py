@@ -85,7 +85,8 @@ class LostSectors(_Outages):
             self._note_ends()
 
     def after_record(self, node):
-        if self.rng.random() < 0.3:
+        if self.rng.random() < 0.4:
+            self.run.prolong(1500.0)
             self.later(self.rng.choice((30.0, 100.0, 400.0)), lambda: self._lose([node]))
 
     def _note_ends(self):

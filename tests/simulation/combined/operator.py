@@ -76,23 +76,35 @@ class Operator(Mechanism):
             addresses = world.nodes[1].where_all_are()
             command = draw_command(rng, conf, newcomers, addresses, planned=planned)
             if len(conf.voters) == 1 and chance > 0.4:
-                command = self._growth()
+                command = self._change_to(Change.CHANGE, {*conf.voters, *self._newcomers(2)})
             elif newcomers and chance > 0.75:
-                # Most voters are new: the two majorities then have least in common.
-                voters = sorted({*newcomers, *rng.sample(sorted(conf.voters), rng.randrange(2))})
-                kind, addrs = (
-                    rng.choice((Change.BEGIN, Change.CHANGE)),
-                    {i: addresses[i] for i in voters},
-                )
-                command = Change(kind=kind, voters=voters, addrs=addrs)
+                command = self._move(rng.choice((Change.BEGIN, Change.CHANGE)), newcomers)
             self._send(node_id, command)
 
     def before_storm(self):
-        self.later(self.run.between((0.0, 500.0)), self.strike)
+        run, leader = self.run, self.world.leader()
+        if self.is_in_force() or leader not in self.running() or self.rng.random() < 0.55:
+            self.later(run.between((0.0, 500.0)), self.strike)
+        elif newcomers := self._newcomers(self.rng.choice((1, 2, 3))):
+            # The faults meet a change that waits for its `member finalize`.
+            self._send(leader.id, self._move(Change.BEGIN, newcomers))
+            run.wait(3000.0, lambda: self._conf().joint and self._plan() is None)
+            if self.rng.random() < 0.6:
+                self._hand_over_to_a_newcomer()
+                run.wait(500.0)
+
+    def _move(self, kind, newcomers):
+        """Return a change after which most voters are new: the majorities then differ most."""
+        kept = self.rng.sample(sorted(self._conf().voters), self.rng.randrange(2))
+        return self._change_to(kind, {*newcomers, *kept})
+
+    def _change_to(self, kind, voters):
+        addresses = self.world.nodes[1].where_all_are()
+        return Change(kind=kind, voters=sorted(voters), addrs={i: addresses[i] for i in voters})
 
     def after_fault(self):
         """An operator often reacts to a fault during a change."""
-        if self.is_in_force() and self.rng.random() < 0.5:
+        if self.is_in_force() and self.rng.random() < 0.7:
             self.later(self.run.between((0.0, 300.0)), self._abort_at_the_leader)
 
     def _abort_at_the_leader(self):
@@ -108,12 +120,6 @@ class Operator(Mechanism):
         if conf.joint and leader in self.running() and (new := conf.new_voters - conf.voters):
             self.run.tell(f"transfer to {min(new)}")
             self.run.ask(leader.id, 2.0, transfer_leader={"id": min(new)})
-
-    def _growth(self):
-        """Return the change by which most clusters of one voter go on."""
-        voters = sorted({*self._conf().voters, *self._newcomers(2)})
-        addresses = self.world.nodes[1].where_all_are()
-        return Change(kind=Change.CHANGE, voters=voters, addrs={i: addresses[i] for i in voters})
 
     def _newcomers(self, wanted=None):
         world, wanted = self.world, wanted or self.rng.choice((0, 1, 1, 2, 3))
@@ -220,7 +226,7 @@ class Operator(Mechanism):
 
     def calm(self):
         conf = self._conf()
-        if conf.joint and conf.new_voters - conf.voters and self.rng.random() < 0.6:
+        if conf.joint and conf.new_voters - conf.voters and self.rng.random() < 0.5:
             self._drill_of_abort()
 
     def _undisturbed(self):

@@ -22,13 +22,12 @@ class Handicaps(Mechanism):
         ids = sorted(self.world.nodes.keys() - self.world.deleted)
         node_id = getattr(self.some_node(), "id", ids[0])
         kind = rng.choice(("kill", "freeze", "fill", "slow_down", "cut", "cut", "isolate"))
-        conf = self.world.checker.conf
-        if conf.joint and rng.random() < 0.5:
-            new = conf.new_voters - conf.voters
-            run.tell(f"cut {sorted(new)} from the others")
-            run.sever({link for a in new for b in {*ids} - new for link in ((a, b), (b, a))})
-            for other in sorted(new):
-                self.later(run.between((1000.0, 6000.0)), partial(run.reconnect, other))
+        leader = self.world.leader()
+        if self._new_voters() and rng.random() < 0.5:
+            self._cut_off_new_voters()
+        elif leader in self.running() and rng.random() < 0.3:
+            self._depose(leader)
+            return
         elif kind in ("cut", "isolate"):
             others = [i for i in ids if i != node_id and (kind == "isolate" or rng.random() < 0.5)]
             run.tell(f"cut {node_id} from {others}")
@@ -40,6 +39,41 @@ class Handicaps(Mechanism):
             getattr(run, kind)(node_id)
         self.later(run.between((100.0, 6000.0)), partial(run.mend, node_id))
         run.moment()
+        run.tell_all("after_fault")
+
+    def after_record(self, node):
+        if node.raft.is_leader() and self.rng.random() < 0.4:
+            self.later(self.run.between((100.0, 1000.0)), self._react_to_change)
+
+    def _react_to_change(self):
+        if self._new_voters() and self.rng.random() < 0.6:
+            self._cut_off_new_voters()
+            self.run.tell_all("after_fault")
+
+    def before_storm(self):
+        self.later(self.run.between((0.0, 1000.0)), self._react_to_change)
+
+    def _new_voters(self):
+        conf = self.world.checker.conf
+        return conf.new_voters - conf.voters if conf.joint else frozenset()
+
+    def _cut_off_new_voters(self):
+        run, new = self.run, self._new_voters()
+        run.tell(f"cut {sorted(new)} from the others")
+        others = self.world.nodes.keys() - new
+        run.sever({link for a in new for b in others for link in ((a, b), (b, a))})
+        run.prolong(self.rng.choice((0.0, 7000.0)))
+        for other in sorted(new):
+            self.later(run.between((1000.0, 9000.0)), partial(run.reconnect, other))
+
+    def _depose(self, leader):
+        """Cut a leader off with entries that only it has, until the others have another."""
+        run, others = self.run, self.world.nodes.keys() - {leader.id}
+        run.tell(f"cut leader {leader.id} off")
+        run.sever({link for i in others for link in ((leader.id, i), (i, leader.id))})
+        self.world.perform(leader.id, partial(_append_some, self.rng.choice((1, 10, 50))))
+        run.prolong(5 * run.election_ms)
+        self.later(self.rng.choice((2.5, 3.5)) * run.election_ms, partial(run.reconnect, leader.id))
         run.tell_all("after_fault")
 
 

@@ -52,6 +52,7 @@ _MEETING_MS = 2000.0
 """Two mechanisms meet if one strikes within this time after the other has acted."""
 _AIMED_MAX = 10
 """Strikes at moments in one storm: each may cause further moments."""
+_STORM_MS_MAX = 15_000.0
 _ELECTIONS_MAX = 20
 _MEMORY = "/dev/shm"
 
@@ -66,6 +67,7 @@ class CombinedRun(OperatorRun):
         self.folder = Path(self._folder.name)
         self.storm = None  # An object for each storm; None while it is calm.
         self._after_storm = None
+        self._storm_ends = self._latest_end = 0.0
         self._aims = 0
         self._moments = ()
         self._acted_at = {}
@@ -150,14 +152,21 @@ class CombinedRun(OperatorRun):
     def _storm(self):
         self.tell("storm")
         self.storm, self._after_storm, self.quiet = object(), None, False
+        self._storm_ends = self._latest_end = 0.0
         for mechanism in self.mechanisms.values():
             mechanism.before_storm()
         length = self.rng.choice((2000.0, 5000.0, 10_000.0))
         self._aims = _AIMED_MAX
-        for _ in range(self.rng.choice((3, 6, 12))):
+        for _ in range(self.rng.choice((1, 3, 6, 12))):
             self._strike_in(self.between((0.0, 0.8 * length)))
-        self.wait(length, lambda: self._after_storm)
+        self._storm_ends, self._latest_end = self.now + length, self.now + _STORM_MS_MAX
+        while self.now < self._storm_ends and not self._after_storm:
+            self.wait(self._storm_ends - self.now, lambda: self._after_storm)
         self.storm = None
+
+    def prolong(self, milliseconds):
+        """Let the storm last for this time at least, so that a fault can run its course."""
+        self._storm_ends = min(max(self._storm_ends, self.now + milliseconds), self._latest_end)
 
     def end_storm_with(self, drill):
         """End the storm at once, and call ``drill``, which may wait."""
