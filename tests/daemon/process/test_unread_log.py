@@ -19,6 +19,8 @@ from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
 def test_a_daemon_serves_counts_and_stops(log):
     with Cluster(1) as cluster, contextlib.closing(StalledPipe(cluster.folder / "pipe")) as pipe:
         node = cluster[1]
+        # Filling the usual backlog takes 10,000 requests, too many for a busy machine.
+        node.customize("from raftd.telemetry import backlog\nbacklog.BYTES_MAX = 32 * 1024\n")
         if log == "stderr":
             node.prefix = pipe.as_stderr()
         else:
