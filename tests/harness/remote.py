@@ -20,7 +20,7 @@ def make_certificates(folder, ids, hosts="127.0.0.1", cluster="test", client=("a
     raftctl("tls", "issue-client", *client, "--dir", folder)
 
 
-def secure(cluster, **names):
+def secure(cluster, /, **names):
     """Give each node TLS and a client port; return the folder of the files, and the ports."""
     folder = cluster.folder / "tls"
     make_certificates(folder, cluster.nodes, **names)
