@@ -17,6 +17,7 @@ from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.health import REMOVED_ADVICE, missing_in_words, outvoted_reason, why_no_leader
 from raftd.consensus.sync import Sync
 from raftd.consensus.tolerance import ids_in_prose
+from raftd.storage.log_store import BOOTSTRAP_INDEX
 from raftwire.errors import AdminError, Code, Outcome
 
 REMOVED_EVENT: Final = "removed from the cluster"
@@ -144,8 +145,10 @@ class ClusterView:
 
     @property
     def has_data(self) -> bool:
-        """False while this node waits to be added, or for the first start of its cluster."""
-        return not self.unmet and self.status is not MemberStatus.WAITING
+        """False while this node waits to be added, or for the first entry of its cluster."""
+        if self.unmet or self.applied <= BOOTSTRAP_INDEX:
+            return False
+        return self.status is not MemberStatus.WAITING
 
     @property
     def role(self) -> str:
@@ -344,6 +347,7 @@ class ClusterView:
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             lost_voters=self.lost_voters,
             unmet=tuple(sorted(self.unmet)),
+            has_data=self.has_data,
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
         )
 

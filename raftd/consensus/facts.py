@@ -46,6 +46,7 @@ class Facts:
     remedies: Mapping[int, str] = field(default_factory=dict)
     # The first members that a new cluster waits for; empty if it has started.
     unmet: tuple[int, ...] = ()
+    has_data: bool = True  # False until it has applied an entry or a snapshot of a leader.
     # The connected members whose log may lack acknowledged entries; their votes are restricted.
     incomplete: Sequence[int] = ()
     # Other voters of a membership entry that this node, the only voter before, has lost.

@@ -81,6 +81,11 @@ def why_not_serving(facts: Facts) -> Problem | None:
         return outvoted_reason(facts.node_id, facts.outvoted[facts.node_id])
     if facts.status is not MemberStatus.MEMBER or facts.unmet:
         return why_no_leader(facts)
+    # With a majority, calls wait for the first election as for any other.
+    if not facts.has_data and any(len(up) < majority(len(of)) for of, up in _majorities(facts)):
+        reason = why_no_leader(facts)
+        text = f"node {facts.node_id} has received no data yet; {reason.text}"
+        return replace(reason, cause=Cause.FIRST_START, what=text)
     lag = facts.lagging.get(facts.node_id)
     if lag is not None and lag.blocks_commits and _working_leader(facts) not in (0, facts.node_id):
         return next(one for one in _lag_reasons(facts) if one.cause is Cause.CATCHING_UP)

@@ -321,9 +321,9 @@ class EtcdCall(Caller):
         for request in requests or [Request(read_index={})]:
             self.authorize(request)
         consensus = self.backend.member.consensus
-        if stale:
-            if (removed := removed_error(self.backend.member)) is not None:
-                raise removed
+        if stale and (removed := removed_error(self.backend.member)) is not None:
+            raise removed
+        if stale and consensus.cluster.has_data:  # Otherwise it waits for the first entries.
             consensus.reads.refresh()
             then()
             return

@@ -23,7 +23,7 @@ from tests.etcd.servers import PlainCluster, Port, b64, running_raftd
 from tests.harness.ctl import raftctl, run_ctl
 from tests.harness.processes import Cluster, environment, wait_for
 from tests.harness.proxied import ProxiedCluster
-from tests.torture.proxy import between
+from tests.torture.proxy import CUT, SLOW, between
 
 REQUIRE_LEADER = [("hasleader", "true")]
 STALE = {"key": b64("k"), "serializable": True}
@@ -144,6 +144,36 @@ def test_a_member_of_a_cluster_that_has_not_started_does_not_call_its_store_empt
         with GrpcClient(cluster.ports[1].address) as client:
             assert client.call("kv/range", key=b"k", serializable=True).count == 1
         assert cluster.ports[1].post("kv/range", STALE)["count"] == "1"
+
+
+@pytest.mark.long
+def test_a_founder_that_has_received_no_entry_does_not_call_its_store_empty():
+    with ProxiedCluster(3, "--election-timeout", "30s", "--state-machine", "kv") as cluster:
+        port, late = Port(free_port()), cluster[3]
+        late.arguments += ["--client-listen", port.address, "--insecure-clients"]
+        for node in cluster.nodes.values():
+            node.start()
+        for node in cluster.nodes.values():
+            wait_for("the meeting", lambda node=node: "all first members" in node.last_lines(100))
+        late.kill()
+        cluster.links.rule(between([3], [1, 2]), CUT)
+        raftctl("campaign", node=cluster[1])
+        with cluster.client(1, timeout=60) as client:
+            client.kv.put("k", "v")
+        late.start()
+        wait_for("the restart", late.status)
+        assert_takes_no_clients(port, Code.NO_QUORUM, "first_start", "no quorum")
+        with Client(str(late.socket), retries=False) as client, pytest.raises(AdminError) as raised:
+            client.query(kv.get("k"), consistency="stale")
+        assert raised.value.code == Code.NO_QUORUM
+        # With node 2 it has a majority, but still no leader.
+        cluster.links.rule(between([3], [2]), SLOW)
+        with GrpcClient(port.address) as client:
+            client.call("maintenance/status")
+            read = client.begin("kv/range", 60, key=b"k", serializable=True)
+            client.call("maintenance/status")
+            cluster.links.heal()
+            assert read.result().count == 1
 
 
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
