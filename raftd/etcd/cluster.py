@@ -10,12 +10,16 @@ from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.etcd.watches import check_task_limit
 from raftwire.admin import Request
+from raftwire.limits import MIB
 from raftwire.proto.kv_pb2 import KvCommand, KvCompact
 
 ETCD_VERSION: Final = "3.5.13"
 ETCD_CLUSTER_VERSION: Final = "3.5.0"
 """The version whose API this is. Clients choose their paths by it, and Kubernetes relies on
 progress requests from 3.5.13 on."""
+
+DEFRAGMENT_FREE_BYTES: Final = 256 * MIB
+"""Free space for the largest step of defragmenting, which merges the first two levels of tables."""
 
 _HEALTH_POLL_SECONDS: Final = 0.5
 
@@ -98,6 +102,14 @@ def defragment(call: EtcdCall, request: pb.Empty) -> None:
     compaction = call.request()  # It needs the same right: to write, without a prefix.
     compaction.propose.data = KvCommand(compact=KvCompact(revision=1)).SerializeToString()
     call.authorize(compaction)
+    disk = call.backend.member.store.kv
+    free, needed = disk.free_bytes(), min(disk.disk_usage(), DEFRAGMENT_FREE_BYTES)
+    if free < needed:  # A write that fails for want of space would stop the node.
+        raise EtcdError(
+            Status.RESOURCE_EXHAUSTED,
+            f"raftd: the disk has {free} bytes free, and defragmenting needs {needed}: free some"
+            " space, or wait until the member gives it back by itself",
+        )
     call.backend.service.audit.done(call.user, "defragment", "started")
 
     async def run() -> None:

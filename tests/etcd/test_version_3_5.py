@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from raftd.etcd.port import LIMITS
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service import changes
+from tests.daemon.storage.test_disks import fill, small_disk
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.in_process import node_in_this_loop
 from tests.etcd.servers import PlainCluster, Ports, b64, running_raftd
@@ -219,6 +220,18 @@ def test_defragment_gives_space_back():
             return int(port.post("maintenance/status", {})["dbSize"]) < 3_000_000
 
         wait_for("the space", defragmented)  # The history is deleted in the background.
+
+
+def test_defragment_on_a_full_disk_is_refused_and_stops_nobody():
+    with PlainCluster(1, "--min-free-disk=0") as cluster, small_disk(cluster[1], 64):
+        cluster.start()
+        port = cluster.ports[1]
+        port.post("kv/put", {"key": b64("k"), "value": b64(os.urandom(1_000_000))})
+        filler = fill(cluster[1], leave=500_000)
+        found = port.post("maintenance/defragment", {})
+        assert (found["code"], "bytes free" in found["message"]) == (8, True)
+        filler.unlink()
+        assert "header" in port.post("maintenance/defragment", {})
 
 
 def test_progress_is_reported_on_an_idle_store(short_dir, monkeypatch):
