@@ -113,6 +113,7 @@ def test_every_public_class_has_a_reference(package):
 
 def test_every_limit_is_described():
     constants = {name for name in vars(limits) if name.isupper()} - {"KIB", "MIB", "GIB"}
+    constants.discard("TYPE_CHECKING")
     assert set(python.attribute_docs(limits)) == constants, "a limit needs a #: comment"
 
 
