@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from raftd.version import __version__
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import wait_for
 from tests.releases import FIRST, FOURTH, ROOT, SECOND, THIRD
@@ -49,8 +48,7 @@ def test_a_rolling_upgrade_that_goes_back_and_forward_again(earlier, name, versi
             # A later node is at its highest cluster version, so it only reports the difference.
             assert "upgrade the other members" in on(cluster[1], "doctor").out
             warning = "upgrade the other members" if earlier == SECOND else "[warn] versions"
-            # An earlier release compares the numbers, and ours rises only with the next release.
-            assert (warning in on(cluster[2], "doctor").out) == (name != __version__)
+            assert warning in on(cluster[2], "doctor").out
             restart(2, TODAY, *hold)
             restart(3, TODAY, *hold)
             assert version_line(cluster[1]).count(f"has max-cluster-version {version}") == 3
