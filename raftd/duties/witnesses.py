@@ -5,7 +5,8 @@ differ will differ at all later ones. Therefore comparisons in pairs are enough:
 
 * A state is *confirmed* up to the highest index at which a majority of the voters is known to have
   had its digest; see `raftd.consensus.majority` for who counts.
-* A member is *outvoted* if it differs from another at an index that is confirmed for that one.
+* A member is *outvoted* if it differs from another at an index that is confirmed for that one, or
+  if a majority, whose members may not reach each other, reports one other digest to it.
 * Any other difference is a *dispute*: nobody is outvoted, and a person decides.
 
 A restart, a snapshot or a repair can give a member other digests. So a comparison counts only for
@@ -13,7 +14,7 @@ the state that it was made with; only a dispute lasts until the two members agre
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from raft import majority
@@ -43,6 +44,7 @@ class _Witness:
     contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
     state_id: int = 0
+    digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
     def state_replaced(self, state_id: int) -> None:
         """Forget the comparisons with its former state, except for a dispute."""
@@ -114,8 +116,9 @@ class Witnesses:
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
         digests = {one.index: one.digest for one in testimony.digests[:3]}
+        witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
-        self._compare(witness, digests | {report.applied: report.digest})
+        self._compare(witness, witness.digests)
         if witness.differs_at and not differed_at:
             self._node.log.error("data differs", peer=peer_id, applied=witness.differs_at)
         before = self.standing
@@ -172,9 +175,8 @@ class Witnesses:
         standing, witnesses = self.standing, self._members()
         for one in witnesses.values():
             one.is_wrong |= one.confirmed < one.contradicts_at <= self.confirmed
-        if self.confirmed < reporter.contradicts_at <= reporter.confirmed:
-            outvoted_at = standing.outvoted_at or reporter.contradicts_at
-            standing = replace(standing, outvoted_at=outvoted_at, repaired_at=0)
+        if index := self._outvoted_by(reporter):
+            standing = replace(standing, outvoted_at=standing.outvoted_at or index, repaired_at=0)
         elif 0 < standing.repaired_at <= reporter.agreed and not reporter.outvoted_at:
             standing = replace(standing, outvoted_at=0, repaired_at=0)
         disputes = {
@@ -188,6 +190,23 @@ class Witnesses:
             standing = replace(standing, sources=())
         if standing != self.standing:
             self._change_to(standing)
+
+    def _outvoted_by(self, reporter: _Witness) -> int:
+        """Return an index at which a majority has the reporter's digest, not this node's; or 0."""
+        if reporter.contradicts_at <= self.confirmed:
+            return 0
+        if reporter.contradicts_at <= reporter.confirmed:
+            return reporter.contradicts_at
+        for index, digest in sorted(reporter.digests.items()):
+            if index > self.confirmed and self._applier.digests.at(index) not in (None, digest):
+                agreeing = {
+                    member: one.sources
+                    for member, one in self._members().items()
+                    if one.digests.get(index) == digest and not one.outvoted_at
+                }
+                if is_majority(agreeing, self._voter_sets()):
+                    return index
+        return 0
 
     def _is_settled(self, standing: Standing) -> bool:
         """Return whether the state that this node has copied can no longer be contradicted."""

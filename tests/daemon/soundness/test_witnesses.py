@@ -17,8 +17,10 @@ from tests.daemon.soundness.incident import (
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import DEADLINE, wait_for
+from tests.harness.proxied import ProxiedCluster
 from tests.releases import FOURTH
 from tests.releases.upgrade.mixed import TODAY, Workload
+from tests.torture.proxy import CUT, between
 
 pytestmark = pytest.mark.long
 
@@ -326,3 +328,21 @@ def test_a_member_that_has_copied_both_sides_in_turn_decides_no_dispute():
             lambda: "catching_up" in faulty.causes(cluster[3]) or is_withheld(cluster[1]),
         )
         assert not any(logged(node, "outvoted") for node in cluster.nodes.values())
+
+
+def test_witnesses_that_do_not_reach_each_other_outvote_the_member_between_them():
+    with ProxiedCluster(3, "--state-machine", "kv", "--election-timeout", "2s") as cluster:
+        faulty.prepare(cluster[3])
+        cluster.start()
+        raftctl("transfer-leader", 3, node=cluster[3])
+        cluster.links.rule(between([1], [2]), CUT)
+        faulty.go_wrong(cluster[3], b"balance")
+        with cluster[1].client(DEADLINE) as client:
+            client.kv.put("balance", "right")
+        faulty.wait_until_outvoted(cluster[3])
+        assert is_withheld(cluster[3])
+        cluster.links.heal()
+        cluster.settle()
+        wait_for("the links", lambda: faulty.causes(cluster[1]) == {"data_differs"})
+        raftctl("repair", "--yes", node=cluster[3])
+        raftctl("verify", node=cluster[3])
