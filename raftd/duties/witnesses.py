@@ -10,7 +10,8 @@ differ will differ at all later ones. Therefore comparisons in pairs are enough:
 * Any other difference is a *dispute*: nobody is outvoted, and a person decides.
 
 A restart, a snapshot or a repair can give a member other digests. So a comparison counts only for
-the state that it was made with; only a dispute lasts until the two members agree.
+the state that it was made with; only a dispute lasts until the two members agree, or a majority
+confirms this one.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -175,6 +176,8 @@ class Witnesses:
         standing, witnesses = self.standing, self._members()
         for one in witnesses.values():
             one.is_wrong |= one.confirmed < one.contradicts_at <= self.confirmed
+            if not one.contradicts_at and one.differs_at <= self.confirmed:
+                one.differs_at = 0  # A dispute between former states; a majority has this one.
         if index := self._outvoted_by(reporter):
             standing = replace(standing, outvoted_at=standing.outvoted_at or index, repaired_at=0)
         elif 0 < standing.repaired_at <= reporter.agreed and not reporter.outvoted_at:

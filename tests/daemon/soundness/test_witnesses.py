@@ -346,3 +346,19 @@ def test_witnesses_that_do_not_reach_each_other_outvote_the_member_between_them(
         wait_for("the links", lambda: faulty.causes(cluster[1]) == {"data_differs"})
         raftctl("repair", "--yes", node=cluster[3])
         raftctl("verify", node=cluster[3])
+
+
+def test_a_dispute_from_before_a_restart_is_decided_without_the_opponent(short_dir):
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        raftctl("snapshot", "save", short_dir / "night", node=cluster[1])
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1])
+        cluster[3].kill()
+        cluster.restart(1)
+        cluster[2].start()
+        cluster.settle()
+        cluster.check_sound(balance="right")
+        raftctl("snapshot", "save", "--force", short_dir / "night", node=cluster[1])
