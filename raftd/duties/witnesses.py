@@ -17,6 +17,7 @@ confirms this one.
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Final, NamedTuple
 
 from raft import majority
 from raftd.consensus.loop import RaftLoop
@@ -28,6 +29,17 @@ from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.standing import ANY_MEMBER, Standing, load_standing, put_standing, save_standing
 from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import Condition, Testimony
+
+_HANDOVER_ELECTIONS: Final = 10
+"""Election timeouts before a failed transfer is repeated. Each holds up writes for one."""
+
+
+class _Handover(NamedTuple):
+    """The last attempt to let an opponent lead."""
+
+    disputes: Mapping[int, int]
+    term: int
+    retry_at: float
 
 
 @dataclass(slots=True)
@@ -76,7 +88,7 @@ class Witnesses:
         self.send_reports: Callable[[], None] = lambda: None
         self._asking = False
         self._may_ask_at = 0.0
-        self._handed_over_in: Mapping[int, int] = {}
+        self._handover = _Handover({}, 0, 0.0)
         node.cluster.comparisons = self
         node.set_outvoted(self.standing.outvoted_at)
 
@@ -318,9 +330,16 @@ class Witnesses:
 
     def _let_opponent_lead(self) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs."""
-        node, disputes = self._node, self.standing.disputes
-        if disputes != self._handed_over_in and (target := node.cluster.best_successor(disputes)):
-            self._handed_over_in = disputes
+        node, disputes, last = self._node, self.standing.disputes, self._handover
+        now, term = node.loop.time(), node.raft.term
+        # While the term of the last attempt lasts, nobody has taken over.
+        if disputes == last.disputes and (term != last.term or now < last.retry_at):
+            return
+        facts = node.cluster.facts()
+        able = disputes.keys() - {*facts.lagging, *facts.refusals}
+        if target := node.cluster.best_successor(able):
+            pause = _HANDOVER_ELECTIONS * node.election_timeout
+            self._handover = _Handover(disputes, term, now + pause)
             node.log.warning("handing leadership over", to=target, reason="the data differs")
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.
 

@@ -362,3 +362,41 @@ def test_a_dispute_from_before_a_restart_is_decided_without_the_opponent(short_d
         cluster.settle()
         cluster.check_sound(balance="right")
         raftctl("snapshot", "save", "--force", short_dir / "night", node=cluster[1])
+
+
+def test_a_leader_in_a_dispute_does_not_hand_over_to_an_opponent_that_lags():
+    with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        cluster[3].terminate()
+        go_on_without_the_log(cluster, 1, 2)
+        cluster[3].start()
+        wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made"))
+        goal = cluster[1].status().counters["ticks"] + 60
+        wait_for("some heartbeats", lambda: cluster[1].status().counters["ticks"] > goal)
+        assert not logged(cluster[1], "handing leadership over")
+
+
+LOSES_FIRST_HANDOVER = """
+from raftd.consensus.loop import RaftLoop
+
+def lose(self, target, hand_over=RaftLoop.hand_over):
+    RaftLoop.hand_over = hand_over
+
+RaftLoop.hand_over = lose
+"""
+
+
+def test_a_leader_in_a_dispute_repeats_a_transfer_that_has_failed():
+    with Incident() as cluster:
+        cluster[3].customize(LOSES_FIRST_HANDOVER)
+        cluster.start()
+        cluster.lead(3)
+        cluster[2].kill()
+        cluster.spoil(3)
+        wait_for_dispute(cluster[1], cluster[3])
+        go_on_without_the_log(cluster, 3)
+        cluster[2].start()
+        wait_for("node 2 to decide", lambda: is_withheld(cluster[3]), 2 * DEADLINE)
