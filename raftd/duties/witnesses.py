@@ -59,6 +59,10 @@ class _Witness:
     state_id: int = 0
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
+    def contradicts(self, other: "_Witness") -> bool:
+        """Return whether the last reports of two members show different states."""
+        return any(other.digests.get(at, digest) != digest for at, digest in self.digests.items())
+
     def state_replaced(self, state_id: int) -> None:
         """Forget the comparisons with its former state, except for a dispute."""
         if self.is_wrong or self.outvoted_at:
@@ -291,11 +295,16 @@ class Witnesses:
         """Return the connected members whose state outvotes this node's; none unless a majority."""
         index, reachable = self.standing.outvoted_at, self._node.cluster.reachable
         sound = {
-            member: one.sources
+            member: one
             for member, one in self._members().items()
             if reachable(member) and one.confirmed >= index and not one.outvoted_at
         }
-        return sorted(sound) if is_majority(sound, self._voter_sets()) else []
+        # They agreed at that index, but may have come to differ since.
+        for first in sound.values():
+            alike = {k: one.sources for k, one in sound.items() if not one.contradicts(first)}
+            if is_majority(alike, self._voter_sets()):
+                return sorted(alike)
+        return []
 
     def is_compared(self, index: int, but: int = 0) -> bool:
         """Return whether the state at ``index`` was compared with all members that keep up.

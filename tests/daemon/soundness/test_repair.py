@@ -142,6 +142,19 @@ def test_without_a_majority_for_one_state_it_is_refused(cluster):
 
 
 @pytest.mark.long
+def test_it_is_refused_once_the_majority_has_split():
+    with Incident(suspects=(2, 3)) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        cluster.spoil(2, key="other")
+        wait_for("the dispute", lambda: "neither has a majority" in reasons(cluster[2]))
+        wait_for("a refusal", lambda: on(cluster[3], "repair", "--dry-run").code == 5)
+        assert "not a majority with one state" in repair(cluster[3], expect=5)["message"]
+        assert not saved(cluster[3])
+
+
+@pytest.mark.long
 def test_it_needs_no_log_and_follows_a_change_of_the_members(cluster):
     raftctl("snapshot", "create", node=cluster[2])
     node = cluster.join(4, 1)
