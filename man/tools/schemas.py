@@ -320,6 +320,8 @@ REPORT: Final = record(
         "outvoted_at": UINT,
         "differs_from": array(UINT),
         "samples": array(array(UINT)),
+        "incomplete": BOOL,
+        "later_voters": array(UINT),
     },
 )
 PLAN: Final = record(

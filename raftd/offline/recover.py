@@ -10,6 +10,7 @@ There are four steps, so that an operator can review each before the next:
 An entry is acknowledged once a majority has stored it. If the lost nodes could not form a majority
 on their own, the survivor with the highest (last term, last index) has every acknowledged entry
 (Raft 5.4.1). Otherwise the lost nodes may have acknowledged entries that no survivor knows about.
+A survivor whose log is incomplete counts as lost in this, since it may have dropped such entries.
 
 That holds within one history. Survivors of different histories each have writes that the others
 lack, and only the operator can choose between them.
@@ -29,10 +30,12 @@ from raft import majority
 from raft.eraftpb import EntryNormal
 from raftd.offline.history import history_of
 from raftd.storage import keys
+from raftd.storage.growth import load_growth
 from raftd.storage.identity import (
     decode_json,
     encode_json,
 )
+from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
 from raftd.storage.standing import load_standing
@@ -97,13 +100,16 @@ class Report(_Document):
     learners: list[int]
     addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
     collected_ms: int  # Unix time in milliseconds.
-    # See `raftd.offline.history`. Reports of earlier releases have none of the next six.
+    # See `raftd.offline.history`. Reports of earlier releases have none of the next eight.
     timeline: str = ""
     birth: str = ""
     history: str = ""
     outvoted_at: int = 0  # An index at which a majority had other data; 0: none.
     differs_from: list[int] = field(default_factory=list)  # Its opponents in a dispute.
     samples: list[list[int]] = field(default_factory=list)  # (index, checksum) of some entries.
+    incomplete: bool = False  # The end of its log, perhaps acknowledged, was lost in a power cut.
+    # The voters after a change that it has lost with that end, if it was the only voter before.
+    later_voters: list[int] = field(default_factory=list)
     kind: str = "raftd recovery report"
     format: int = _FORMAT
 
@@ -141,6 +147,7 @@ def collect(store: LogStore, now_ms: int) -> Report:
     addresses = store.load_addresses()
     last, history = store.last_index(), history_of(store)
     standing = load_standing(store, opened_before=0)
+    incomplete = store.kv.side_read(SIDE_INCOMPLETE) is not None
     return Report(
         cluster_id=identity.cluster_id.hex(),
         node_id=identity.node_id,
@@ -172,7 +179,16 @@ def collect(store: LogStore, now_ms: int) -> Report:
         outvoted_at=standing.outvoted_at,
         differs_from=sorted(standing.disputes),
         samples=_samples(store),
+        incomplete=incomplete,
+        later_voters=_later_voters(store) if incomplete else [],
     )
+
+
+def _later_voters(store: LogStore) -> list[int]:
+    """Return the voters of a recorded growth that the log does not reach."""
+    growth, last = load_growth(store.kv), store.last_index()
+    is_lost = growth is not None and (store.term(last), last) < (growth.term, growth.entry)
+    return growth.voters if growth is not None and is_lost else []
 
 
 def _samples(store: LogStore) -> list[list[int]]:
@@ -212,11 +228,14 @@ def make_plan(
     _check_reports(reports, files or {})
     # The newest applied configuration determines whose acknowledgements counted last.
     newest = max(reports, key=lambda report: (report.config_index, report.applied))
-    members = {*newest.voters, *newest.voters_outgoing, *newest.learners}
+    members = {*newest.voters, *newest.voters_outgoing, *newest.learners, *newest.later_voters}
     alive = {report.node_id for report in reports}
-    voter_sets = [set(voters) for voters in (newest.voters, newest.voters_outgoing) if voters]
+    known = newest.voters, newest.voters_outgoing, newest.later_voters
+    voter_sets = [set(voters) for voters in known if voters]
     lost = sorted(set().union(*voter_sets) - alive)
-    if all(len(voters & alive) >= majority(len(voters)) for voters in voter_sets) and not force:
+    # A node with an incomplete log waits for all voters; see `raftd.consensus.lost_entries`.
+    electors = alive - _incomplete(reports) if lost else alive
+    if all(len(voters & electors) >= majority(len(voters)) for voters in voter_sets) and not force:
         raise RecoveryRefused(
             in_lines(
                 f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start"
@@ -285,6 +304,10 @@ def _outvoted(report: Report) -> str:
     )
 
 
+def _incomplete(reports: Sequence[Report]) -> set[int]:
+    return {report.node_id for report in reports if report.incomplete}
+
+
 def _log_end(report: Report) -> tuple[int, int]:
     """Return the key by which an election compares logs."""
     return report.last_term, report.last_index
@@ -303,8 +326,15 @@ def _risks(
     # In a joint configuration the old majority alone can roll back, and then commit entries.
     voters = {*(newest.voters_outgoing or newest.voters)}
     writes = f"what nodes {_ids(lost)} acknowledged among themselves after entry {best.last_index}"
+    incomplete = voters & _incomplete(reports)
     if len(voters.intersection(lost)) >= majority(len(voters)):
         yield f"{writes}; no survivor can say whether there is any"
+    elif len(voters.intersection(lost) | incomplete) >= majority(len(voters)):
+        copy = f"; the only copy may be on node {_ids(lost)}, so start that instead if you can"
+        yield (
+            f"acknowledged entries after entry {best.last_index}, because node {_ids(incomplete)}"
+            f" has lost the end of its log in a power cut{copy if lost else ''}"
+        )
     elif lost and (changes := [i for i in best.conf_unapplied if i > newest.applied]):
         yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
 

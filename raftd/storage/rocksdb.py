@@ -152,6 +152,8 @@ class RocksStore:
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
         #: Size of the unreadable tail of the WAL that was left out at the opening.
         self.torn_bytes = 0 if torn is None else torn.size
+        # A store that is only read shows the mark that a start would write.
+        self._shows_incomplete = read_only and torn is not None and not torn.never_synced
         wal_found = _newest_wal(self._db_path)
         options = options_for(None, create=create)
         if torn is not None and read_only:
@@ -384,7 +386,7 @@ class RocksStore:
         try:
             return (self.data_dir / f"{name}.json").read_bytes()
         except FileNotFoundError:
-            return None
+            return TERM_UNKNOWN if name == SIDE_INCOMPLETE and self._shows_incomplete else None
         except OSError as error:
             self._read_failed(error)
 

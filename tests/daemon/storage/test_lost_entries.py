@@ -10,6 +10,7 @@ import pytest
 from raft.eraftpb import ConfState
 from raftctl.ports import free_port
 from raftd.storage.wal import _read_batch, wal_files
+from tests.harness.ctl import raftctl
 from tests.harness.processes import running_cluster, wait_for
 
 OPTIONS = ("--state-machine", "kv", "--election-timeout", "500ms", "--heartbeat", "50ms")
@@ -190,22 +191,68 @@ def test_a_write_that_a_kill_has_cut_short_costs_no_vote():
         assert "log may be incomplete" not in node.log_path.read_text()
 
 
+def grow_and_lose(cluster):
+    """Let the only voter add two more, cut all power, and damage its WAL before that change."""
+    first = cluster[1]
+    for node_id in 2, 3:
+        cluster.join(node_id, 1)
+    mark, wal = (first.data_dir / "synced").read_bytes(), wal_files(first.data_dir / "db")[-1]
+    start = wal.stat().st_size
+    with first.client(30.0) as client:
+        client.kv.put("filler", "0" * 4 * SECTOR)
+        client.member_change([1, 2, 3], addrs={i: cluster[i].address for i in (2, 3)})
+        client.kv.put("k", "before")
+    for node in cluster.nodes.values():
+        node.kill()
+    (first.data_dir / "synced").write_bytes(mark)
+    zero_a_sector(wal, start)
+    return first
+
+
+def plan_recovery(*survivors):
+    """Return the plan for these stopped nodes, which is written to ``plan`` beside their data."""
+    folder = survivors[0].folder
+    for node in survivors:
+        report = folder / f"{node.id}.json"
+        raftctl("recover", "collect", "--data-dir", node.data_dir, "--out", report)
+    reports = (folder / f"{node.id}.json" for node in survivors)
+    return raftctl("recover", "plan", *reports, "--out", folder / "plan")
+
+
+def recover(cluster, plan):
+    node = cluster[plan["node_id"]]
+    raftctl("recover", "apply", cluster.folder / "plan", "--data-dir", node.data_dir, "--yes")
+    cluster.start(node.id)
+    with node.client(30.0) as client:
+        client.kv.put("afterwards", "v")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_started", [False, True])
+def test_a_majority_that_waits_for_a_lost_voter_is_recovered_with_a_warning(has_started):
+    with running_cluster(3, *OPTIONS) as cluster:
+        leader, damaged, lagging = write_and_lose(cluster, zero_a_sector)
+        if has_started:
+            damaged.start()
+            wait_for("the mark", lambda: damaged.status() is not None)
+            damaged.terminate()
+        plan = plan_recovery(damaged, lagging)
+        assert plan["may_lose"]
+        assert f"the only copy may be on node {leader.id}" in " ".join(plan["words"])
+        recover(cluster, plan)
+
+
+@pytest.mark.long
+def test_the_first_voter_is_recovered_with_a_warning_after_it_has_lost_the_growth():
+    with running_cluster(1, *OPTIONS) as cluster:
+        plan = plan_recovery(grow_and_lose(cluster))
+        assert (plan["may_lose"], plan["lost"], plan["removed"]) == (True, [2, 3], [2, 3])
+        recover(cluster, plan)
+
+
 def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth():
     with running_cluster(1, *OPTIONS) as cluster:
-        first = cluster[1]
-        for node_id in 2, 3:
-            cluster.join(node_id, 1)
-        mark, wal = (first.data_dir / "synced").read_bytes(), wal_files(first.data_dir / "db")[-1]
-        start = wal.stat().st_size
-        with first.client(30.0) as client:
-            client.kv.put("filler", "0" * 4 * SECTOR)
-            client.member_change([1, 2, 3], addrs={i: cluster[i].address for i in (2, 3)})
-            client.kv.put("k", "before")
-        for node in cluster.nodes.values():
-            node.kill()
-        (first.data_dir / "synced").write_bytes(mark)
-        zero_a_sector(wal, start)
-
+        first = grow_and_lose(cluster)
         first.start()
         stays_without_leader(first)
         assert "may be on node 2, node 3" in first.status().health.reasons[0].text

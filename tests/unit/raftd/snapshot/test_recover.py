@@ -79,6 +79,20 @@ def test_the_plan_of_a_single_survivor_names_possible_losses() -> None:
     assert "entries 91 to 100 are kept" in text
 
 
+def test_an_incomplete_log_is_no_proof_that_nothing_is_lost() -> None:
+    torn = report(1, incomplete=True)
+    assert plan(torn, report(2)).may_lose
+    assert not plan(report(1), report(2), force=True).may_lose
+    five = of(1, 2, 3, 4, 5)
+    for able in (
+        [torn, report(2), report(3, incomplete=True)],
+        [replace(torn, **of(1))],
+        [replace(torn, **five), *(report(node_id, **five) for node_id in (2, 3, 4))],
+    ):
+        with pytest.raises(RecoveryRefused, match="continues by itself"):
+            plan(*able)
+
+
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
     later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
