@@ -35,6 +35,16 @@ def verify(session: Session) -> None:
             + (f"start node {absent}, which may decide it; otherwise " if unanswered else "")
             + "save a backup on each member, and follow raftctl-repair(1)",
         )
+    if serving := [row.id for row in reply.rows if row.may_serve]:
+        raise _failed(
+            reply,
+            Code.CORRUPT,
+            f"node {format_ids(outvoted)} is outvoted: its state has differed from that of the"
+            f" majority. Node {format_ids(serving)} may still serve that state.",
+            f"keep clients away from node {format_ids(serving)}, and upgrade it if it runs 0.3.0 or"
+            f" earlier; find out why it differs; then, on node {format_ids(outvoted)}: raftctl"
+            " repair",
+        )
     if outvoted:
         raise _failed(
             reply,

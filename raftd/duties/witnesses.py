@@ -277,6 +277,12 @@ class Witnesses:
         own = self.standing.outvoted_at
         return found | {self._node.id: own} if own else found
 
+    def is_contained(self, member: int) -> bool:
+        """Return whether a member itself knows that it is outvoted."""
+        if member == self._node.id:
+            return bool(self.standing.outvoted_at)
+        return bool(self._witnesses.get(member, _Witness()).outvoted_at)
+
     def differing(self) -> list[int]:
         """Return the members that differ from this node without a majority on either side."""
         return sorted(self.standing.disputes.keys() & self._members())

@@ -985,20 +985,22 @@ class VerifyRequest(_message.Message):
     def __init__(self, index: _Optional[int] = ...) -> None: ...
 
 class VerifyRow(_message.Message):
-    __slots__ = ("id", "index", "hash", "error", "agrees", "outvoted")
+    __slots__ = ("id", "index", "hash", "error", "agrees", "outvoted", "may_serve")
     ID_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     AGREES_FIELD_NUMBER: _ClassVar[int]
     OUTVOTED_FIELD_NUMBER: _ClassVar[int]
+    MAY_SERVE_FIELD_NUMBER: _ClassVar[int]
     id: int
     index: int
     hash: str
     error: Error
     agrees: bool
     outvoted: bool
-    def __init__(self, id: _Optional[int] = ..., index: _Optional[int] = ..., hash: _Optional[str] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., agrees: _Optional[bool] = ..., outvoted: _Optional[bool] = ...) -> None: ...
+    may_serve: bool
+    def __init__(self, id: _Optional[int] = ..., index: _Optional[int] = ..., hash: _Optional[str] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., agrees: _Optional[bool] = ..., outvoted: _Optional[bool] = ..., may_serve: _Optional[bool] = ...) -> None: ...
 
 class VerifyReply(_message.Message):
     __slots__ = ("ok", "index", "rows")

@@ -7,6 +7,7 @@ from functools import partial
 from google.protobuf.message import Message
 
 from raftd.consensus.majority import Sources, independent, is_majority
+from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.peer_requests import answers_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
@@ -52,7 +53,23 @@ class SoundnessService(HandlerGroup):
                 rows.append(pb.VerifyRow(id=peer_id, index=index, hash=answer.verify.rows[0].hash))
         facts, witnesses = self._view.facts(), self._member.witnesses
         sources = {row.id: witnesses.sources_of(row.id) for row in rows}
-        return compare_hashes(index, rows, facts.voter_sets, sources, facts.outvoted)
+        reply = compare_hashes(index, rows, facts.voter_sets, sources, facts.outvoted)
+        await self._await_containment([row for row in reply.rows if row.outvoted], deadline)
+        return reply
+
+    async def _await_containment(self, rows: list[pb.VerifyRow], deadline: float) -> None:
+        """Wait a moment until these outvoted members serve nothing, and mark those that may."""
+        node, witnesses = self._node, self._member.witnesses
+
+        def are_contained() -> bool:
+            for row in rows:
+                row.may_serve = not witnesses.is_contained(row.id)
+            if waits := any(row.may_serve and row.hash for row in rows):
+                witnesses.ask()
+            return not waits
+
+        now = node.loop.time()
+        await node.until(are_contained, now + min(REPORT_SECONDS, (deadline - now) / 2))
 
     async def _own_row(self, index: int, seconds: float) -> pb.VerifyRow:
         """Return this node's hash as of the entry at ``index``, once it is applied."""

@@ -400,3 +400,38 @@ def test_a_leader_in_a_dispute_repeats_a_transfer_that_has_failed():
         go_on_without_the_log(cluster, 3)
         cluster[2].start()
         wait_for("node 2 to decide", lambda: is_withheld(cluster[3]), 2 * DEADLINE)
+
+
+def test_a_member_that_verify_has_found_to_differ_serves_nothing():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.lead(1)
+        for number in range(3):
+            faulty.go_wrong(cluster[3], b"balance")
+            with cluster[1].client(DEADLINE) as client:
+                client.kv.put("balance", str(number))
+                rows = client.verify().rows
+            assert [row.id for row in rows if row.outvoted] == [3]
+            assert is_withheld(cluster[3]) or any(row.may_serve for row in rows)
+            faulty.go_right(cluster[3])
+            raftctl("repair", "--yes", node=cluster[3])
+            cluster.check_sound(balance=str(number))
+
+
+def test_verify_says_that_a_wrong_member_of_0_3_0_still_serves():
+    with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(3)
+        cluster[3].restart_as(FOURTH)
+        cluster[2].restart_as(TODAY)
+        cluster.settle()
+        wait_for("the majority", lambda: "is outvoted" in reasons(cluster[1]))
+        error = raftctl("verify", node=cluster[1], expect=9)
+        assert serves(cluster[3])
+        assert "Node 3 may still serve" in error["message"]
+        assert "upgrade it" in error["hint"]
+        cluster[3].restart_as(TODAY)
+        faulty.wait_until_outvoted(cluster[3])
+        raftctl("repair", "--yes", node=cluster[3])
+        cluster.check_sound(balance="right")
