@@ -50,10 +50,16 @@ class SoundnessService(HandlerGroup):
             if answer.HasField("error"):
                 rows.append(pb.VerifyRow(id=peer_id, index=index, error=answer.error))
             else:
-                rows.append(pb.VerifyRow(id=peer_id, index=index, hash=answer.verify.rows[0].hash))
+                row = answer.verify.rows[0]
+                rows.append(
+                    pb.VerifyRow(id=peer_id, index=index, hash=row.hash, outvoted=row.outvoted)
+                )
         facts, witnesses = self._view.facts(), self._member.witnesses
         sources = {row.id: witnesses.sources_of(row.id) for row in rows}
-        reply = compare_hashes(index, rows, facts.voter_sets, sources, facts.outvoted)
+        # A member's answer is newer than its last report, which may be from before its repair.
+        serving = (row.id for row in rows if row.hash and not row.outvoted)
+        outvoted = facts.outvoted.keys() - filter(witnesses.is_contained, serving)
+        reply = compare_hashes(index, rows, facts.voter_sets, sources, outvoted)
         await self._await_containment([row for row in reply.rows if row.outvoted], deadline)
         return reply
 
@@ -84,7 +90,8 @@ class SoundnessService(HandlerGroup):
                 f"node {node.id} went past entry {index} without applying it: it took a snapshot,"
                 " was started again, or another comparison came in between; compare again",
             )
-        return pb.VerifyRow(id=node.id, index=index, hash=applier.verified[2].hex())
+        digest, outvoted = applier.verified[2].hex(), bool(self._view.outvoted_at)
+        return pb.VerifyRow(id=node.id, index=index, hash=digest, outvoted=outvoted)
 
     async def _repair(self, caller: Caller, request: Request) -> Message:
         wanted, snapshots, started = request.repair, self._member.snapshots, self._node.loop.time()

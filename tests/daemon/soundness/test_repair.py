@@ -227,3 +227,27 @@ def test_a_large_repair_goes_on_when_its_client_leaves_and_disturbs_no_writer():
         cluster.check_sound(balance="right", count=str(count))
         with cluster[3].client(DEADLINE) as client:
             assert client.kv.count("k") == 200_000
+
+
+DELAYS_REPORTS_OF_REPAIR = """
+from raftd.duties.witnesses import Witnesses
+
+def testify(self, peer_id, testify=Witnesses.testify):
+    testimony = testify(self, peer_id)
+    self.once_outvoted = testimony.outvoted_at or getattr(self, "once_outvoted", 0)
+    testimony.outvoted_at = self.once_outvoted
+    return testimony
+
+Witnesses.testify = testify
+"""
+
+
+@pytest.mark.long
+def test_verify_knows_of_a_repair_before_the_next_report():
+    with Incident() as cluster:
+        cluster[3].customize(DELAYS_REPORTS_OF_REPAIR)
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        repair(cluster[3])
+        raftctl("verify", node=cluster[3])
