@@ -57,6 +57,7 @@ class _Witness:
     contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
     state_id: int = 0
+    is_disputed: bool = False
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
     def contradicts(self, other: "_Witness") -> bool:
@@ -107,6 +108,7 @@ class Witnesses:
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
             state_id=self._state_id,
+            disputed=bool(standing.disputes),
         )
         # The member cannot know this node's digests, if it lags, before it has applied as much.
         for index in {theirs, checkpoint_before(theirs), checkpoint_before(self._applier.index)}:
@@ -132,6 +134,7 @@ class Witnesses:
             (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
+        witness.is_disputed = testimony.disputed
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -334,7 +337,7 @@ class Witnesses:
         """Return whether this node's state at ``index`` may replace that of member ``to``."""
         if self.standing.outvoted_at or not self.is_compared(index, but=to):
             return False
-        if self.confirmed >= index or not self.differing():
+        if self.confirmed >= index or not (self.differing() or self._has_disputed_source()):
             return True
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
         receiver = self._witnesses.get(to)
@@ -342,6 +345,11 @@ class Witnesses:
             return True
         self._let_opponent_lead()
         return False
+
+    def _has_disputed_source(self) -> bool:
+        """Return whether this state is a copy of a disputed one, whose opponent it may not know."""
+        witnesses = self._members()
+        return any(k in witnesses and witnesses[k].is_disputed for k in self.standing.sources)
 
     def _let_opponent_lead(self) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs."""

@@ -435,3 +435,24 @@ def test_verify_says_that_a_wrong_member_of_0_3_0_still_serves():
         faulty.wait_until_outvoted(cluster[3])
         raftctl("repair", "--yes", node=cluster[3])
         cluster.check_sound(balance="right")
+
+
+def test_a_copy_of_a_disputed_state_does_not_overwrite_the_opponent():
+    with Incident(suspects=(1,)) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster[2].kill()
+        cluster.spoil(1, on=3)
+        wait_for_dispute(cluster[1], cluster[3])
+        go_on_without_the_log(cluster, 1, 3)
+        cluster[3].terminate()
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        go_on_without_the_log(cluster, 1, 2)
+        cluster.restart(2)  # Now it has no digest in common with node 3.
+        cluster.lead(2)
+        cluster[3].start()
+        wait_for("a snapshot for node 3", lambda: logged(cluster[2], "snapshot made"))
+        goal = cluster[2].status().counters["ticks"] + 60
+        wait_for("some heartbeats", lambda: cluster[2].status().counters["ticks"] > goal)
+        assert not logged(cluster[2], "snapshot sent")

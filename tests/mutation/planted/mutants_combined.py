@@ -26,7 +26,7 @@ plant(
     "combined-wrong-state-spreads",
     "a leader whose data differs sends its snapshot",
     "spread contained",
-    (f"{_WITNESSES}.may_send", "if self.confirmed >= index or not self.differing():", "if True:"),
+    (f"{_WITNESSES}.may_send", "if self.confirmed >= index or not (", "if True or not ("),
     needs={"profile": "wrong-members"},
 )
 plant(
