@@ -1,4 +1,4 @@
-"""An abort stays final when answers are lost and members repeat requests."""
+"""Answers to the operator stay true when requests are repeated and members have an old view."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ import pytest
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import REPLACE, cluster, done
+from tests.simulation.test_combined import REPLACE, apart, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -93,3 +93,59 @@ def test_an_abort_that_missed_the_addition_of_a_learner_does_not_succeed(cluster
     run.free_space(4)
     run.wait(5000.0)
     assert run.world.checker.conf.voters == ({1, 2, 3, 4} if answer.error else {1, 2, 3})
+
+
+def replace_the_leader_behind_its_back(run):
+    """Return the new leader; node 1 is frozen and cut off, so it still leads its own term."""
+    run.freeze(1)
+    run.cut |= apart([1], range(2, 7))
+    nodes = run.world.nodes
+    assert run.wait(10_000.0, lambda: nodes[2].raft.is_leader() or nodes[3].raft.is_leader())
+    return 2 if nodes[2].raft.is_leader() else 3
+
+
+def ask_the_deposed_leader(run, **request):
+    run.paused[1].clear()
+    run.revive(1)
+    assert run.world.nodes[1].raft.is_leader()
+    answer = ask(run.world, 1, 30.0, member_change=Change(**request))
+    run.wait(20.0)
+    heal(run)
+    assert run.wait(30_000.0, answer.has_come)
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("asked", "voters"),
+    [
+        ({"kind": Change.ABORT}, {1, 2, 3}),
+        ({"kind": Change.FINALIZE}, {1, 2, 3, 4}),
+    ],
+    ids=["abort", "finalize"],
+)
+def test_a_deposed_leader_does_not_deny_a_change_of_its_successor(cluster, asked, voters):
+    run = cluster()
+    leader = replace_the_leader_behind_its_back(run)
+    done(run, leader, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"}, unsafe=True)
+    assert ask_the_deposed_leader(run, **asked).error is None
+    run.wait(1000.0)
+    assert (run.world.checker.conf.voters, run.world.checker.conf.joint) == (voters, False)
+
+
+def test_a_deposed_leader_does_not_deny_a_member_that_its_successor_has_added(cluster):
+    run = cluster()
+    leader = replace_the_leader_behind_its_back(run)
+    done(run, leader, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    assert ask_the_deposed_leader(run, kind=Change.REMOVE, id=4).error is None
+    assert not run.world.checker.conf.learners
+
+
+def test_a_finalize_that_only_a_deposed_leader_has_prevents_no_abort(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    run.cut |= apart([1], range(2, 7))
+    node = run.world.nodes[1]
+    run.world.perform(1, lambda _: node.engine.call(node.raw.propose_finalize))
+    replace_the_leader_behind_its_back(run)
+    assert ask_the_deposed_leader(run, kind=Change.ABORT).error is None
+    assert run.world.checker.conf.voters == {1, 2, 3}

@@ -6,7 +6,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raft import Error
+from raft import ConfChangeError, Error
 from raftd.consensus.cluster_view import OUTSIDE
 from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
@@ -29,6 +29,9 @@ _LEADER_GONE: Final = (
     Code.SHUTTING_DOWN,
 )
 """Errors after which the request is repeated at the next leader."""
+
+_BY_VIEW: Final = (Code.NOT_JOINT, Code.UNKNOWN_MEMBER, Code.MEMBER_EXISTS, Code.PRECONDITION)
+"""Refusals that state a fact about the configuration, which a deposed leader may not know."""
 
 
 class MembershipService(HandlerGroup):
@@ -121,7 +124,13 @@ class MembershipService(HandlerGroup):
         node = self._node
         left = end - node.loop.time()
         if node.is_leader:
-            reply = await self._member.membership.record(request.member_change, left)
+            try:
+                reply = await self._member.membership.record(request.member_change, left)
+            except (AdminError, ConfChangeError) as error:
+                # The core refuses by its log, whose end a successor may have replaced.
+                if isinstance(error, ConfChangeError) or error.code in _BY_VIEW:
+                    await self._confirm_leadership(end - node.loop.time())
+                raise
             if reply.unchanged:
                 await self._confirm_leadership(end - node.loop.time())
             return reply
