@@ -29,12 +29,17 @@ class Abort:
 
     async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Roll back the joint configuration, and cancel the planned change."""
-        node = self._node
+        node, log = self._node, self._node.raft.raft_log
+        last_index = log.last_index()
+
+        def is_settled() -> bool:
+            # Any entry in flight may be the plan, whose caller has already given up waiting.
+            has_change = node.raft.prs.is_in_membership_change() or self._planned.request
+            return bool(has_change or log.applied >= last_index) and self._planned.is_settled()
+
         # From the first moment: the wait for a Begin must not end with its Finalize.
         with self._planned.holding():
-            settled = await node.until(
-                lambda: not node.is_leader or self._planned.is_settled(), deadline
-            )
+            settled = await node.until(lambda: not node.is_leader or is_settled(), deadline)
             require_leader(node)
             if not settled:
                 raise AdminError(

@@ -7,7 +7,7 @@ import pytest
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import REPLACE, apart, cluster, done, heal
+from tests.simulation.test_combined import REPLACE, apart, change, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -149,3 +149,15 @@ def test_a_finalize_that_only_a_deposed_leader_has_prevents_no_abort(cluster):
     replace_the_leader_behind_its_back(run)
     assert ask_the_deposed_leader(run, kind=Change.ABORT).error is None
     assert run.world.checker.conf.voters == {1, 2, 3}
+
+
+def test_an_abort_finds_a_change_whose_record_is_not_committed_yet(cluster):
+    run = cluster()
+    for node_id in 2, 3:
+        run.freeze(node_id)
+    assert change(run, 1, 0.05, **REPLACE).error.code == Code.TIMEOUT_UNKNOWN
+    answer = ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    run.wait(20.0)
+    run.mend_all()
+    run.wait(5000.0)
+    assert (answer.error, run.world.checker.conf.voters) == (None, {1, 2, 3})
