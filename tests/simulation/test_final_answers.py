@@ -161,3 +161,12 @@ def test_an_abort_finds_a_change_whose_record_is_not_committed_yet(cluster):
     run.mend_all()
     run.wait(5000.0)
     assert (answer.error, run.world.checker.conf.voters) == (None, {1, 2, 3})
+
+
+def test_a_member_without_a_leader_does_not_deny_a_change_that_it_has_missed(cluster):
+    run = cluster()
+    run.sever(apart([3], [1, 2, 4]))
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"}, unsafe=True)
+    assert run.wait(10_000.0, lambda: not run.world.nodes[3].raft.leader_id)
+    answer = change(run, 3, kind=Change.ABORT, campaign=True)
+    assert answer.error.code in (Code.NO_LEADER, Code.NO_QUORUM)

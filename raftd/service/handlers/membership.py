@@ -146,8 +146,10 @@ class MembershipService(HandlerGroup):
     async def _abort(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
         """Have the leader abort a change; without one, a voter of the old configuration."""
         node, change = self._node, request.member_change
+        # A member that knows of no change may have missed it, so it leaves the answer to a leader.
+        decides = self._view.members.to_conf_state().voters_outgoing or request.no_forward
         try:
-            if change.campaign and not node.is_leader and not node.cluster.leader:
+            if change.campaign and decides and not node.is_leader and not node.cluster.leader:
                 return await self._member.membership.abort.by_force(end)
             return await self._record(caller, request, end)
         except AdminError as error:
