@@ -122,7 +122,10 @@ class MembershipPart(LeaderPart[StorageT]):
             self.changes_applied.add(index)
 
     def _apply_change(self, change: pb.ConfChange | pb.ConfChangeV2, index: int) -> None:
-        if _membership.is_void(change) or _membership.lacks_configuration_for(self, change, index):
+        if _membership.is_void(change):
+            return
+        if _membership.lacks_configuration_for(self, change, index):
+            _membership.adopt_finalized(self, change, index)
             return
         remaining = _membership.remaining_after(self, change)
         if self.state is _LEADER and remaining is not None:

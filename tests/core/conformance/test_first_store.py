@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raft import Config, MemStorage, MessageRefused, RawNode, SnapshotStatus
+from raft import Config, MemStorage, MessageRefused, Raft, RawNode, SnapshotStatus
 from raft.eraftpb import (
     AddLearnerNode,
     AddNode,
@@ -287,3 +287,53 @@ def test_a_change_that_an_earlier_release_has_stored_makes_no_configuration(stor
     node.advance(ready)
     node.campaign()
     assert (node.raft.prs.ids(), node.raft.is_leader()) == ((), False)
+
+
+@pytest.fixture
+def earlier_release(monkeypatch):
+    """Let leaders write a Begin as 0.3.0 does, without the previous configuration."""
+    prepare = Raft._prepare_change
+
+    def without_previous(self, entry, index):
+        prepare(self, entry, index)
+        if entry.entry_type == EntryConfChange:
+            written = ConfChange.FromString(entry.data)
+            written.ClearField("previous")
+            entry.data = written.SerializeToString()
+
+    monkeypatch.setattr(Raft, "_prepare_change", without_previous)
+
+
+@pytest.mark.usefixtures("earlier_release")
+@pytest.mark.parametrize("changes", [WAYS["joint"], [([1, 2, 3], [4]), change(AddNode, 4)]])
+def test_a_joint_change_of_an_earlier_release_needs_no_snapshot(changes):
+    program = with_empty_newcomers(FIRST, 4)
+    program.change(*changes)
+    program.run(50)
+    assert (program.voters(4), program.states[4], program.refusals) == ([1, 2, 3, 4], b"ab", [])
+
+
+@pytest.mark.usefixtures("earlier_release")
+def test_nodes_that_replay_the_log_of_an_earlier_release_find_their_configuration():
+    program = with_empty_newcomers(FIRST, 4, 5)
+    program.change(([1, 4, 5], []), ([4, 5], []))
+    stores = {i: program.nodes[i].store for i in (4, 5)}
+    program.nodes.clear()
+    program.states.clear()
+    for node_id, store in stores.items():
+        store.set_conf_state(ConfState())  # This program stores only the log and the hard state.
+        program.start(node_id, store)
+    program.run(100)
+    assert program.voters(4) == program.voters(5) == [4, 5]
+    assert program.nodes[4].raft.leader_id in (4, 5)
+
+
+@pytest.mark.usefixtures("earlier_release")
+def test_the_target_of_an_earlier_release_counts_only_once_it_is_finalized():
+    program = with_empty_newcomers([1], 2)
+    program.leader.propose_membership_change(([2], []), auto_finalize=False)
+    program.run(3)
+    assert (program.voters(2), program.states[2]) == ([], b"a")
+    program.leader.propose_rollback()
+    program.run(100)
+    assert program.voters(2) == []
