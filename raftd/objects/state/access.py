@@ -8,7 +8,6 @@ private attribute is hidden from calls and linearizable reads.
 
 import logging
 import threading
-from collections import deque
 from functools import lru_cache
 from typing import Any, Final
 
@@ -20,8 +19,7 @@ from raftd.objects.format.tables import OBJECT
 from raftd.objects.state import private
 from raftd.objects.state.base import Place, Stateful, attributes_of, layout
 from raftd.objects.state.state import Attribute, State
-
-_CONTAINERS: Final = (dict, list, set, deque, bytearray)
+from raftd.objects.state.visits import CONTAINERS, Aids, Visit, are_equal, is_large
 
 _own = object.__getattribute__
 _log = logging.getLogger("raftd")
@@ -42,14 +40,15 @@ class Watch:
         setter: The name of the property, for a warning.
     """
 
-    __slots__ = ("_hidden", "_is_fresh", "_outer", "_setter", "_state", "_used")
+    __slots__ = ("_hidden", "_is_fresh", "_outer", "_setter", "_state", "_used", "_visits")
 
     def __init__(self, state: State, *, is_fresh: bool = False, setter: str = "") -> None:
         self._state = state
         self._is_fresh = is_fresh
         self._setter = setter
-        self._used: dict[Attribute, Stateful] = {}
-        self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it sees instead of a trace.
+        self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
+        self._visits: dict[Attribute, Visit] = {}
+        self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
 
     def __enter__(self) -> None:
         self._outer = outer = _current.watch
@@ -57,32 +56,61 @@ class Watch:
             _current.watch = self
 
     def __exit__(self, *_: object) -> None:
-        _current.watch = self._outer
+        _current.watch, state = self._outer, self._state
+        for key, visit in self._visits.items():
+            if not visit.end():
+                continue
+            if state.row(join(*key)) is not None:
+                state.handed_out.add(key)
+            elif key in self._used:
+                state.untraced[key] = (visit.former(),)
+                state.read_aids.pop(key, None)
+            elif key in state.untraced:
+                state.untraced[key] = (visit.undo(),)
         for key, instance in self._used.items():
-            before, values = self._state.untraced.get(key), attributes_of(instance)
+            if (before := state.untraced.get(key)) is None:
+                continue
+            values = attributes_of(instance)
             after = (values[key[1]],) if key[1] in values else ()
-            if before is None or _are_equal(before, after) or _serves_process(before, after):
-                self._state.untraced.pop(key, None)
+            if are_equal(before, after) or _serves_process(before, after):
+                state.untraced.pop(key, None)
             elif self._setter:
-                _warn_of_setter(_where(self._state, key[0], self._setter), key[1])
+                _warn_of_setter(_where(state, key[0], self._setter), key[1])
 
     def get(self, instance: Stateful, key: Attribute) -> Any:
         """Return a private attribute that is not stored."""
         state = self._state
         if self._hides(key):
-            if key not in self._hidden:
-                self._hidden[key] = private.copy_containers(state.untraced[key], declared=True)
-            if not self._hidden[key]:
+            if not (found := self._hidden.get(key, state.untraced[key])):
                 raise AttributeError(key[1])
-            return self._hidden[key][0]
+            return found[0] if key in self._hidden else self.visit(key, found[0])
         value = _own(instance, key[1])
-        is_data = isinstance(value, _CONTAINERS) or type(value) in classes.BY_TYPE
-        if is_data and key not in state.untraced and key[1] in attributes_of(instance):
-            # The copy is kept for later reads, because comparing is much faster.
-            if key not in state.last_read or not _are_equal(state.last_read[key], (value,)):
-                state.last_read[key] = private.copy_containers((value,), declared=True)
-            state.untraced[key], self._used[key] = state.last_read[key], instance
+        if key in self._visits and self._visits[key].value is value:
+            return self.visit(key, value)
+        is_data = isinstance(value, CONTAINERS) or type(value) in classes.BY_TYPE
+        if not is_data or key in state.untraced or key[1] not in attributes_of(instance):
+            return value
+        self._used[key] = instance
+        if not self._setter:
+            return self.visit(key, value)
+        # A setter does not hold the lock, so a call may need the former value at any time.
+        state.untraced[key] = private.copy_containers((value,), declared=True)
+        state.read_aids.pop(key, None)
         return value
+
+    def get_stored(self, key: Attribute, value: Any) -> Any:
+        """Return a stored attribute, so that it is decoded again only if it may have changed."""
+        visit = self._visits.get(key)
+        if visit.value is value if visit else self._is_fresh and is_large(value):
+            return self.visit(key, value, can_reload=True)
+        self._state.handed_out.add(key)
+        return value
+
+    def visit(self, key: Attribute, value: Any, *, can_reload: bool = False) -> Any:
+        if key not in self._visits:
+            aids = self._state.read_aids.setdefault(key, Aids())
+            self._visits[key] = Visit(value, aids, can_reload=can_reload)
+        return self._visits[key].lend((), value)
 
     def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:
         """Note an assignment or a deletion; return whether that is all that must be done."""
@@ -97,13 +125,6 @@ class Watch:
 
     def _hides(self, key: Attribute) -> bool:
         return self._is_fresh and key in self._state.untraced and key not in self._used
-
-
-def _are_equal(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
-    try:
-        return one == other
-    except Exception:  # Such as the comparison of two arrays.
-        return False
 
 
 def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
@@ -128,11 +149,15 @@ def get_attribute(instance: Stateful, name: str) -> Any:
     if row is None:
         if name[:1] == "_" and (watch := _watch_of(instance, state, name)):
             return watch.get(instance, (path, name))
+        if state.read_aids and (path, name) not in state.untraced:
+            state.read_aids.pop((path, name), None)  # The program may change it.
         return _own(instance, name)
     if not row.startswith(OBJECT):
         state.link.require_sound()
     value = _own(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
+        if (watch := _current.watch) is not None and watch._state is state:
+            return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
 
@@ -157,6 +182,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return watch.set(instance, (path, name), value)
     else:
         state.untraced.pop((path, name), None)  # The program means it.
+        state.read_aids.pop((path, name), None)
     return False
 
 

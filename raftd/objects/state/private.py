@@ -211,7 +211,7 @@ def _parts(value: Any) -> list[Any] | None:
     if isinstance(reduced, str):
         return None
     factory, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
-    if type(state) is dict:  # To fill a cache is no change.
+    if type(state) is dict:  # To fill a cache is not a change.
         cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
         state = {key: item for key, item in state.items() if key not in cached} or None
     return [factory, arguments, state, list(items or ()), list(pairs or ())]
@@ -359,7 +359,7 @@ class _Copier:
         except RecursionError:
             raise
         except Exception:
-            return self._note(value, self._shared(value))  # What cannot be copied is no mere data.
+            return self._note(value, self._shared(value))  # What cannot be copied is not mere data.
         return result
 
 
@@ -433,22 +433,33 @@ class Fingerprint:
         return "shared", id(value) if self._identities else 0
 
 
-def copy_containers(value: Any, *, declared: bool = False) -> Any:
+def copy_containers(
+    value: Any, *, declared: bool = False, instead: Mapping[int, Any] | None = None
+) -> Any:
     """Return a copy that shares no built-in container with ``value``.
 
     Args:
         declared: Copy tuples and declared classes too. Other objects are always shared.
+        instead: Values to copy in the place of some containers, by the ids of those.
     """
+    if type(value) in _PLAIN:
+        return value
     if declared and type(value) in classes.BY_TYPE:
+        value = instead.get(id(value), value) if instead else value
         return duplicate(value, "", lambda instance: instance, ordered=False)
     if declared and type(value) is tuple:
-        return tuple([copy_containers(item, declared=True) for item in value])
+        return tuple([copy_containers(item, declared=True, instead=instead) for item in value])
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
+    if instead and id(value) in instead:
+        return copy_containers(instead[id(value)], declared=declared)
     result: Any = copy.copy(value)
     if isinstance(value, dict):
         for key, item in value.items():
-            result[key] = copy_containers(item, declared=declared)
+            result[key] = copy_containers(item, declared=declared, instead=instead)
     elif isinstance(value, list):
-        result[:] = [copy_containers(item, declared=declared) for item in value]
+        result[:] = [copy_containers(item, declared=declared, instead=instead) for item in value]
+    elif declared and isinstance(value, deque):
+        result.clear()
+        result.extend(copy_containers(item, declared=True, instead=instead) for item in value)
     return result

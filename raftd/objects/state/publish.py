@@ -214,6 +214,7 @@ class _Update:
         """Copy an attribute from its table to the program's object."""
         state = self._state
         instance, row = state.objects[path], state.tables[path].rows[name]
+        state.read_aids.pop((path, name), None)
         if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
             own = state.untraced.pop((path, name), None)
             state.shadowed[path][name] = self._value(instance, name) if own is None else own
@@ -248,7 +249,7 @@ class _Update:
                 self.attribute(path, name)
             return
         if (untraced := state.untraced.pop((path, name), None)) is not None:
-            state.last_read.pop((path, name), None)
+            state.read_aids.pop((path, name), None)
             self._set(instance, name, *untraced)
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (name[0] != "_" or is_from_read(state, path, name, *value)):

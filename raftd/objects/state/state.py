@@ -55,7 +55,7 @@ class State:
         self.handed_out: set[Attribute] = set()
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
-        self.last_read: dict[Attribute, tuple[Any, ...]] = {}  # A copy from the last read.
+        self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
         # By id: the path and value of containers that ``__init__`` made, and that rows replaced.
         self.replaced: dict[int, tuple[str, Any]] = {}
         self._waiters: set[Callable[[], object]] = set()

@@ -1,0 +1,409 @@
+"""Finds what a read changes in a container, at the cost of the parts that the read uses.
+
+A small container is compared with a copy. For a large one the read gets a stand-in: a subclass
+that passes each operation on to the container, after it has saved the parts that can be changed
+through it. The stand-in also holds the items, for built-in functions that call none of its methods;
+so it is kept for later reads.
+"""
+
+import copy
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesView
+from contextlib import suppress
+from typing import Any, Final
+
+from raftd.objects.format import classes
+from raftd.objects.state.private import copy_containers
+
+LARGE_ITEMS: Final = 500
+"""A container with more items than this, those of the containers in it included, has a stand-in."""
+
+CONTAINERS: Final = (dict, list, set, deque, bytearray)
+
+_ABSENT: Final = object()
+_SCAN_SHARE: Final = 64
+"""Once a read has saved one in this many items, it is faster to compare the whole container."""
+
+_HARMLESS: Final = frozenset(
+    "__contains__ __len__ __eq__ __ne__ __lt__ __le__ __gt__ __ge__ __repr__"  # noqa: SIM905
+    " __sizeof__ keys count index total isdisjoint issubset issuperset intersection union"
+    " difference symmetric_difference __and__ __rand__ __sub__ __rsub__ __xor__ __rxor__".split()
+)
+"""The methods that change nothing, and return no item that could be changed."""
+
+_NOT_PASSED_ON: Final = frozenset(
+    "__new__ __init__ __getattribute__ __class_getitem__ __missing__ fromkeys".split()  # noqa: SIM905
+)
+
+Path = tuple[Any, ...]
+"""The keys and indexes that lead from an attribute's value to a part of it."""
+
+
+class Aids:
+    """What the reads of one attribute keep for the later ones."""
+
+    def __init__(self) -> None:
+        self.stand_ins: dict[Path, _StandIn] = {}
+        self.copy: Any = _ABSENT  # Of the whole value: comparing is much faster than copying.
+
+
+class Visit:
+    """One read of one attribute.
+
+    Args:
+        can_reload: The value is stored, so the whole of it need not be saved.
+    """
+
+    def __init__(self, value: Any, aids: Aids, *, can_reload: bool = False) -> None:
+        self.value = value
+        self._aids = aids
+        self._can_reload = can_reload
+        self._saved: dict[Path, tuple[Any, Any]] = {}  # A part, and a copy from before its use.
+        self._lent: dict[Path, _StandIn] = {}
+
+    def lend(self, path: Path, part: Any) -> Any:
+        """Return a part of the value, or its stand-in."""
+        if not can_change(part):
+            return part
+        if (found := self._lent.get(path)) is not None:
+            found._take_back()
+        if len(path) == 1 and len(self._saved) > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE):
+            self.save((), self.value)
+        if self._is_saved(path):
+            return part
+        if found is not None:
+            return found
+        if not is_large(part):
+            self.save(path, part)
+            return part
+        found = self._aids.stand_ins.get(path)
+        if found is None or found._part is not part or not found._is_current():
+            found = self._aids.stand_ins[path] = _STAND_INS[type(part)]._of(part, path)
+        found._visit, self._lent[path] = self, found
+        return found
+
+    def _is_saved(self, path: Path) -> bool:
+        saved = self._saved
+        return () in saved or any(path[:end] in saved for end in range(1, len(path) + 1))
+
+    def save(self, path: Path, part: Any) -> None:
+        """Keep a copy of a part that is about to be handed out or changed."""
+        if self._is_saved(path):
+            return
+        if path:
+            self._saved[path] = part, copy_containers(part, declared=True)
+        elif self._can_reload:
+            self._saved[()] = part, _ABSENT
+        else:
+            if not are_equal(self._aids.copy, part):
+                self._aids.copy = copy_containers(part, declared=True)
+            self._saved[()] = part, self._aids.copy
+
+    def end(self) -> bool:
+        """Return whether the read may have changed the value."""
+        for stand_in in self._lent.values():
+            stand_in._take_back()
+        for stand_in in self._lent.values():
+            stand_in._visit = None
+        return not all(
+            are_equal(before, _part_at(self.value, path))
+            for path, (_, before) in self._saved.items()
+        )
+
+    def undo(self) -> Any:
+        """Return the value as it was, for which the changed one is used up."""
+        value = self.value
+        for path, (_, before) in reversed(self._saved.items()):
+            value = _put(value, path, before)
+            if not path:
+                self._aids.copy = _ABSENT
+            elif (stand_in := self._aids.stand_ins.get(path[:-1])) is not None:
+                stand_in._hold(path[-1], before)
+        return value
+
+    def former(self) -> Any:
+        """Return a copy of the value as it was."""
+        if () in self._saved:
+            value, self._aids.copy = self._saved[()][1], _ABSENT
+        else:
+            # By identity too, because another key may lead to a part that was changed.
+            instead = {id(part): before for part, before in reversed(self._saved.values())}
+            value = copy_containers(self.value, declared=True, instead=instead)
+        for path, (_, before) in reversed(self._saved.items()):
+            value = _put(value, path, before) if path else value
+        return value
+
+
+def can_change(value: Any) -> bool:
+    kind = type(value)
+    return kind is tuple or issubclass(kind, CONTAINERS) or kind in classes.BY_TYPE
+
+
+def is_large(value: Any) -> bool:
+    left, waiting = LARGE_ITEMS, [value] if type(value) in _STAND_INS else []
+    while waiting:
+        container = waiting.pop()
+        left -= len(container)
+        if left < 0:
+            return True
+        items = container.values() if isinstance(container, dict) else container
+        waiting += [item for item in list(items) if type(item) in _STAND_INS]
+    return False
+
+
+def are_equal(one: Any, other: Any) -> bool:
+    try:
+        return bool([one] == [other])
+    except Exception:  # Such as the comparison of two arrays.
+        return False
+
+
+def _part_at(value: Any, path: Path) -> Any:
+    try:
+        for key in path:
+            if isinstance(value, set):
+                return key if key in value else _ABSENT
+            value = dict.get(value, key, _ABSENT) if isinstance(value, dict) else value[key]
+    except (LookupError, TypeError):
+        return _ABSENT
+    return value
+
+
+def _put(value: Any, path: Path, part: Any) -> Any:
+    if not path:
+        return part
+    parent = _part_at(value, path[:-1])
+    _set_item(type(parent), parent, path[-1], part)
+    return value
+
+
+def _set_item(kind: Any, container: Any, key: Any, item: Any) -> None:
+    """Set, add or remove an item, by the methods of a built-in class."""
+    if kind is set:
+        (set.discard if item is _ABSENT else set.add)(container, key)
+    elif item is _ABSENT:
+        with suppress(LookupError):
+            kind.__delitem__(container, key)
+    elif kind in (list, deque) and key >= kind.__len__(container):
+        kind.append(container, item)
+    else:
+        kind.__setitem__(container, key, item)
+
+
+class _StandIn:
+    """Outside a read it passes everything on to its container, and saves nothing."""
+
+    _kind: Any  # The class of the container.
+    _base: Any  # The built-in class in which the stand-in holds the items.
+    _part: Any
+    _path: Path
+    _visit: Visit | None = None
+
+    @classmethod
+    def _of(cls, part: Any, path: Path) -> "_StandIn":
+        made: _StandIn = cls._base.__new__(cls)
+        made._part, made._path = part, path
+        made._fill()
+        return made
+
+    def _fill(self) -> None:
+        self._base.clear(self)
+        self._base.__init__(self, self._part)
+
+    def _is_current(self) -> bool:
+        return bool(self._base.__len__(self) == len(self._part))
+
+    def _hold(self, key: Any, item: Any) -> None:
+        _set_item(self._base, self, key, item)
+
+    def _write(self, key: Any, item: Any) -> None:
+        self._save(key)
+        _set_item(self._kind, self._part, key, item)
+        self._hold(key, item)
+
+    def _save(self, key: Any) -> None:
+        self._take_back()
+        if self._visit is not None:
+            self._visit.save((*self._path, key), _part_at(self._part, (key,)))
+
+    def _take_back(self) -> None:
+        """Pass on what a built-in function has done to the items that the stand-in holds."""
+
+    def _lend(self, key: Any, item: Any) -> Any:
+        return item if self._visit is None else self._visit.lend((*self._path, key), item)
+
+    def _each(self, pairs: Any) -> Iterator[tuple[Any, Any]]:
+        for key, item in pairs:
+            visit = self._visit
+            yield key, item if visit is None or () in visit._saved else self._lend(key, item)
+
+    def _whole(self) -> Any:
+        """Return the container, for an operation that may use or change all of it."""
+        self._take_back()
+        if self._visit is not None:
+            self._visit.save(self._path, self._part)
+        return self._part
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return self._kind
+
+    def __copy__(self) -> Any:
+        return copy.copy(self._whole())
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self._whole().__reduce_ex__(protocol)
+
+
+class _Dict(_StandIn):
+    _base = dict
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._part)
+
+    def __reversed__(self) -> Iterator[Any]:
+        keys: Iterator[Any] = reversed(self._part)
+        return keys
+
+    def __getitem__(self, key: Any) -> Any:
+        if key in self._part or self._kind is not defaultdict:
+            return self._lend(key, self._part[key])
+        self._save(key)
+        self._hold(key, item := self._part[key])
+        return item
+
+    def __setitem__(self, key: Any, item: Any) -> None:
+        self._write(key, item)
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        return self[key] if key in self._part else default
+
+    def setdefault(self, key: Any, default: Any = None) -> Any:
+        if key not in self._part:
+            self[key] = default
+        return self[key]
+
+    def values(self) -> Collection[Any]:
+        return _Values(self)  # type: ignore[arg-type]
+
+    def items(self) -> Collection[Any]:
+        return _Items(self)  # type: ignore[arg-type]
+
+
+class _Items(ItemsView[Any, Any]):
+    _mapping: Any
+
+    def __iter__(self) -> Any:
+        return self._mapping._each(self._mapping._part.items())
+
+    def __reversed__(self) -> Any:
+        return self._mapping._each(reversed(self._mapping._part.items()))
+
+    def __contains__(self, pair: object) -> bool:
+        return pair in self._mapping._part.items()
+
+
+class _Values(ValuesView[Any]):
+    _mapping: Any
+
+    def __iter__(self) -> Iterator[Any]:
+        return (item for _, item in _Items(self._mapping))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return (item for _, item in reversed(_Items(self._mapping)))
+
+
+class _Sequence(_StandIn):
+    def __getitem__(self, index: Any) -> Any:
+        self._take_back()
+        found, at = self._part[index], range(len(self._part))[index]
+        if isinstance(index, slice):
+            return [item for _, item in self._each(zip(at, found, strict=True))]
+        return self._lend(at, found)
+
+    def __iter__(self) -> Iterator[Any]:
+        self._take_back()
+        return (item for _, item in self._each(enumerate(self._part)))
+
+    def __reversed__(self) -> Iterator[Any]:
+        self._take_back()
+        indexes = reversed(range(len(self._part)))
+        return (item for _, item in self._each(zip(indexes, reversed(self._part), strict=False)))
+
+
+class _List(_Sequence):
+    """``heapq`` changes the items that it holds, and with them their number or the first one."""
+
+    _mark: tuple[int, int]
+
+    def _marked(self) -> tuple[int, int]:
+        size = self._base.__len__(self)
+        return size, size and id(self._base.__getitem__(self, 0))
+
+    def _fill(self) -> None:
+        super()._fill()
+        self._mark = self._marked()
+
+    def _hold(self, key: Any, item: Any) -> None:
+        super()._hold(key, item)
+        self._mark = self._marked()
+
+    def _take_back(self) -> None:
+        if self._mark != (mark := self._marked()):
+            self._mark = mark
+            self._whole()[:] = self._base.copy(self)
+
+    def append(self, item: Any) -> None:
+        self._take_back()
+        self._write(len(self._part), item)
+
+    def __radd__(self, other: object) -> Any:
+        self._whole()
+        return NotImplemented  # Python goes on with ``+`` or ``+=`` of the other list.
+
+
+class _Set(_StandIn):
+    def add(self, item: Any) -> None:
+        if item not in self._part:
+            self._write(item, item)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._part)
+
+
+def _passing_on(name: str) -> Callable[..., Any]:
+    def harmless(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+        self._take_back()
+        return getattr(self._part, name)(*args, **kwargs)
+
+    def other(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+        whole = self._whole()
+        try:
+            return getattr(whole, name)(*[whole if a is self else a for a in args], **kwargs)
+        finally:
+            self._fill()
+
+    return harmless if name in _HARMLESS else other
+
+
+def _stand_in_for(kind: Any, own: Any) -> Any:
+    names = {name for base in kind.__mro__[:-1] for name in vars(base)}
+    names -= {*_NOT_PASSED_ON, *(name for base in own.__mro__[:-1] for name in vars(base))}
+    namespace: dict[str, Any] = {"_kind": kind, "_base": getattr(own, "_base", kind)}
+    for name in names:
+        if callable(getattr(kind, name)):
+            namespace[name] = _passing_on(name)
+        elif name[0] != "_":  # Such as ``maxlen``.
+            namespace[name] = property(lambda self, name=name: getattr(self._part, name))  # type: ignore[misc]
+    return type(kind.__name__, (own, kind), namespace)
+
+
+_STAND_INS: Final[dict[type, Any]] = {
+    kind: _stand_in_for(kind, own)
+    for kind, own in (
+        *((kind, _Dict) for kind in (dict, defaultdict, OrderedDict, Counter)),
+        (list, _List),
+        (deque, _Sequence),
+        (set, _Set),
+    )
+}
