@@ -202,14 +202,14 @@ class Executor:
         Args:
             again: Parses the call again, because an attempt may change its arguments.
         """
-        transaction = ObjectTransaction(self._state, max(context.index, self._revision + 1))
+        revision = max(context.index, self._revision + 1)
         try:
-            value = run_call(transaction, call)
+            value, transaction = run_call(self._state, revision, call, again)
         except (RecursionError, ImportError, CannotApply):
             raise
         except BaseException as error:
             is_ordinary = isinstance(error, Exception) and not isinstance(error, MemoryError)
-            if not is_ordinary and not self._is_due_to_call(error, transaction.revision, again):
+            if not is_ordinary and not self._is_due_to_call(error, revision, again):
                 raise
             return _Attempt(failure(error), None)
         if value == b"null":
@@ -228,7 +228,7 @@ class Executor:
 
         def recurs() -> bool:
             try:
-                run_call(ObjectTransaction(self._state, revision), again())
+                run_call(self._state, revision, again(), again)
             except BaseException as second:
                 return type(second) is type(error)
             return False

@@ -150,8 +150,8 @@ class LocalLink(ObjectRoute):
         try:
             capture(state)
             note_initial_private(state)
-            transaction = ObjectTransaction(state, state.history.revision + 1)
-            result = run_call(transaction, parse_command(call.command(version=call.spec.version)))
+            parse = partial(parse_command, call.command(version=call.spec.version))
+            result, transaction = run_call(state, state.history.revision + 1, parse(), parse)
             commit(transaction, transaction.changed_drafts())
         finally:
             state.busy = False

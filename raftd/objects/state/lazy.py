@@ -1,71 +1,146 @@
 """The keys or values of a large dict in a replicated method, which may need only the first.
 
-They are a list. No subclass can fill itself later, because ``heapq`` and pydantic read a list
-without calling its methods. But a list that goes straight into ``for`` or ``iter`` is seen by no
-code, so an iterator over the same items can take its place.
+They are a list that fills itself when it is used. But ``heapq`` and pydantic read a list without
+calling its methods. So until it is filled it holds placeholders, which notice that; the call is
+then run again with ordinary lists. It is also run again if nothing is known of a list's use.
 """
 
-import builtins
-import dis
-import sys
-from collections.abc import Mapping
-from functools import lru_cache
-from types import CodeType, FrameType
-from typing import Any, Final, Literal, cast
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count, islice
+from typing import Any, Final, Literal, NoReturn, SupportsIndex
 
+from raftd.objects.format.codec import ItemView
 from raftd.objects.format.features import applying
 from raftd.objects.state.views import DictView
 
-LAZY_ITEMS_LEAST: Final = 100
+LAZY_ITEMS_LEAST: Final = 1000
 """The list of a smaller dict is always made."""
 
-_ATTRIBUTES: Final = ("LOAD_ATTR", "LOAD_METHOD")
-_VARIABLES: Final = ("LOAD_FAST", "LOAD_FAST_BORROW", "LOAD_DEREF")
+_PLACEHOLDERS: Final = 3
+"""Enough that ``heapq`` compares two of them, even after it has taken one."""
+
+
+class NeedsLists(BaseException):
+    """The call must be run again without `Features.reads_lazily`."""
+
+
+class Loan:
+    """What has become of one lazy list during a call."""
+
+    def __init__(self, made: "_LazyList") -> None:
+        self.list = weakref.ref(made)
+        self.is_used = self.is_filled = self.is_bypassed = False
+        placeholders = [_Placeholder(self) for _ in range(_PLACEHOLDERS)]
+        self._placeholders = list(map(weakref.ref, placeholders))
+        list.extend(made, placeholders)
+
+    def fill(self) -> None:
+        if self.is_filled or (made := self.list()) is None:
+            return
+        is_intact = list.__len__(made) == _PLACEHOLDERS
+        list.__setitem__(made, slice(None), list(made.items()))
+        self.is_used = self.is_filled = True
+        self.is_bypassed |= not is_intact or self._has_placeholders()
+
+    def _has_placeholders(self) -> bool:
+        return any(each() is not None for each in self._placeholders)
+
+    def end(self, error: Exception | None) -> bool:
+        """Fill a list that outlives the call; return whether it has acted as an ordinary one."""
+        # A placeholder may have caused the exception; its traceback then holds the list.
+        is_suspect = isinstance(error, TypeError) or (error is not None and self.list() is not None)
+        is_known = self.is_filled or (self.is_used and not is_suspect)
+        self.fill()
+        return is_known and not self.is_bypassed and not self._has_placeholders()
+
+
+class _Placeholder:
+    __slots__ = ("__weakref__", "_loan")
+
+    def __init__(self, loan: Loan) -> None:
+        object.__setattr__(self, "_loan", loan)
+
+
+def _bypassed(placeholder: _Placeholder, /, *_: object, **__: object) -> NoReturn:
+    object.__getattribute__(placeholder, "_loan").is_bypassed = True
+    raise NeedsLists
+
+
+# All that can be done with a value.
+for _name in {*vars(int), *vars(str), *vars(dict), *vars(set), "__setattr__", "__call__"}:
+    if _name[:2] == "__" and _name not in (*vars(_Placeholder), "__new__", "__class_getitem__"):
+        setattr(_Placeholder, _name, _bypassed)
+
+
+class _LazyList(list[Any], ItemView):
+    __slots__ = ("__weakref__", "items", "loan", "size")
+
+    def __init__(self, items: Callable[[], Iterator[Any]], size: int) -> None:
+        self.items, self.size, self.loan = items, size, Loan(self)
+
+    def __len__(self) -> int:
+        self.loan.is_used = True
+        return super().__len__() if self.loan.is_filled else self.size
+
+    def __iter__(self) -> Iterator[Any]:
+        self.loan.is_used = True
+        return super().__iter__() if self.loan.is_filled else _iterate(self.loan, self.items())
+
+    def __getitem__(self, index: Any) -> Any:
+        loan = self.loan
+        if type(index) is int and not loan.is_filled:
+            if index == 0:
+                return next(iter(self))
+            # ``array`` takes the number of placeholders for the length, and then asks for each.
+            loan.is_bypassed |= 0 < index < _PLACEHOLDERS
+        loan.fill()
+        return super().__getitem__(index)
+
+    def __radd__(self, other: object) -> Any:
+        self.loan.fill()
+        return NotImplemented  # Python goes on with ``+`` or ``+=`` of the other list.
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        return list, (self.copy(),)
+
+
+def _iterate(loan: Loan, items: Iterator[Any]) -> Iterator[Any]:
+    """Yield the first item by itself, and the others as an iterator of the list would."""
+    for at in count():
+        if at or loan.is_filled:
+            loan.fill()
+            if (whole := loan.list()) is not None:
+                yield from islice(list.__iter__(whole), at, None)
+                return
+        try:
+            yield next(items)
+        except StopIteration:
+            return
+
+
+def _filling(name: str) -> Callable[..., Any]:
+    def method(*args: Any, **kwargs: Any) -> Any:
+        for each in args:
+            if type(each) is _LazyList:
+                each.loan.fill()
+        return getattr(list, name)(*args, **kwargs)
+
+    return method
+
+
+for _name, _method in vars(list).items():
+    is_own = _name in (*vars(_LazyList), "__new__", "__getattribute__", "__class_getitem__")
+    if callable(_method) and not is_own:
+        setattr(_LazyList, _name, _filling(_name))
 
 
 def as_list(items: Mapping[str, Any], part: Literal["keys", "values"]) -> list[Any]:
     """Return the keys or the values of a dict, for its method of that name."""
     is_lazy = applying.version and applying.features.reads_lazily
-    if is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST:
-        frame = sys._getframe()
-        while frame.f_back and frame.f_globals.get("__name__", "").startswith("raftd.objects."):
-            frame = frame.f_back
-        if _only_iterates(frame, part):
-            moment = items.moment()
-            return cast("list[Any]", moment.keys() if part == "keys" else moment.values())
-    return list(items if part == "keys" else items.values())
-
-
-def _only_iterates(frame: FrameType, method: str) -> bool:
-    has_own_iter = frame.f_globals.get("iter", frame.f_builtins.get("iter")) is not builtins.iter
-    return not has_own_iter and frame.f_lasti in _iterated_calls(frame.f_code, method)
-
-
-@lru_cache(1024)
-def _iterated_calls(code: CodeType, method: str) -> frozenset[int]:
-    """Return the offsets of the calls in ``for _ in x.method()`` and ``iter(x.y.method())``.
-
-    Instructions that it does not know, as of a later Python, only cost the time for the list.
-    """
-    steps = [each for each in dis.get_instructions(code) if each.opname != "PRECALL"]
-    found: set[int] = set()
-    for at in range(2, len(steps) - 1):
-        load, call, after = steps[at - 1 : at + 2]
-        if load.opname not in _ATTRIBUTES or load.argval != method or not _calls(call, 0):
-            continue
-        start = at - 1
-        while steps[start].opname in _ATTRIBUTES:
-            start -= 1
-        callee = steps[start - 1]
-        if after.opname == "GET_ITER" or (
-            _calls(after, 1)
-            and (callee.opname, callee.argval) == ("LOAD_GLOBAL", "iter")
-            and steps[start].opname in _VARIABLES
-            and not any(each.is_jump_target for each in steps[start : at + 2])
-        ):
-            found.update(range(call.offset, after.offset))
-    return frozenset(found)
-
-
-def _calls(step: dis.Instruction, arguments: int) -> bool:
-    return (step.opname, step.arg) == ("CALL", arguments)
+    if not (is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST):
+        return list(items if part == "keys" else items.values())
+    moment = items.moment()
+    made = _LazyList(moment.keys if part == "keys" else moment.values, moment.size)
+    applying.transaction.loans.append(made.loan)
+    return made

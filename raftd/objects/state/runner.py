@@ -2,12 +2,13 @@
 
 import decimal
 from collections.abc import Callable
+from dataclasses import replace
 from threading import get_ident
 from typing import Any, Final
 
 from raftd.objects.format.calls import Command, MethodSpec, join
 from raftd.objects.format.codec import decode, encode_result
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Listing, Part
 from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
@@ -23,6 +24,7 @@ from raftd.objects.state.base import (
     is_built_in,
     layout,
 )
+from raftd.objects.state.lazy import NeedsLists
 from raftd.objects.state.publish import restore
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
@@ -118,12 +120,41 @@ def _has_gone_with_its_owner(state: State, path: str) -> bool:
     return parent in state.objects or _has_gone_with_its_owner(state, parent)
 
 
-def run_call(transaction: ObjectTransaction, command: Command) -> bytes:
-    """Run a call; return its encoded result. If it raises, the transaction must be dropped.
+def run_call(
+    state: State, revision: int, command: Command, again: Callable[[], Command]
+) -> tuple[bytes, ObjectTransaction]:
+    """Run a call; return its encoded result, and its changes.
+
+    Args:
+        revision: The object's revision after the call, if it changes anything.
+        again: Parses the call again, because an attempt may change its arguments.
 
     Raises:
         CannotApply: The code lacks the method, or the class of a value that the method has used.
     """
+    transaction = ObjectTransaction(state, revision)
+    try:
+        result = _run(transaction, command)
+    except NeedsLists:
+        _end_loans(transaction)
+    except Exception as error:
+        if _end_loans(transaction, error):
+            raise
+    else:
+        if not transaction.loans or _end_loans(transaction):
+            return result, transaction
+    transaction = ObjectTransaction(state, revision)
+    with using(replace(applying.features, reads_lazily=False)):
+        return _run(transaction, again()), transaction
+
+
+def _end_loans(transaction: ObjectTransaction, error: Exception | None = None) -> bool:
+    """Return whether the lazy lists of a call have all acted as ordinary ones."""
+    loans, transaction.loans = transaction.loans, []
+    return False not in [loan.end(error) for loan in loans]
+
+
+def _run(transaction: ObjectTransaction, command: Command) -> bytes:
     path, method = find_method(transaction.state, command)
     outer, applying.version = applying.version, command.version
     outer_transaction, applying.transaction = applying.transaction, transaction

@@ -22,6 +22,7 @@ from raftd.objects.state.base import (
     attributes_of,
     layout,
 )
+from raftd.objects.state.lazy import Loan
 from raftd.objects.state.state import State
 from raftd.objects.state.views import RowView
 
@@ -48,6 +49,8 @@ class ObjectTransaction:
         # value into the program's object.
         self.stale: list[tuple[str, str]] = []
         self.copies: dict[str, Stateful] = {}  # The working copies, by path.
+        self.loans: list[Loan] = []  # Of the lazy lists that the method has got.
+        self.listed: dict[tuple[str, str], int] = {}  # See `carried.is_listed`.
         self._count = 0
 
     def draft(self, path: str) -> Draft:
