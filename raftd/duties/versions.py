@@ -237,8 +237,12 @@ class Versions:
         try:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
             lacking = {} if hosted.name in BUILT_IN else self._lacking(hosted, command)
+            unrecorded = getattr(hosted.machine, "_raftd_unrecorded", lambda _: "")(command)
         except Exception:
             return None  # The command is malformed, which `apply` reports.
+        if not lacking and unrecorded and self.due(name) is not None:
+            text = f"the cluster is about to record {unrecorded}"
+            return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
         if not lacking:
             return self.refusal(version, "this command")
         if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):

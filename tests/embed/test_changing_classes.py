@@ -8,7 +8,9 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.duties.versions import Versions
 from raftd.objects.format import classes
+from raftd.objects.format.calls import ObjectCall
 from tests.embed.test_versions import Shop, Shop2, refused
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import wait_for
@@ -42,6 +44,24 @@ def test_a_change_that_is_not_safe_keeps_the_node_from_starting(start):
     with raftd.ObjectClient(cluster.socket(1)) as client:
         for jobs in (cluster[1], client.connect(raftd.ReplicatedSet())):
             assert (list(jobs), job(4) in jobs, job() in jobs) == ([job(4)], True, False)
+
+
+def test_a_call_with_a_new_field_waits_for_its_schema(start, monkeypatch):
+    job = declare(("retries", int, 3))
+    cluster = start(raftd.ReplicatedSet)
+    cluster[1].add(job(4))
+    job, machine = declare(("retries", int, 3), ("owner", str, "")), cluster[1]._raftd.state.machine
+    monkeypatch.setattr(machine, "lacks", lambda *_: "")  # As if all members had the field.
+    monkeypatch.setattr(Versions, "_propose_due", lambda _: None)
+    due = machine._raftd_next_command([machine.features()])
+    monkeypatch.setattr(Versions, "due", lambda *_: due)
+    refusal = cluster[1]._raftd.state.link.access.running().versions.check
+    command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "", [job(4, "me")], {}).command()
+    error = refusal("", command)
+    assert error.retryable
+    assert error.message == "the cluster is about to record the field Job.owner"
+    cluster.node(1).propose(due)
+    assert cluster[1].add(job(4, "me"))
 
 
 @pytest.mark.parametrize("version", [3, 4])

@@ -1,5 +1,7 @@
 """Declared classes change without harm; `make class-changes` is the long run of the generator."""
 
+import array
+import contextlib
 import copy
 import dataclasses
 import enum
@@ -10,13 +12,14 @@ import pickle
 import random
 import re
 import subprocess
+import sys
 import threading
 
 import pydantic
 import pytest
 
 import raftd
-from raftd.objects.format import classes
+from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import outcome
 from raftd.objects.format.codec import encode, without_notes
 from raftd.objects.state.lazy import LAZY_ITEMS_LEAST
@@ -88,8 +91,8 @@ def test_a_change_in_each_place(place):
 
 @pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 7])
 def test_nothing_passes_by_the_log(share):
-    *trials, costs = reach.trials(sizes=(1000, 5000))
-    for _, function, arguments in [*trials[::share], costs]:
+    trials = list(reach.trials(sizes=(1000, 5000)))
+    for _, function, arguments in [*trials[:-2:share], *trials[-2:]]:
         function(*arguments)
 
 
@@ -141,7 +144,7 @@ def test_a_value_keeps_unknown_fields_outside_a_call(kind):
     cluster.call(node, "put", node.program.module.Item(a=1, c=9))
     item = deploy(cluster, old).Item
     value = node.root.held
-    assert isinstance(value, item)
+    assert type(value) is item
     assert (value, repr(value)) == (item(a=1), repr(item(a=1)))
     copied = pickle.loads(pickle.dumps(copy.deepcopy(copy.copy(value))))
     cluster.call(node, "put", node.program.module.bump(copied))
@@ -247,6 +250,39 @@ def test_the_schema_of_a_large_enum_is_small(member):
     assert sum(map(len, announced)) < 30 * len(language)
 
 
+_LANGUAGES = """
+import enum, raftd
+Language = raftd.storable(enum.Enum("Language", [f"l{{n}}" for n in range({})]))
+Root = raftd.ReplicatedSet
+"""
+
+
+def test_a_large_enum_is_recorded_with_few_calls_for_each_member():
+    cluster = Cluster(_LANGUAGES.format(1000))
+    for node in cluster.nodes:
+        node.start(Program(_LANGUAGES.format(1001)), node.checkpoint())
+    cluster.nodes, calls = [node], []
+    sys.setprofile(lambda frame, event, _: event == "call" and calls.append(1))
+    try:
+        cluster.record(node)
+    finally:
+        sys.setprofile(None)
+    assert len(node.machine.state.schemas["Language"].parts) == 1001
+    assert len(calls) < 8 * 1000
+
+
+def test_a_class_beyond_the_limit_has_no_schema_or_is_refused(monkeypatch, caplog):
+    monkeypatch.setattr(schemas, "PARTS_MAX", 5)
+    with pytest.raises(Refused, match=r"Language has 6 members .* may have 5; put the further"):
+        deploy(Cluster(_LANGUAGES.format(5)), _LANGUAGES.format(6))
+    with caplog.at_level(logging.WARNING, "raftd"):
+        cluster = Cluster(_LANGUAGES.format(7))
+    assert "Language has 7 members or fields, and the log records at most 5" in caplog.text
+    node = cluster.nodes[0]
+    assert cluster.call(node, "add", node.program.enter().Language.l6)
+    assert not node.machine.state.schemas
+
+
 def test_a_command_that_no_hook_can_read_is_not_proposed():
     cluster = Cluster(releases("hooks: nothing changes", "list")[0])
     command = b'["put", [{"$raftd": ["class", ["Item", {"x": 1}]]}], {}, [], {"tagged": true}]'
@@ -332,7 +368,8 @@ class Shop(raftd.Replicated, local=["_seen", "__last"]):
     def run(self, code):
         self._seen.append(threading.Lock())
         self.__last = code
-        return eval(code, {"self": self, **{m.__name__: m for m in (copy, heapq, json, pydantic)}})
+        modules = array, copy, heapq, json, pydantic
+        return eval(code, {"self": self, **{module.__name__: module for module in modules}})
 
 
 def test_a_local_attribute_belongs_to_the_process_and_a_guess_is_named(member, caplog):
@@ -379,6 +416,15 @@ def test_the_values_of_a_large_dict_behave_as_a_list(member, code):
         "[[d.pop(key) for key in d.keys()], len(d)]",
         "[[d.update({'999': -1}), value][1] for value in d.values()]",
         "[[d.clear(), value][1] for value in d.values()]",
+        "[[heapq.heapify(v), v[0], v[-1]] for v in [d.keys()]]",
+        "[[v[0], heapq.heappush(v, -1), v[0], len(v)] for v in [d.values()]]",
+        "[[len(v), pydantic.TypeAdapter(list).dump_json(v)] for v in [d.values()]]",
+        "[[len(v), len(pydantic.TypeAdapter(list).validate_python(v)[0])] for v in [d.keys()]]",
+        "[[d.update({'0': d['0'] + 1}), heapq.heappop(d.values()), d['0']]]",
+        "[type(d.keys()) is list, json.dumps(d.keys()), ','.join(d.keys()), repr(d.values())]",
+        "[[each for each in v if each % 2 or v.remove(each)] for v in [d.values()]]",
+        "array.array('i', d.values()).tolist()",
+        "[d.keys() + d.values(), d.keys() == d.keys(), d.values() < d.values()]",
     ],
 )
 def test_a_large_dict_gives_the_same_lists_at_version_4(member, code):
@@ -387,6 +433,24 @@ def test_a_large_dict_gives_the_same_lists_at_version_4(member, code):
         shop.call("stock.update", {str(n): n for n in range(1000)})
         results.append(shop.call("run", f"(lambda d: {code})(self.stock)"))
     assert results[0] == results[1]
+
+
+@pytest.mark.parametrize(
+    ("code", "runs"),
+    [
+        ("next(iter(d.values()))", 1),
+        ("[sorted(d.keys()), sum(d.values()), dict(d), len(d.keys()), d.keys()]", 1),
+        ("[key for key in d.keys() if 1 / int(key)]", 1),
+        ("heapq.nsmallest(2, d.values())", 1),
+        ("heapq.heappop(d.values())", 2),
+    ],
+)
+def test_a_call_runs_again_only_if_a_list_was_bypassed(member, code, runs):
+    shop = member(Shop, 4)
+    shop.call("stock.update", {str(n): n for n in range(LAZY_ITEMS_LEAST)})
+    with contextlib.suppress(ZeroDivisionError):
+        shop.call("run", f"(lambda d: {code})(self.stock)")
+    assert len(shop.root._seen) == runs
 
 
 def test_an_iterator_outside_a_call_has_the_items_of_one_moment(member):

@@ -41,7 +41,7 @@ class _Parsed(NamedTuple):
 
 class _Announced(NamedTuple):
     methods: dict[str, tuple[str, int]]  # The signature and version of each.
-    classes: dict[str, list[str]]  # The fields or members of each.
+    classes: dict[str, frozenset[str]]  # The fields or members of each.
 
 
 class Abilities:
@@ -98,6 +98,21 @@ class Abilities:
                 return lacking
         return ""
 
+    def unrecorded(self, data: bytes) -> str:
+        """Return a field in the arguments of a command that its class's schema lacks so far.
+
+        A member that applies the command after a rollback would not know that it is a field.
+        """
+        try:
+            needs = self._parse(data).command.needs
+        except (RecursionError, Unreadable):
+            return ""
+        for _, name, field in sorted(need for need in needs if len(need) == 3):
+            schema = self._state.schemas.get(name)
+            if schema and schema.family in schemas.RECORDS and field not in schema.parts:
+                return f"the field {name}.{field}"
+        return ""
+
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.
 
@@ -121,7 +136,8 @@ class Abilities:
             if name not in theirs.methods:
                 return f"{type(self._state.objects['']).__name__}.{name}()"
         for name in sorted(set.intersection(*({*each.classes} for each in all_have))):
-            parts = sorted(set.intersection(*({*each.classes[name]} for each in all_have)))
+            common = frozenset.intersection(*(each.classes[name] for each in all_have))
+            parts = sorted(common.difference(theirs.classes.get(name, ())))
             needs = [("class", name), *(("class", name, part) for part in parts)]
             if lacking := next(filter(None, (_lacking(need, theirs) for need in needs)), ""):
                 return lacking
@@ -213,7 +229,7 @@ def _announced(features: frozenset[str]) -> _Announced:
     for feature in features:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))
-            found.classes[name] = parts
+            found.classes[name] = frozenset(parts)
             continue
         if feature.startswith(schemas.FEATURE_PREFIX):
             continue

@@ -47,6 +47,12 @@ class _Admission:
                     )
         own = own_schemas(self._state) if self._recorded else {}
         for name, schema in self._recorded.items():
+            if name not in own and name in classes.BY_NAME:
+                yield (
+                    f"{name} has {len(classes.BY_NAME[name].names)} members or fields, and a class"
+                    f" whose schema is recorded may have {schemas.PARTS_MAX}; put the further ones"
+                    " into another class"
+                )
             if name not in own:
                 yield self._renamed_class(name, schema, own)
                 continue

@@ -5,6 +5,7 @@ those of their schema: release 0.3.0 made keys from the class as it was at the t
 """
 
 import json
+import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -46,11 +47,31 @@ _TAGGED: Final = b'"$raftd":["class",['
 
 Features = frozenset[str]
 
+_log = logging.getLogger("raftd")
+
 
 def own_schemas(state: State) -> dict[str, Schema]:
     """Return the schemas of this program: of all declared classes, and of the objects."""
-    found = {name: own_schema(form) for name, form in list(classes.BY_NAME.items())}
-    return found | state.mangled
+    forms = list(classes.BY_NAME.items())
+    return {name: own_schema(form) for name, form in forms if _has_schema(form)} | state.mangled
+
+
+def _has_schema(form: classes.Form) -> bool:
+    """Release 0.3.0 takes a class of any size, so a larger one is stored as it was there."""
+    if len(form.names) > schemas.PARTS_MAX:
+        _warn_of_size(form.name, len(form.names))
+    return len(form.names) <= schemas.PARTS_MAX
+
+
+@lru_cache(1024)
+def _warn_of_size(name: str, size: int) -> None:
+    _log.warning(
+        "%s has %d members or fields, and the log records at most %d, so raftd cannot refuse an"
+        " unsafe change of it; only add members, or store their values instead",
+        name,
+        size,
+        schemas.PARTS_MAX,
+    )
 
 
 def note_mangled(state: State) -> None:
@@ -154,13 +175,14 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
     """
     state, draft = transaction.state, transaction.draft(SCHEMAS)
     sets = sets_in(state.tables, state.objects[""]._raftd_marker)
+    mine = own_schemas(state)
     for name, schema in _schemas_in(command).items():
         before = state.schemas.get(name)
         if not schemas.follows(schema, before):
             continue  # Another member has proposed it too.
         values = (text for part in schema.parts.values() for text in (part.first, part.default))
         decode_given(f"[{','.join(filter(None, values))}]".encode(), set())
-        own = own_schemas(state).get(name)
+        own = mine.get(name)
         if own is not None and (why := schemas.conflict(name, schema, own)):
             raise CannotApply(why)
         draft.put(name, schema.text().encode())
@@ -179,6 +201,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
 def load_schemas(tables: Mapping[str, Table]) -> dict[str, Schema]:
     """Return the recorded schemas, and have the classes of this program follow them."""
     rows = tables[SCHEMAS].rows if SCHEMAS in tables else {}
-    found = {name: Schema.parse(row, _CODEC) for name, row in rows.items() if name != _UNCHECKED}
+    texts = {name: row.decode() for name, row in rows.items() if name != _UNCHECKED}
+    found = {name: Schema.parse(text, _CODEC) for name, text in texts.items()}
     follow(found)
     return found

@@ -1,133 +1,277 @@
 """Instances that carry stored fields which their class lacks, so that writing them loses none.
 
-Such an instance has a subclass of the declared class. So the fields also follow it through
-``dataclasses.replace``, ``_replace``, ``model_copy`` and other copies.
+Such an instance is of exactly the declared class, as it is on the members that have the fields. So
+they are kept in a table by its identity. When a class first has such an instance, it gets wrappers
+that pass the fields on to copies and compare them; for other instances these change nothing.
+
+An instance that a method builds from a listing of another one's fields cannot get them. The
+wrappers count such listings, so that the member stops before it stores what others would not.
 """
 
-import copy
 import dataclasses
-from abc import ABCMeta
+import functools
+import inspect
+import operator
+import sys
+import threading
 from collections.abc import Callable
-from functools import cache
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying
+
+_COPIERS: Final = ("__copy__", "__deepcopy__", "__replace__", "_replace", "__setstate__")
+_LISTERS: Final = ("__iter__", "_asdict", "model_dump", "model_dump_json")
+_ORDERINGS: Final = ("__lt__", "__le__", "__gt__", "__ge__")
+_UNPRUNED_LEAST: Final = 64
 
 
 class Carried(NamedTuple):
     """Fields by their stored names."""
 
     values: dict[str, Any]
-    # The names of those that tell it from an instance with the same other fields.
-    distinct: tuple[str, ...] = ()
-    # Other members have one of these, and so would tell it from an instance that a method makes.
-    is_in_use: bool = False
+    # Those that tell it from an instance without them: the position in the schema, and the default.
+    distinct: dict[str, tuple[int, Any]]
+    unusual: frozenset[str] = frozenset()  # Those that do not have their default.
+    # Those that ``dataclasses.replace`` gives their default again.
+    uncopied: frozenset[str] = frozenset()
 
 
-NOTHING: Final = Carried({})
+NOTHING: Final = Carried({}, {})
+
+
+class _Table:
+    """The carried fields by the id of their instance.
+
+    Tuples and slots allow no weak reference. So an entry holds its instance, whose id is then never
+    used again, and is removed some time after nothing else does.
+    """
+
+    def __init__(self) -> None:
+        self.entries: dict[int, tuple[Any, Carried]] = {}
+        self._prune_at = _UNPRUNED_LEAST
+
+    def add(self, instance: Any, carried: Carried) -> None:
+        self.entries[id(instance)] = instance, carried
+        if len(self.entries) > self._prune_at:
+            self._prune()
+
+    def _prune(self) -> None:
+        unused = _references((object(), NOTHING))
+        # The newest first: an instance is made after those in its fields, and holds them.
+        for key in reversed(list(self.entries)):
+            if (entry := self.entries.get(key)) and _references(entry) == unused:
+                self.entries.pop(key, None)
+        self._prune_at = 2 * len(self.entries) + _UNPRUNED_LEAST
+
+
+def _references(entry: tuple[Any, Carried]) -> int:
+    return sys.getrefcount(entry[0])
+
+
+_table: Final = _Table()
+_preparing: Final = threading.RLock()
 
 
 def carried_by(value: Any) -> Carried:
-    return getattr(value, "_raftd_carried", NOTHING) if issubclass(type(value), _Base) else NOTHING
+    entry = _table.entries.get(id(value))
+    return NOTHING if entry is None else entry[1]
 
 
-def make(form: classes.Record, data: dict[str, Any], carried: Carried) -> Any:
-    """Return an instance with these fields."""
-    if not carried.values:
-        return form.read(data)
-    kind = _carrier(form.kind)
-    classes.BY_TYPE[kind] = form
-    instance = form.read(data, kind)
-    object.__setattr__(instance, "_raftd_carried", carried)
+def carry(instance: Any, carried: Carried) -> Any:
+    """Give an instance these fields, and return it."""
+    if carried.values:
+        if "_raftd_carried" not in vars(type(instance)):
+            _prepare(type(instance))
+        _table.add(instance, carried)
     return instance
 
 
-def _carrying(plain: Any, carried: Carried) -> Any:
-    form: Any = classes.BY_TYPE[type(plain)]
-    return make(form, form.write(plain), carried)
+def _prepare(kind: Any) -> None:
+    wrappers: dict[str, Callable[[Any], Any]] = {"__reduce_ex__": _reducing}
+    wrappers |= dict.fromkeys(_COPIERS, _copying)
+    if isinstance(classes.BY_TYPE.get(kind), classes.Model):
+        wrappers["copy"] = _copying
+    if not dataclasses.is_dataclass(kind):
+        wrappers |= dict.fromkeys(_LISTERS, _listing)
+    with _preparing:
+        if "_raftd_carried" in vars(kind):
+            return
+        if _compares_fields(kind.__eq__):
+            wrappers |= {"__eq__": _equating, "__hash__": _hashing}
+            if kind.__ne__ is tuple.__ne__:
+                kind.__ne__ = object.__ne__
+        for name in _ORDERINGS:
+            if _compares_fields(getattr(kind, name)):
+                wrappers[name] = _ordering
+        if dataclasses.is_dataclass(kind):
+            wrappers["__init__"] = _initializing
+            del wrappers["__replace__"]  # It is ``dataclasses.replace``.
+            type.__setattr__(kind, "__dataclass_fields__", _FieldsOf(kind.__dataclass_fields__))
+        for name, wrap in wrappers.items():
+            if (original := getattr(kind, name, None)) is not None:
+                setattr(kind, name, functools.wraps(original)(wrap(original)))
+        type.__setattr__(kind, "_raftd_carried", property(_replaced))
 
 
-def _plain(value: Any) -> Any:
-    if not issubclass(type(value), _Base):
-        return value
-    form = classes.BY_TYPE[type(value)]
-    return form.read(form.write(value))
+# --- copies -------------------------------------------------------------------------------------
 
 
-class _Base:
-    __slots__ = ()
+def _copying(original: Any) -> Callable[..., Any]:
+    def copy(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        result = _unlisted(original, self, *args, **kwargs)
+        is_copy = type(result) is type(self) and result is not self
+        return carry(result, carried_by(self)) if is_copy else result
 
-    def __init_subclass__(cls) -> None:
-        """The program's own hook for subclasses is not meant for these."""
+    return copy
 
-    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
-        return _carrying, (_plain(self), carried_by(self))
 
-    def __copy__(self) -> Any:
-        return _carrying(copy.copy(_plain(self)), carried_by(self))
+def _reducing(original: Any) -> Callable[..., Any]:
+    def reduce(self: Any, protocol: int, /) -> Any:
+        reduced, carried = _unlisted(original, self, protocol), carried_by(self)
+        if carried is NOTHING or isinstance(reduced, str):
+            return reduced
+        return functools.partial(_rebuild, carried, reduced[0]), *reduced[1:]
 
-    def __deepcopy__(self, memo: Any = None) -> Any:
-        return _carrying(*copy.deepcopy((_plain(self), carried_by(self)), memo))
+    return reduce
+
+
+def _rebuild(carried: Carried, factory: Callable[..., Any], /, *args: Any) -> Any:
+    return carry(factory(*args), carried)
 
 
 @dataclasses.dataclass
 class _Replaceable:
     """``dataclasses.replace`` passes this on to the constructor, while ``fields`` hides it."""
 
-    _raftd_carried: dataclasses.InitVar[Carried] = NOTHING
+    _raftd_carried: dataclasses.InitVar[Any] = None
 
 
-@cache
-def _carrier(kind: Any) -> type:
-    namespace = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
-    if issubclass(kind, tuple):
-        namespace["_replace"] = namespace["__replace__"] = _replace
-    else:
-        namespace["__slots__"] = ("_raftd_carried",)
-    if dataclasses.is_dataclass(kind):
-        fields = kind.__dataclass_fields__ | _Replaceable.__dataclass_fields__
-        namespace |= {"__dataclass_fields__": fields, "__init__": _initializer(kind)}
-    if kind.__eq__ is not object.__eq__:
-        namespace |= {"__eq__": _equals, "__ne__": object.__ne__}
-        namespace["__hash__"] = kind.__hash__ and _hash
-    namespace |= {name: _comparison(name) for name in ("__lt__", "__le__", "__gt__", "__ge__")}
-    # The metaclass of pydantic would build the model anew.
-    new: Any = ABCMeta.__new__ if isinstance(kind, ABCMeta) else type.__new__
-    made: type = new(type(kind), kind.__name__, (_Base, kind), namespace)
-    return made
+class _FieldsToReplace(dict[str, Any]):
+    def values(self) -> Any:
+        return [*super().values(), *_Replaceable.__dataclass_fields__.values()]
 
 
-def _initializer(kind: Any) -> Callable[..., None]:
+class _FieldsOf:
+    """The ``__dataclass_fields__`` of a class, which has one more for an instance that carries."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self._own, self._extended = fields, _FieldsToReplace(fields)
+
+    def __get__(self, instance: Any, owner: type | None = None) -> dict[str, Any]:
+        if carried_by(instance) is NOTHING:
+            return self._own
+        _count_listing(instance, 1)
+        return self._extended
+
+
+def _replaced(instance: Any) -> Carried:
+    """Return the fields that ``dataclasses.replace`` would pass on if the class had them."""
+    _count_listing(instance, -1)
+    values, distinct, unusual, uncopied = carried_by(instance)
+    return Carried(
+        {name: value for name, value in values.items() if name not in uncopied},
+        {name: place for name, place in distinct.items() if name not in uncopied},
+        unusual - uncopied,
+        uncopied,
+    )
+
+
+def _initializing(original: Any) -> Callable[..., None]:
     def initialize(self: Any, /, *args: Any, _raftd_carried: Any = NOTHING, **kwargs: Any) -> None:
-        kind.__init__(self, *args, **kwargs)
-        object.__setattr__(self, "_raftd_carried", _raftd_carried)
+        original(carry(self, _raftd_carried), *args, **kwargs)
 
     return initialize
 
 
-def _replace(self: Any, /, **changes: Any) -> Any:
-    return _carrying(_plain(self)._replace(**changes), carried_by(self))
+# --- listings -----------------------------------------------------------------------------------
 
 
-def _equals(self: Any, other: Any) -> Any:
-    mine, theirs = carried_by(self), carried_by(other)
-    if mine.distinct and theirs.distinct:
-        if any(
-            mine.values.get(name) != theirs.values.get(name)
-            for name in {*mine.distinct, *theirs.distinct}
-        ):
-            return False
-    elif applying.version and (mine.is_in_use or theirs.is_in_use):
-        return False
-    return _plain(self) == _plain(other)
+def _count_listing(instance: Any, step: int) -> None:
+    if applying.version:
+        listed, name = applying.transaction.listed, classes.BY_TYPE[type(instance)].name
+        for field in carried_by(instance).unusual:
+            listed[name, field] = listed.get((name, field), 0) + step
 
 
-def _hash(self: Any) -> int:
-    """Keep it apart from an instance without these fields, or a stored set would lose an item."""
-    distinct = carried_by(self).distinct
-    return hash((_plain(self), distinct)) if distinct else hash(_plain(self))
+def is_listed(name: str, field: str) -> bool:
+    """Return whether the running call has taken apart an instance with a value in this field."""
+    return (
+        applying.transaction is not None and applying.transaction.listed.get((name, field), 0) > 0
+    )
 
 
-def _comparison(name: str) -> Callable[[Any, Any], Any]:
-    return lambda self, other: getattr(_plain(self), name)(_plain(other))
+def _listing(original: Any) -> Callable[..., Any]:
+    def list_fields(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if carried_by(self) is not NOTHING:
+            _count_listing(self, 1)
+        return original(self, *args, **kwargs)
+
+    return list_fields
+
+
+def _unlisted(function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function whose result gets the carried fields, so that its listings are harmless."""
+    if (transaction := applying.transaction) is None:
+        return function(*args, **kwargs)
+    before = transaction.listed.copy()
+    try:
+        return function(*args, **kwargs)
+    finally:
+        transaction.listed = before
+
+
+# --- comparisons --------------------------------------------------------------------------------
+
+
+def _compares_fields(method: Any) -> bool:
+    """Return whether a method would use a field that is added; the program's own would not."""
+    method = inspect.unwrap(method, stop=lambda each: not inspect.isfunction(each))
+    if not inspect.isfunction(method):
+        return getattr(method, "__objclass__", None) is tuple
+    is_from_dataclass = method.__code__.co_qualname.startswith("__create_fn__.")
+    return is_from_dataclass or method.__module__ == "pydantic.main"
+
+
+def _hidden(one: Any, other: Any) -> list[list[Any]]:
+    """Return the values by which a class with the carried fields would go on to compare the two."""
+    both = carried_by(one), carried_by(other)
+    places = both[0].distinct | both[1].distinct
+    names = sorted(places, key=lambda name: places[name][0])
+    return [[each.values.get(name, places[name][1]) for name in names] for each in both]
+
+
+def _equating(original: Any) -> Callable[[Any, Any], Any]:
+    def equals(self: Any, other: Any) -> Any:
+        result = original(self, other)
+        mine, theirs = carried_by(self).distinct, carried_by(other).distinct
+        # A method must get the answer of a member that has the fields, now or when it replays the
+        # call. Other code compares a value with one that it has made, and expects its own fields.
+        if result is True and ((mine or theirs) if applying.version else (mine and theirs)):
+            return operator.eq(*_hidden(self, other))
+        return result
+
+    return equals
+
+
+def _hashing(original: Any) -> Callable[[Any], int]:
+    def hash_of(self: Any) -> int:
+        # Apart from an instance without these fields, or a stored set would lose an item.
+        own: int = original(self)
+        distinct = carried_by(self).distinct
+        return hash((own, *distinct)) if distinct else own
+
+    return hash_of
+
+
+def _ordering(original: Any) -> Callable[[Any, Any], Any]:
+    compare = getattr(operator, original.__name__)
+
+    def order(self: Any, other: Any) -> Any:
+        result = original(self, other)
+        is_hidden = carried_by(self).distinct or carried_by(other).distinct
+        if is_hidden and type(other) is type(self) and result == original(other, self):
+            return compare(*_hidden(self, other))  # The other fields are equal.
+        return result
+
+    return order

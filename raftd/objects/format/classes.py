@@ -68,6 +68,10 @@ class Form:
         self._stored = dict(renamed)
         self._own = {stored: own for own, stored in renamed.items()}
 
+    @cached_property
+    def name_set(self) -> frozenset[str]:
+        return frozenset(self.names)
+
     def stored_name(self, own: str) -> str:
         return self._stored.get(own, own)
 
@@ -145,11 +149,10 @@ class Enum(Form):
         return [data]
 
     def parts(self, text: _Text) -> dict[str, Part]:
-        is_fixed = issubclass(self.kind, (int, float, str))
-        return {
-            self.write(each): Part(text(each.value) if is_fixed else None, is_fixed=is_fixed)
-            for each in self._members.values()
-        }
+        members = {self.write(each): each for each in self._members.values()}
+        if not issubclass(self.kind, (int, float, str)):
+            return dict.fromkeys(members, Part())
+        return {name: Part(text(each.value), is_fixed=True) for name, each in members.items()}
 
 
 class Flag(Form):
@@ -222,22 +225,18 @@ class Record(Form):
         elif default is not _MISSING:
             self.defaults[name] = default
 
-    @cached_property
-    def name_set(self) -> frozenset[str]:
-        return frozenset(self.names)
-
     def write(self, value: Any) -> Any:
         data = self._fields_of(value)
         return {self.stored_name(k): v for k, v in data.items()} if self._stored else data
 
-    def read(self, data: Any, kind: type | None = None) -> Any:
-        """Make an instance, or one of a subclass; fields that ``data`` lacks get their default."""
+    def read(self, data: Any) -> Any:
+        """Make an instance; fields that ``data`` lacks get their default."""
         fields = {name: data[name] if name in data else self._default(name) for name in self.names}
         others = {k: v for k, v in data.items() if k not in fields and k not in self._stored}
         if self._own:
             fields = {self.own_name(name): value for name, value in fields.items()}
             others = {self.own_name(name): value for name, value in others.items()}
-        return self._make(kind or self.kind, fields, others)
+        return self._make(self.kind, fields, others)
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
         raise NotImplementedError
@@ -285,6 +284,7 @@ class Record(Form):
                 default,
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
+                is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
@@ -293,6 +293,9 @@ class Record(Form):
         return found
 
     def _is_compared(self, name: str) -> bool:
+        return True
+
+    def _is_copied(self, name: str) -> bool:
         return True
 
     def is_argument(self, own: str) -> bool:
@@ -356,7 +359,7 @@ class _NamedTuple(Record):
             self._add_field(field, kind._field_defaults.get(field, _MISSING))
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
-        return dict(zip(self.kind._fields, value, strict=True))
+        return dict(zip(self.kind._fields, tuple.__iter__(value), strict=True))
 
     def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
         return tuple.__new__(kind, fields.values())
@@ -406,12 +409,15 @@ class _Dataclass(Record):
     def compared(self, value: Any) -> dict[str, Any]:
         if not self.kind.__dataclass_params__.eq:
             return super().compared(value)
-        fields = [field.name for field in dataclasses.fields(value) if field.compare]
+        fields = [field.name for field in dataclasses.fields(self.kind) if field.compare]
         return {self.stored_name(name): getattr(value, name, None) for name in fields}
 
     def _is_compared(self, name: str) -> bool:
         field = self.kind.__dataclass_fields__[self.own_name(name)]
         return bool(field.compare) or not self.kind.__dataclass_params__.eq
+
+    def _is_copied(self, name: str) -> bool:
+        return bool(self.kind.__dataclass_fields__[self.own_name(name)].init)
 
 
 class Model(Record):

@@ -511,10 +511,10 @@ class _Encoder:
                 f"{self._where} holds a {name} that only version {notes[VERSION]} of its hooks can"
                 " store, which needs cluster version 4"
             )
-        if isinstance(form, classes.Enum) and data not in form.names:
+        if isinstance(form, classes.Enum) and data not in form.name_set:
             raise Unstorable(
-                f"{self._where} holds a value that is no member of {form.name}; to store those of"
-                " _missing_, declare the class with encode= and decode="
+                f"{self._where} holds a value that is not a member of {form.name}; to store those"
+                " of _missing_, declare the class with encode= and decode="
             )
         conversions, converted = self._conversions, self.convert(data)
         if isinstance(form, classes.Hooks) and self._tries:

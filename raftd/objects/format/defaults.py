@@ -26,6 +26,7 @@ _MODEL_FACTORIES: Final = (
 def follow(schemas: dict[str, Schema]) -> None:
     """Prepare the classes whose defaults differ from those of ``schemas``."""
     forms = [form for form in list(classes.BY_TYPE.values()) if form.name in schemas]
+    forms = [form for form in forms if isinstance(form, classes.Record)]
     differing = [form for form in forms if _differences(form, schemas[form.name])]
     if any(isinstance(form, classes.Model) for form in differing):
         # One model makes those in its fields without calling their constructors.
@@ -55,7 +56,7 @@ def _in_effect(kind: type) -> dict[str, bytes]:
 
 
 def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
-    """Return whether a field that is no argument still has the value of its factory."""
+    """Return whether a field that is not an argument still has the value of its factory."""
     own = own_schema(form).parts[form.stored_name(name)].default
     return text_of(getattr(instance, name, None)) == own
 

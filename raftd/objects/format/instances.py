@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import carried, classes
 from raftd.objects.format.features import applying
-from raftd.objects.format.schemas import FLAG, RECORDS, Part, Schema
+from raftd.objects.format.schemas import FLAG, RECORDS, Schema
 
 # Keys beside the tag of an instance, which earlier releases pass over.
 NAMES: Final = "$raftd.names"
@@ -110,6 +110,12 @@ def _recorded_fields(
     data = kept.values | own
     for name, part in schema.parts.items():
         if name not in data and name not in form.names:
+            if not part.is_retired and carried.is_listed(form.name, name):
+                applying.lacking = (
+                    f"a method has listed the fields of a value that has the field {form.name}."
+                    f"{name}, which this program lacks, and writes one without it (before the"
+                    " next rollback, let it use dataclasses.replace, _replace or model_copy)"
+                )
             data[name] = _value(part.default, parse)
     for name in form.names:
         # Members that lack a new field do not write it either.
@@ -167,7 +173,7 @@ def read(
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
     initial = {name: form.initial(name) for name in form.names if name not in data}
-    return carried.make(form, initial | data, _to_carry(form, data, schema, text, parse))
+    return carried.carry(form.read(initial | data), _to_carry(form, data, schema, text, parse))
 
 
 def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
@@ -217,20 +223,25 @@ def _to_carry(
     form: classes.Record, data: dict[str, Any], schema: Schema | None, text: Text, parse: Parse
 ) -> carried.Carried:
     parts = schema.parts if schema else {}
-    values, distinct = {}, list[tuple[str, Part]]()
-    for name, value in data.items():
+    values, distinct, unusual = {}, {}, set()
+    for name, value in sorted(data.items()):
         part, is_own = parts.get(name), name in form.name_set
         if part is None:
             if (schema is not None) if is_own else not (name[:1] == "$" or form.keeps_attributes):
                 values[name] = value
         elif not is_own:
-            is_default = text(value) == text(_value(part.default, parse))
-            if not (is_default and part.default == part.first):
+            default = _value(part.default, parse)
+            is_default = text(value) == text(default)
+            # In an entry also the default, which tells a stored instance from one built anew.
+            is_shared = applying.features.in_entry and not part.is_retired
+            if is_shared or not (is_default and part.default == part.first):
                 values[name] = value
+            if not is_default:
+                unusual.add(name)
             if part.is_compared and not is_default:
-                distinct.append((name, part))
-    names = tuple(sorted(name for name, _ in distinct))
-    return carried.Carried(values, names, any(not part.is_retired for _, part in distinct))
+                distinct[name] = list(parts).index(name), default
+    uncopied = frozenset(name for name in values if name in parts and not parts[name].is_copied)
+    return carried.Carried(values, distinct, frozenset(unusual), uncopied)
 
 
 def schema_of(value: Any) -> Schema | None:

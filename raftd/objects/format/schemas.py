@@ -7,10 +7,14 @@ and no key of a set is ever rewritten.
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields, replace
-from typing import Any, Final
+from dataclasses import dataclass, field
+from functools import cached_property, lru_cache
+from typing import Any, Final, NamedTuple
 
 FEATURE_PREFIX: Final = "schema "
+
+PARTS_MAX: Final = 10_000
+"""Members or fields of a class whose schema is recorded, which a node does without a pause."""
 
 DATACLASS: Final = "dataclass"
 TUPLE: Final = "named tuple"
@@ -23,8 +27,7 @@ OBJECT: Final = "replicated object"
 """The families of classes. The parts of an object are its attributes with mangled names."""
 
 
-@dataclass(frozen=True, slots=True)
-class Part:
+class Part(NamedTuple):
     """A field, a member of an enum, or a version of hooks. Values are JSON text."""
 
     # Of a field: its value where none is stored. Of a member: its bit, or the value that it equals.
@@ -32,6 +35,7 @@ class Part:
     default: str | None = None  # For new instances; None if it has none, or a random one.
     is_required: bool = False
     is_compared: bool = True
+    is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
     type: str = ""  # That to which the class converts the field.
@@ -39,7 +43,7 @@ class Part:
     is_retired: bool = False  # No member has it any longer.
 
 
-_USUAL: Final = [(each.name, each.default) for each in fields(Part)]
+_USUAL: Final = list(Part._field_defaults.items())
 """Left out of the text, which each member announces for all parts of all classes."""
 
 
@@ -60,28 +64,41 @@ class Schema:
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
     def text(self) -> str:
-        parts = {
-            name: {key: value for key, usual in _USUAL if (value := getattr(part, key)) != usual}
-            for name, part in self.parts.items()
+        return self._text
+
+    @cached_property
+    def _text(self) -> str:
+        written = {
+            part: {key: own for (key, usual), own in zip(_USUAL, part, strict=True) if own != usual}
+            for part in set(self.parts.values())
         }
+        parts = {name: written[part] for name, part in self.parts.items()}
         return json.dumps([self.family, self.number, parts], separators=(",", ":"))
 
     @classmethod
-    def parse(cls, text: str | bytes, codec: Any = None) -> "Schema":
+    def parse(cls, text: str, codec: Any = None) -> "Schema":
         """Return the schema of `text`; ValueError, TypeError or AttributeError if it is none."""
-        family, number, given = json.loads(text)
-        parts = {name: Part(**part) for name, part in given.items()}
-        if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
+        return cls(*_parse(text), codec)
+
+
+@lru_cache(1024)
+def _parse(text: str) -> tuple[str, dict[str, Part], int]:
+    """Parse a schema once, although each member announces it, and each change loads them all."""
+    family, number, given = json.loads(text)
+    usual = Part()
+    parts = {name: usual if part == {} else Part(**part) for name, part in given.items()}
+    if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
+        raise ValueError(text)
+    for part in set(parts.values()):
+        values = [json.loads(each) for each in (part.first, part.default) if each is not None]
+        if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
-        for part in parts.values():
-            values = [json.loads(each) for each in (part.first, part.default) if each is not None]
-            if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
-                raise ValueError(text)
-        return cls(family, parts, number, codec)
+    return family, parts, number
 
 
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
     """Return the next schema to record, given those of all members; None if there is none."""
+    members = [each for at, each in enumerate(members) if each not in members[:at]]
     if recorded is not None and members and all(each.parts == recorded.parts for each in members):
         return None
     if recorded is None:
@@ -92,7 +109,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
             if key not in parts and all(key in member.parts for member in members):
-                parts[key] = replace(part, is_added=True, is_implied=True)
+                parts[key] = part._replace(is_added=True, is_implied=True)
         if parts == recorded.parts:
             return None
         result = Schema(recorded.family, parts, recorded.number + 1)
@@ -111,9 +128,11 @@ def follows(schema: Schema, recorded: Schema | None) -> bool:
 
 def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
+    if found and found.count(part) == len(found):
+        return part
     if len({(each.default, each.is_required) for each in found}) == 1:
-        part = replace(part, default=found[0].default, is_required=found[0].is_required)
-    return replace(part, is_retired=not found)
+        part = part._replace(default=found[0].default, is_required=found[0].is_required)
+    return part._replace(is_retired=not found)
 
 
 def conflict(name: str, recorded: Schema, own: Schema) -> str:
@@ -123,6 +142,8 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
             f"{name} is stored as a {recorded.family}, and is a {own.family} here; keep the class,"
             " declare the new one under another name, and convert the values in a method"
         )
+    if own.parts == recorded.parts:
+        return ""
     lacked = [k for k, part in recorded.parts.items() if k not in own.parts and not part.is_retired]
     new = [key for key in own.parts if key not in recorded.parts]
     if own.family == OBJECT:
@@ -150,7 +171,7 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     changes = (
         _change(f"{name}.{key}", own.family, recorded.parts[key], part)
         for key, part in own.parts.items()
-        if key in recorded.parts
+        if recorded.parts.get(key, part) != part
     )
     return next(filter(None, changes), "")
 
@@ -169,7 +190,7 @@ def _change(name: str, family: str, recorded: Part, own: Part) -> str:
             )
     elif own.is_fixed and recorded.default is not None and own.default != recorded.default:
         return (
-            f"{name} has another default than {recorded.default}, and is no argument of the"
+            f"{name} has another default than {recorded.default}, and is not an argument of the"
             " constructor; keep the default, and set the field in your methods"
         )
     return ""

@@ -22,7 +22,7 @@ BUILT_IN: Final[dict[bytes, type["Stateful"]]] = {}
 """The built-in classes by their marker."""
 
 PLAIN_OBJECT: Final = OBJECT + b"Replicated"
-"""The marker of every class that is no collection."""
+"""The marker of every class that is not a collection."""
 
 
 class Place(NamedTuple):

@@ -2,6 +2,7 @@
 
 import sys
 import types
+from contextlib import suppress
 from functools import lru_cache
 
 from raftd.objects.apply.persist import initial_values_command, shapes_command
@@ -112,6 +113,9 @@ class Cluster:
                 break
             if lacking:
                 raise Refused(f"a member lacks {lacking}")
+        with suppress(ValueError):
+            if getattr(node.machine, "_raftd_unrecorded", lambda _: "")(command):
+                self.record(node)  # The node has its caller wait for that.
         self._log.append(command)
         for each in [node, *self.running()]:
             self.catch_up(each)

@@ -1,10 +1,12 @@
 """Writes the source of each release of a class called ``Item``.
 
-A release also defines three functions, which do not depend on raftd:
+A release also defines functions, which do not depend on raftd:
 
 ``build(n)``    a value, as a method or a caller makes it; ``build(n, True)`` sets all that it can
 ``bump(value)`` the value that a method stores in its place
 ``meaning(v)``  a dict of what the value says, by names that no release changes
+
+That of a class with fields also has ``COPIES``, the ways to copy a value.
 """
 
 from dataclasses import dataclass, field, replace
@@ -14,7 +16,7 @@ SAFE, REFUSED = "safe", "refused"
 IF_STORED = "refused while a stored value needs it"
 
 HEAD = """
-import collections, dataclasses, enum, typing
+import collections, copy, dataclasses, enum, pickle, typing
 from decimal import Decimal
 import raftd
 """
@@ -104,6 +106,8 @@ def _record(kind, fields, declaration="", name="Item"):
     lines += [
         f"def build(n, full=False): return {full} if full else {plain}",
         f"def bump(value): return {bump}",
+        "COPIES = [copy.copy, copy.deepcopy, lambda value: pickle.loads(pickle.dumps(value))]",
+        "COPIES += [copy.replace] if hasattr(copy, 'replace') else []",
         f"def meaning(value): return {{k: getattr(value, name) for k, name in {names}.items()}}",
         "def bumped(meant): return {**meant, 'a': meant['a'] + 100}",
     ]

@@ -67,6 +67,25 @@ class Root(raftd.Replicated):
             self.put(bump(value))
 
     @raftd.replicated
+    def duplicate(self, way):
+        values, ways = self.values(), globals().get("COPIES", [copy.copy])
+        {place.clear}
+        for value in values:
+            self.put(ways[way % len(ways)](value))
+
+    @raftd.replicated
+    def examine(self, is_hashable):
+        # All that a method can ask about values without naming a field that may change.
+        kind, values = type(build(0)), self.values()
+        others = [*values[-3:], *map(bump, values[-1:]), *map(copy.copy, values[-1:])]
+        others += [build(meaning(value).get("a", 0)) for value in values[-3:]]
+        return [
+            [[type(value) is kind, value.__class__ is kind] for value in others],
+            [[one == other, one != other] for one in others for other in others],
+            [other in set(values) for other in others] if is_hashable else [],
+        ]
+
+    @raftd.replicated
     def discard(self, value):
         return self.held.discard(value)
 

@@ -7,7 +7,7 @@ import tracemalloc
 from contextlib import contextmanager, suppress
 
 from raftd.objects.state.runner import run_read
-from tests.objects.changes.cluster import Cluster, Wrong
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Node, Program, Wrong
 
 _HEAD = """
 import collections, dataclasses, functools, weakref
@@ -124,6 +124,8 @@ _FIRST_ITEMS = (
 _FIRST_IN_CALLS = (
     "next(iter(self.stock.values()))",
     "next(iter(self.stock.keys()))",
+    "[next(iter(values)) for values in [self.stock.values()] if values]",
+    "self.stock.keys()[0]",
     "[self.tags.discard(tag) for tag, _ in zip(self.tags, 'a')]",
 )
 
@@ -230,9 +232,58 @@ def _first_items(sizes):
         for code in (*_FIRST_ITEMS, *_FIRST_IN_CALLS):
             found[code] = _cost(cluster.call, node, "call", code)
         costs.append(found)
-    for code, (calls, memory) in costs[0].items():
-        if costs[1][code][0] > 1.5 * calls or costs[1][code][1] > memory + 20_000:
-            raise Wrong(f"the cost of {code} grows from {costs[0][code]} to {costs[1][code]}")
+    _compare(*costs)
+
+
+def _compare(small, large):
+    for code, (calls, memory) in small.items():
+        if large[code][0] > 1.5 * calls or large[code][1] > memory + 20_000:
+            raise Wrong(f"the cost of {code} grows from {small[code]} to {large[code]}")
+
+
+_PRIVATE = """
+import collections, raftd
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        size = {size}
+        self._table = {{str(n): [n] for n in range(size)}}
+        self._index = collections.defaultdict(list, {{n: [n] for n in range(size)}})
+        self._rows, self._names = [[n] for n in range(size)], set(range(size))
+        self._nested = {{"counts": collections.Counter(range(size))}}
+        self.table = {{str(n): [n] for n in range(size)}}
+
+    @raftd.readonly
+    def read(self, code):
+        eval(code, {{"self": self}})
+"""
+_TOUCHES = (
+    "self.table['5']",
+    "self._table['5']",
+    "[self._table.get('x'), 'x' in self._table, len(self._table)]",
+    "next(iter(self._table.values()))",
+    "self._rows[-1], self._rows[:3]",
+    "5 in self._names",
+    "self._nested['counts'][5]",
+    "self._index['missing']",
+    "self._table['5'].append(1)",
+    "self._rows.append(1), self._names.add('x')",
+)
+
+
+def _touches(sizes):
+    """A read costs what it touches of a large attribute."""
+    costs = []
+    for size in sizes:
+        node = Node(Program(_PRIVATE.format(size=size)), CLUSTER_VERSION)
+        found = {}
+        for code in _TOUCHES:
+            found[f"{code} in a read"] = _cost(node.root.read, code)
+            run_read(node.machine.state, "read", [code], {})
+            linearizable = _cost(run_read, node.machine.state, "read", [code], {})
+            found[f"{code} in a linearizable read"] = linearizable
+        costs.append(found)
+    _compare(*costs)
 
 
 def trials(sizes=(2000, 20_000)):
@@ -243,4 +294,5 @@ def trials(sizes=(2000, 20_000)):
         yield name, _in_a_call, (route, _CHANGES[1])
     for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1]):
         yield f"{way}: {change}", _outside_a_call, (way, change)
+    yield "touched items", _touches, (sizes,)
     yield "first items", _first_items, (sizes,)

@@ -49,7 +49,8 @@ class Run:
             for node in waiting:
                 self._deploy(node, goal)
                 if chance.random() < 0.5:
-                    self._change(node)
+                    chance.choice([self._change, self._duplicate])(node)
+                self._examine(node)
             self._cluster.record(chance.choice(nodes))
             self._put(chance.choice(nodes), full=chance.random() < 0.5)
             self._look()
@@ -62,7 +63,7 @@ class Run:
 
     def _moves(self):
         moves = [self._put, self._put_all, self._make, self._change, self._cluster.record]
-        moves += [self._crash, self._save, self._lag]
+        moves += [self._duplicate, self._examine, self._crash, self._save, self._lag]
         return moves + [self._discard] * (self._name == "ReplicatedSet")
 
     # --- calls ----------------------------------------------------------------------------------
@@ -116,6 +117,15 @@ class Run:
         before, self._model = self._model, []
         for meant in before:
             self._add(node.program.module.bumped(meant))
+
+    def _duplicate(self, node):
+        self._call(node, "duplicate", self._chance.randrange(12))
+
+    def _examine(self, node):
+        """Members must give the same answers, which the digest has."""
+        kinds_of_values, *_ = self._call(node, "examine", self._case.is_hashable)
+        if not all(map(all, kinds_of_values)):
+            raise Wrong("a value is not of exactly its declared class")
 
     def _discard(self, node):
         node.program.enter()
