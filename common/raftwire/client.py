@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from os import getpid
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
 
 from raftwire._calls import Step
 from raftwire._old_names import module_getattr
@@ -29,6 +29,19 @@ if TYPE_CHECKING:
     from raftwire.lock import Lock
 
 T = TypeVar("T")
+
+
+class _FailedStart(NamedTuple):
+    """The wait for the start of a stream that has ended with an error."""
+
+    error: AdminError
+    began_at: float
+    ended_at: float
+
+    @property
+    def spent(self) -> float:
+        """Its seconds, less those since its end: a reader who comes later has a new timeout."""
+        return (self.ended_at - self.began_at) - (monotonic() - self.ended_at)
 
 
 class Client(BaseClient, AdminMethods, BlockingCaller):
@@ -359,21 +372,41 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
 
     def read(self, stream: Stream[T]) -> Items[T]:
         """Return an iterator over the items of a stream; see ``raftwire.streams``."""
-        waits = Waits()
-        items = Items(stream, self._until_closed(stream, waits), waits, self.call)
+        waits, began_at, failed = Waits(), monotonic(), None
         try:
-            items.start()
+            if (starter := stream.starter()) is not None:
+                self.call(starter)
         except AdminError as error:
             # The first `next` asks again, and is where callers expect the errors of a stream.
             if error.code == Code.CANCELLED:
                 raise
-        return items
+            failed = _FailedStart(error, began_at, monotonic())
+        items = self._until_closed(stream, waits, failed)
+        return Items(stream, items, waits, partial(self._start_again, failed))
 
-    def _until_closed(self, stream: Stream[T], waits: Waits) -> Generator[T]:
+    def _start_again(
+        self, failed: _FailedStart | None, starter: Aggregate[None], waits: Waits | None = None
+    ) -> None:
+        """Start a stream. If that has just failed, both waits together take one timeout."""
+        timeout = self.timeout if starter.call.timeout is None else starter.call.timeout
+        if failed is not None and (spent := failed.spent) > 0:
+            starter.call = starter.call._replace(timeout=max(timeout - spent, GRACE_S))
+        try:
+            self._perform(starter, waits or self._waits)
+        except AdminError as error:
+            if failed is None or error.code != Code.TIMEOUT:
+                raise
+            raise failed.error from None  # It had the whole time to find the cause.
+
+    def _until_closed(
+        self, stream: Stream[T], waits: Waits, failed: _FailedStart | None
+    ) -> Generator[T]:
         """Yield the items; closing the iterator ends them, closing the client is an error."""
         client_waits = self._waits
         waits.attach(client_waits)
         try:
+            if (starter := stream.starter()) is not None:
+                self._start_again(failed, starter, waits)
             yield from self._items(stream, waits)
         except AdminError:
             if client_waits.ended or not waits.ended:

@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client
+from raftwire._transport._waits import Waits
+from raftwire.streams import Items
 from tests.harness.processes import DEADLINE
 
 
@@ -37,3 +39,24 @@ def test_errors_are_raised_by_the_start_and_the_iteration(short_dir):
     for use in (changes.start, changes.__enter__, changes.__next__):
         with pytest.raises(AdminError, match="no such socket"):
             use()
+
+
+@pytest.mark.parametrize("use", [next, Items.start])
+@pytest.mark.parametrize("own", [None, 100], ids=["the client's", "its own"])
+def test_a_failed_start_and_the_first_use_share_one_timeout(short_dir, monkeypatch, use, own):
+    now = 0.0
+
+    def sleep(_, seconds):
+        nonlocal now
+        now += seconds
+
+    for module in ("client", "_transport._base", "_transport._attempts"):
+        monkeypatch.setattr(f"raftwire.{module}.monotonic", lambda: now)
+    monkeypatch.setattr(Waits, "sleep", sleep)
+    client = Client(short_dir / "absent", timeout=5 if own else 100)
+    for idle, seconds in ((0, 100), (1000, 200)):
+        began, changes = now, client.kv.watch("k", timeout=own)
+        now += idle
+        with pytest.raises(AdminError, match="no such socket"):
+            use(changes)
+        assert now - began - idle == pytest.approx(seconds, abs=2)
