@@ -83,6 +83,8 @@ class Stream(ABC, Generic[T]):
     resumable = True
     #: The next response may take arbitrarily long.
     endless = False
+    #: An earlier request has fixed its position, so it has begun before its first connection.
+    has_begun = False
     #: The stream is complete.
     done = False
     revision = 0

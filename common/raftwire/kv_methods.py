@@ -449,6 +449,7 @@ class _WatchStart(Aggregate[None]):
             # Any changes in it are read again by the iteration.
             before = reply.events[0].kv.mod_revision - 1 if reply.events else reply.revision
             self._watch.take(KvWatchEvents(revision=before))
+            self._watch.has_begun = True
         return ()
 
     def result(self) -> None:

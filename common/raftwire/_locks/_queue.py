@@ -95,6 +95,7 @@ class Leaders(Stream[KeyValue | None]):
             return ()
         self._claims = {claim.key: claim for claim in self._reading.result()}
         self._watch_after(self._reading.revision)
+        self.has_begun = True
         return list(self._report())
 
     def recovers(self, error: AdminError) -> bool:

@@ -227,6 +227,7 @@ class StreamAttempts:
         resume_timeout: Seconds; see above.
         persistent: Once the stream has begun, only ``timeout`` limits the wait for a member.
         timeout: The longest wait for the next item, over all connections; None: no limit.
+        has_begun: The first connection resumes the stream already.
     """
 
     def __init__(
@@ -238,6 +239,7 @@ class StreamAttempts:
         resume_timeout: float,
         persistent: bool,
         timeout: float | None,
+        has_begun: bool = False,
     ) -> None:
         self.attempts = begin()
         self.timeout = timeout
@@ -251,7 +253,7 @@ class StreamAttempts:
         self._resume_timeout = resume_timeout
         self._persistent = persistent
         self._pause = _RECONNECT_S
-        self._answered = self._lost = False
+        self._answered = self._lost = has_begun
         self._node = 0
         # The error of a node that was removed, and the deadline for finding another member.
         self._removed: tuple[AdminError, float] | None = None

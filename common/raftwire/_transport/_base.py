@@ -101,6 +101,7 @@ class BaseClient:
             has_choice=self._route.has_choice,
             resume_timeout=self.timeout,
             persistent=stream.endless and self.retries,
+            has_begun=stream.has_begun and self.retries,
             timeout=self.timeout if timeout is None and not stream.endless else timeout,
         )
 

@@ -146,6 +146,24 @@ def test_an_observer_outlasts_a_restart_of_all_members():
             assert following.result(DEADLINE) == ["b"]
 
 
+def test_an_outage_may_begin_while_the_program_handles_the_first_leader():
+    with running_cluster(1) as cluster, cluster.client(timeout=DEADLINE) as client:
+        first = claim(client, "outage", "a")
+        leaders, changes = client.observe("outage"), client.kv.watch("outage/", prefix=True)
+        assert take(leaders, 1) == ["a"]
+        cluster[1].kill()
+        client.timeout = 0.1
+        with ThreadPoolExecutor() as threads, leaders, changes:
+            waiting = [threads.submit(next, items) for items in (leaders, changes)]
+            with pytest.raises(AdminError, match="CONNECT"):
+                client.kv.get("k", timeout=0.5)
+            client.timeout = DEADLINE
+            cluster.start()
+            client.kv.revoke(first)
+            leader, change = (each.result(DEADLINE) for each in waiting)
+        assert (leader, change.type) == (None, change.DELETE)
+
+
 def test_raftctl_lists_follows_and_proclaims(client, single):
     raftctl = [sys.executable, "-m", "raftctl", "-s", single]
     arguments = ["--json", "elect", "shell", "--follow"]
