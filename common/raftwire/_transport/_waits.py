@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
-from threading import TIMEOUT_MAX, Lock
 
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -69,7 +69,8 @@ class Wakeup:
     """Wakes one thread once. Unlike an ``Event``, it can be set from a signal handler."""
 
     def __init__(self) -> None:
-        self._lock = Lock()
+        # Looked up each time: gevent may patch it after the import, as under gunicorn --preload.
+        self._lock = threading.Lock()
         self._lock.acquire()
 
     def set(self) -> None:
@@ -79,7 +80,7 @@ class Wakeup:
 
     def wait(self, seconds: float) -> None:
         """Wait until it is set, or the time is up."""
-        self._lock.acquire(timeout=min(max(0.0, seconds), TIMEOUT_MAX))
+        self._lock.acquire(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:

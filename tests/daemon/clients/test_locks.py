@@ -593,6 +593,25 @@ print(watching.exception.code)
 """
 
 
+PATCHED_LATE = """
+import faulthandler, sys, raftwire
+faulthandler.dump_traceback_later(40, exit=True)
+client = raftwire.Client(sys.argv[1], timeout=30)
+with client.lock("preloaded"):
+    pass
+client.close()
+from gevent import monkey; monkey.patch_all()
+import gevent
+with client.lease(3600):
+    gevent.sleep(0.01)
+"""
+
+
+def test_gevent_may_patch_after_the_import(single):
+    """The order of gunicorn with --preload and a gevent worker."""
+    subprocess.run([sys.executable, "-c", PATCHED_LATE, single], env=environment(), check=True)
+
+
 def test_greenlets_hold_locks(way):
     options = json.dumps(way.options, default=str)
     ran = subprocess.run(
