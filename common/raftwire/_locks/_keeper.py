@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +11,7 @@ from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
 from raftwire._locks._statement import Statement
-from raftwire._transport._waits import Waits
+from raftwire._transport._waits import Waits, start_thread
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
 
@@ -103,14 +102,7 @@ class Keeper(BaseKeeper):
             self._lost.clear()
 
     def start(self) -> None:
-        handled = sys.exception()
-        try:
-            self._thread.start()
-        except (RuntimeError, KeyError) as error:
-            # After an interrupt, `threading` may fail in its cleanup, which would hide the cause.
-            if error.__context__ is None or error.__context__ is handled:
-                raise
-            raise error.__context__ from None
+        start_thread(self._thread)
 
     def abandon(self) -> None:
         """Withdraw after an interrupt."""

@@ -21,7 +21,7 @@ from raftwire._transport._socket import (
     resolve,
     tcp_socket,
 )
-from raftwire._transport._waits import Waits, Wakeup
+from raftwire._transport._waits import Waits, Wakeup, start_thread
 from raftwire.admin import Call, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError
@@ -205,7 +205,7 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
         finally:
             done.set()
 
-    Thread(target=run, name=f"resolve {url.host}", daemon=True).start()
+    start_thread(Thread(target=run, name=f"resolve {url.host}", daemon=True))
     waits.sleep(min(deadline - monotonic(), _WAIT_MAX_S), done)
     if not result:
         raise socket.gaierror(socket.EAI_AGAIN, "the resolver did not answer in time")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import _thread
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -81,6 +83,28 @@ class Wakeup:
     def wait(self, seconds: float) -> None:
         """Wait until it is set, or the time is up."""
         self._lock.acquire(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start a thread from a bare one, in which no signal handler runs.
+
+    An exception inside ``Thread.start`` can leave a mutex locked for which the new thread then
+    waits for ever, and can be replaced by an error of the cleanup.
+    """
+    done, errors = Wakeup(), list[BaseException]()
+
+    def start() -> None:
+        try:
+            thread.start()
+        except BaseException as error:
+            errors.append(error)
+        finally:
+            done.set()
+
+    _thread.start_new_thread(start, ())
+    done.wait(inf)
+    if errors:
+        raise errors.pop()
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:

@@ -3,13 +3,16 @@
 import asyncio
 import signal
 import sys
+import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
+from traceback import walk_stack
 
 import pytest
 
 from raftwire import AsyncClient
+from raftwire._locks._keeper import Keeper
 from tests.harness.processes import DEADLINE, wait_for
 
 TTL = 3600
@@ -33,9 +36,12 @@ class Points:
     def __init__(self, number, kind=Interrupt):
         self.left, self.kind, self.where = number, kind, None
 
+    def is_within(self, frame):
+        return "/raftwire/" in frame.f_code.co_filename
+
     def __call__(self, frame, event, _):
         code = frame.f_code
-        if event not in ("call", "c_return") or "/raftwire/" not in code.co_filename:
+        if event not in ("call", "c_return") or not self.is_within(frame):
             return
         if event == "call" and code.co_name == "release" and frame.f_back.f_globals is globals():
             return  # This cannot be told from an interrupt before the call.
@@ -111,25 +117,22 @@ def test_at_the_very_start_of_exit(client, kind):
 
 @pytest.mark.parametrize("kind", ["lock", "lease"])
 def test_while_the_renewing_thread_starts(client, kind):
-    """There, `threading` replaces an interrupt by a RuntimeError."""
+    """Inside `threading`, an interrupt can become another error, or block the new thread."""
 
-    def at_wake_up(frame, event, _):
-        if event == "call" and frame.f_code.co_name == "_acquire_restore":
-            raise Interrupt
-
-    def use_until_interrupted():
-        for _ in range(1000):  # A thread that is quick to start is not waited for.
-            with held:
-                pass
+    class InStart(Points):
+        def is_within(self, frame):
+            return any(each.f_code is Keeper.start.__code__ for each, _ in walk_stack(frame))
 
     held = client.lock("thread", ttl=TTL) if kind == "lock" else client.lease(TTL)
-    sys.setprofile(at_wake_up)
-    try:
-        with pytest.raises(Interrupt):
-            use_until_interrupted()
-    finally:
-        sys.setprofile(None)
-    check_free(client, "thread", Points(0))
+    before = set(threading.enumerate())
+    for number in count():
+        with (points := InStart(number)).armed():
+            with_statement(held)
+        check_free(client, "thread", points)
+        wait_for(f"no thread after {points.where}", lambda: set(threading.enumerate()) <= before)
+        if points.where is None:
+            break
+    assert number > 5
 
 
 @sampled
