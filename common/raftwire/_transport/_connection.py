@@ -18,6 +18,7 @@ from raftwire._transport._socket import (
     connect,
     connect_limit,
     numeric_addresses,
+    raise_if_interrupt,
     resolve,
     tcp_socket,
 )
@@ -60,12 +61,14 @@ class Connection:
                     waits.check()
                     sock.settimeout(connect_limit(deadline - monotonic(), left, unproven=unproven))
                     sock.connect(address)
-                except OSError:
+                except OSError as error:
+                    raise_if_interrupt(error)
                     if left == 1:
                         raise
                 else:
                     return
         except OSError as error:
+            raise_if_interrupt(error)
             raise cannot_connect(endpoint, error) from None
 
     def close(self) -> None:
@@ -110,6 +113,7 @@ class Connection:
                 self._timeout, seconds = seconds, _WRITE_SLICE_S
                 view = view[sock.send(view) :]
             except OSError as error:
+                raise_if_interrupt(error)
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
@@ -129,6 +133,7 @@ class Connection:
                 self._timeout = seconds
             data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
+            raise_if_interrupt(error)
             if _is_wait_over(error):
                 return
             data = b""

@@ -22,7 +22,19 @@ _UNPROVEN_CONNECT_S: Final = 0.3
 _KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 """Ends connections to a vanished host that the client itself does not ping."""
 
+_SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
+"""The packages in whose code a socket's own timeout is raised. Only that has no errno."""
+
 Address = tuple[socket.AddressFamily, Any]
+
+
+def raise_if_interrupt(error: OSError) -> None:
+    """Raise an exception again that is a signal handler's, such as an alarm's ``TimeoutError``."""
+    if error.errno is None and (trace := error.__traceback__) is not None:
+        while trace.tb_next is not None:
+            trace = trace.tb_next
+        if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
+            raise error
 
 
 def resolve(url: Url, flags: int = 0) -> list[Address]:
@@ -70,6 +82,7 @@ def connect(path: str) -> socket.socket:
             check_server(path, sock)
             unless_returned.pop_all()
     except OSError as error:
+        raise_if_interrupt(error)
         raise cannot_connect(path, error) from None
     return sock
 

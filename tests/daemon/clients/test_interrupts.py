@@ -197,6 +197,35 @@ def test_at_each_point_in_a_task(client, single, kind, every):
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("kind", [TimeoutError, InterruptedError])
+def test_a_handler_may_raise_what_a_socket_does(client, kind):
+    """The usual handler of an alarm raises TimeoutError."""
+    name, main = kind.__name__, threading.get_ident()
+    raised, ended = [], threading.Event()
+
+    def handler(_, frame):
+        if frame.f_code.co_name == "read" and frame.f_locals["seconds"] > 0.5 and not raised:
+            raised.append(kind("timed out"))
+            raise raised[0]
+
+    def signal_until_raised():
+        while not (raised or ended.wait(0.01)):
+            signal.pthread_kill(main, signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    with client.lock(name, ttl=TTL):
+        waiter = client.lock(name, ttl=TTL, timeout=DEADLINE)
+        (signalling := threading.Thread(target=signal_until_raised)).start()
+        try:
+            with pytest.raises(kind, match="timed out"):
+                waiter.acquire()
+        finally:
+            ended.set()
+            signalling.join()
+            signal.signal(signal.SIGUSR1, before)
+    check_free(client, name, Points(0))
+
+
 def test_an_exit_method_that_a_debugger_drops_ends_nothing(client):
     lock = client.lock("inspected", ttl=TTL)
     shown = lock.__exit__
