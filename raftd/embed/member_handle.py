@@ -4,8 +4,10 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from typing import Any, TypeVar
+from concurrent.futures import CancelledError, Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from raftd.consensus.pending import FutureClient
 from raftd.embed import host
@@ -16,6 +18,54 @@ from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
 T = TypeVar("T")
+
+
+class _BlockingCall(Generic[T]):
+    """A coroutine for which another thread waits.
+
+    Not a `Future`: an interrupt of the waiting thread can leave the mutex of that locked, and the
+    node's thread would then wait for it for ever.
+    """
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work = work
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[T] | None = None
+        self._running = threading.Lock()
+        self._running.acquire()
+
+    def begin(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        loop.call_soon_threadsafe(self._begin)
+
+    def _begin(self) -> None:
+        self._task = asyncio.create_task(self._work)
+        self._task.add_done_callback(self._ended)
+
+    def _ended(self, task: "asyncio.Task[T]") -> None:
+        if not task.cancelled():
+            task.exception()  # Or asyncio would log it if the caller has gone.
+        self._running.release()
+
+    def cancel(self) -> None:
+        if self._loop is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        if self._task is None:
+            self._work.close()
+        else:
+            self._task.cancel()
+
+    def wait(self) -> None:
+        self._running.acquire()
+
+    def result(self) -> T:
+        assert self._task is not None
+        if self._task.cancelled():
+            raise CancelledError
+        return self._task.result()
 
 
 class MemberHandle:
@@ -35,7 +85,7 @@ class MemberHandle:
         self._ended_outvoted: AdminError | None = None
         self._pid = 0
         self._thread = 0
-        self._lock = threading.Lock()  # No work is handed to a member that was withdrawn.
+        self._lock = threading.RLock()  # No work is handed to a member that was withdrawn.
 
     def publish(self, member: Member) -> None:
         """Record that the member runs in this thread."""
@@ -49,7 +99,7 @@ class MemberHandle:
 
     def forked(self) -> None:
         """Forget the member, in a forked child of its process."""
-        self.member, self._lock = None, threading.Lock()
+        self.member, self._lock = None, threading.RLock()
 
     @property
     def is_runnable(self) -> bool:
@@ -101,13 +151,23 @@ class MemberHandle:
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine in the member's event loop."""
+        return self._hand_over(work, partial(asyncio.run_coroutine_threadsafe, work))
+
+    def _hand_over(
+        self, work: Coroutine[Any, Any, Any], schedule: Callable[[asyncio.AbstractEventLoop], T]
+    ) -> T:
         host.notice_fork()
-        with self._lock:
-            try:
-                return asyncio.run_coroutine_threadsafe(work, self.running().loop)
-            except BaseException:
+        loop = None
+        try:
+            with self._lock:
+                loop = self.running().loop
+                return schedule(loop)
+        except BaseException:
+            with suppress(RuntimeError):  # On Python 3.14 an interrupt can leave it locked.
+                self._lock.release()
+            if loop is None:  # Otherwise the loop may be running it.
                 work.close()
-                raise
+            raise
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the member's event loop, and block until it ends."""
@@ -117,12 +177,14 @@ class MemberHandle:
                 "this would block the event loop of the node that it waits for; await the call"
                 " instead, as in `await d.set.aio(key, value)`"
             )
-        future = self.submit(work)
+        call = _BlockingCall(work)
         try:
-            return future.result()
+            self._hand_over(work, call.begin)
+            call.wait()
         except BaseException:
-            future.cancel()
+            call.cancel()
             raise
+        return call.result()
 
     async def wait_async(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the member's event loop, and await it from any event loop."""

@@ -289,7 +289,8 @@ class Node:
             self._access.submit(self._serve(far))
         except BaseException:
             near.close()
-            far.close()
+            if not self._access.is_runnable:  # After an interrupt, the loop may be using it.
+                far.close()
             raise
         return near
 
