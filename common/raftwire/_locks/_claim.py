@@ -19,7 +19,7 @@ from raftwire import admin, kv
 from raftwire._kv_calls import read, write
 from raftwire._locks import _clock
 from raftwire._locks._lease import RETRY_S, Tenure
-from raftwire._transport._attempts import TRY_ANOTHER_MEMBER
+from raftwire._transport._attempts import TRY_ANOTHER_MEMBER, after_unknown
 from raftwire.admin import Call, Pause, Poll, Steps
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvents
@@ -91,6 +91,7 @@ class Claim(Tenure):
         reached = reached or timeout is not None
         self._deadline = inf if timeout is None else _clock.now() + timeout
         self._requests_deadline = self._deadline if timeout else inf
+        unknown = False  # Whether the claim was put.
         while True:
             try:
                 if (yield from self._advance()):
@@ -99,10 +100,12 @@ class Claim(Tenure):
                 reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
+                unknown = not self.token and (unknown or error.outcome is Outcome.UNKNOWN)
                 if (left := self._time_left()) > 0:
                     yield Pause(min(RETRY_S, left))
                 if self._time_left() <= 0 and not self.waited:
-                    raise  # Reporting the lock as held would be a guess.
+                    # Reporting the lock as held would be a guess.
+                    raise (after_unknown(error) if unknown else error) from None
             if self._time_left() > 0:
                 continue
             if self.waited:

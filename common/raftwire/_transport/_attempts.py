@@ -204,14 +204,19 @@ class Attempts:
                 retryable=error.retryable,
                 details={"sockets": " ".join(self._unreached)},
             )
-        if not self.unknown or error.outcome is Outcome.UNKNOWN:
-            return error
-        return AdminError(
-            Code.CANCELLED if error.code == Code.CANCELLED else Code.TIMEOUT_UNKNOWN,
-            f"the outcome of an earlier attempt is unknown; the last one failed: {error.message}",
-            outcome=Outcome.UNKNOWN,
-            details={**error.details, "last_code": error.code},
-        )
+        return after_unknown(error) if self.unknown else error
+
+
+def after_unknown(error: AdminError) -> AdminError:
+    """Return the error of a last attempt, if an earlier one may have been applied."""
+    if error.outcome is Outcome.UNKNOWN:
+        return error
+    return AdminError(
+        Code.CANCELLED if error.code == Code.CANCELLED else Code.TIMEOUT_UNKNOWN,
+        f"the outcome of an earlier attempt is unknown; the last one failed: {error.message}",
+        outcome=Outcome.UNKNOWN,
+        details={**error.details, "last_code": error.code},
+    )
 
 
 class StreamAttempts:
