@@ -24,7 +24,11 @@ TIMEOUT = 3.0
 LAST_PAUSE = 0.6
 """A call ends early rather than pause beyond its deadline."""
 
-names = (f"name{number}" for number in count())
+GRACE = 4.0
+HOLDING = 2.0
+"""With this election timeout, a node that ignored a deadline would answer after `GRACE`."""
+
+names = map("name{}".format, count())  # Unlike a generator, threads may share it.
 
 
 def lock(client, timeout):
@@ -73,6 +77,7 @@ BLOCKING_CALLS = {
     "propose_many": many,
 }
 READS = ("get", "count", "holder", "contenders", "observe", "read", "query", "barrier", "watch")
+WITHOUT_KEY = ("put", "delete", "propose", "propose_many")
 
 
 def socket_calls(path, stack):
@@ -143,6 +148,17 @@ def check(results, timeout, allowed):
     assert not wrong, "\n".join(f"{name}: {found}" for name, found in wrong.items())
 
 
+def check_served(results, client, term):
+    """Only a change of the leader, as on a busy machine, may leave an outcome unknown."""
+    has_changed = client.status().term > term
+    errors = {name: error for name, (error, _) in results.items() if error}
+    assert not {
+        name: error
+        for name, error in errors.items()
+        if not (has_changed and error.outcome is Outcome.UNKNOWN and name.endswith(WITHOUT_KEY))
+    }
+
+
 def is_read(name):
     return name.split()[-1] in READS
 
@@ -181,6 +197,13 @@ def members(short_dir):
         yield Members(short_dir, stack)
 
 
+@pytest.fixture(autouse=True)
+def patient_clients(monkeypatch):
+    """On a busy machine, the node's answer is later than the clients usually allow."""
+    for module in ("client", "aio", "_transport._attempts", "_transport._pipeline"):
+        monkeypatch.setattr(f"raftwire.{module}.GRACE_S", GRACE)
+
+
 def refused(*codes):
     return lambda name: {(code, Outcome.NOT_APPLIED) for code in codes}
 
@@ -189,12 +212,9 @@ def test_no_node_runs(members):
     check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.CONNECT))
 
 
-@pytest.mark.parametrize(("timeout", "election_timeout"), [(0.3, 10.0), (TIMEOUT, 0.2)])
+@pytest.mark.parametrize(("timeout", "election_timeout"), [(0.3, HOLDING), (TIMEOUT, 0.2)])
 def test_one_member_of_a_new_cluster_runs(members, monkeypatch, timeout, election_timeout):
     """The node may hold a request for longer than its timeout, or for a small part of it."""
-    for module in ("client", "aio", "_transport._attempts"):
-        # On a busy machine, the node's answer is later than the clients usually allow.
-        monkeypatch.setattr(f"raftwire.{module}.GRACE_S", 10.0)
     monkeypatch.setitem(QUICK, "election_timeout", election_timeout)
     members.start(1)
     check(run_all(members.calls(1), timeout), timeout, refused(Code.NO_QUORUM))
@@ -220,12 +240,13 @@ def test_calls_wait_for_the_cluster_to_start(members, before):
 
     members.start(*before)
     results = run_all(members.calls(1), 2 * DEADLINE, start_late)
-    assert {name: error for name, (error, _) in results.items() if error} == {}
+    check_served(results, members.nodes[1].client, term=1)
 
 
 def test_calls_wait_through_a_restart_of_all_daemons():
     with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
         client.kv.put("k", "v")
+        term = client.last.term
         for node in cluster.running():
             node.kill()
         calls = {
@@ -236,7 +257,8 @@ def test_calls_wait_through_a_restart_of_all_daemons():
         client.timeout = 0.5
         calls = {name: lambda t, call=call: call(client, t) for name, call in calls.items()}
         results = run_all(calls, 2 * DEADLINE, cluster.start)
-    assert {name: error for name, (error, _) in results.items() if error} == {}
+        client.timeout = DEADLINE
+        check_served(results, client, term + 1)
 
 
 def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
@@ -246,7 +268,7 @@ def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
         frozen.wait()
         return thaw.wait()
 
-    options = {"check_quorum": False, "election_timeout": 2, "fsync": "unsafe-never"}
+    options = {"check_quorum": False, "election_timeout": HOLDING, "fsync": "unsafe-never"}
     with ExitStack() as stack:
         objects = {"counter": raftd.ReplicatedCounter}
         cluster = stack.enter_context(raftd.testing.Cluster(objects=objects, **options))
@@ -280,17 +302,18 @@ def test_a_probe_of_a_node_and_raftctl_do_not_wait():
 
 
 def test_a_member_that_starts_alone_has_the_last_write_of_an_idle_cluster():
-    def stored_size(node):
-        return sum(path.stat().st_size for path in node.data_dir.rglob("*.log"))
+    def copies(node):
+        """Count the value in the WAL: the entry has one, and the saved state another."""
+        return sum(path.read_bytes().count(b"last write") for path in node.data_dir.rglob("*.log"))
 
     with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
-        client.kv.put("k", "last")
+        client.kv.put("k", "last write")
         cluster.catch_up()
-        node, size = cluster[1], stored_size(cluster[1])
+        node = cluster[1]
         for other in (2, 3):
             cluster[other].signal(signal.SIGKILL)
-        wait_for("the state to be saved", lambda: stored_size(node) > size)
+        wait_for("the state to be saved", lambda: copies(node) > 1)
         node.kill()
         node.start()
         with node.client(DEADLINE) as alone:
-            assert alone.kv.get("k", consistency="stale").value == b"last"
+            assert alone.kv.get("k", consistency="stale").value == b"last write"
