@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, assert_type, get_type_hints
 
 import pytest
-import uvloop
 from google.protobuf.json_format import MessageToDict
 
 from raftwire import AdminError, AsyncClient, AsyncKv, Client, Code, Kv, kv
@@ -21,6 +20,7 @@ from raftwire.errors import Outcome
 from raftwire.kv import KeyValue, KvResult
 from raftwire.proto.admin_pb2 import StatusReply
 from raftwire.streams import AsyncItems, Items
+from tests.harness.loops import run_in_uvloop
 from tests.harness.processes import DEADLINE
 from tests.harness.remote import TlsCluster
 
@@ -41,7 +41,7 @@ def way(cluster, request):
     return cluster.by(request.param)
 
 
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("run", [asyncio.run, run_in_uvloop], ids=["asyncio", "uvloop"])
 def test_a_thousand_puts_at_once_succeed(way, run: Run) -> None:
     async def main() -> None:
         async with way.client(AsyncClient, timeout=DEADLINE) as client:
@@ -59,7 +59,7 @@ def test_a_client_serves_one_event_loop_after_another(way) -> None:
     async def status() -> int:
         return (await client.status()).id
 
-    assert [run(status()) for run in (asyncio.run, uvloop.run, asyncio.run)] == [1, 1, 1]
+    assert [run(status()) for run in (asyncio.run, run_in_uvloop, asyncio.run)] == [1, 1, 1]
 
 
 @pytest.mark.parametrize("kind", ["blocking", "asyncio"])

@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psutil
 import pytest
-import uvloop
 
 from raftwire import AsyncClient, Code
+from tests.harness.loops import run_in_uvloop
 from tests.harness.processes import DEADLINE, wait_for
 
 
@@ -26,7 +26,7 @@ def as_django_does(coroutine):
 
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize(
-    "run", [asyncio.run, uvloop.run, as_django_does], ids=["asyncio", "uvloop", "asgiref"]
+    "run", [asyncio.run, run_in_uvloop, as_django_does], ids=["asyncio", "uvloop", "asgiref"]
 )
 def test_each_call_has_a_loop_of_its_own(single, run):
     client = AsyncClient(single, timeout=DEADLINE)
