@@ -3,19 +3,21 @@
 import dataclasses
 import multiprocessing
 import tempfile
+from collections.abc import Callable
+from typing import Any
 
 import raftd
 
 PEERS = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
-def job_class(release):
+def job_class(release: int) -> Any:
     """Declare the class as a release of the program has it."""
     if release == 1:
 
         @raftd.storable
         @dataclasses.dataclass(frozen=True)
-        class Job:
+        class Job:  # pyright: ignore[reportRedeclaration]
             name: str
             retries: int = 3
 
@@ -23,7 +25,7 @@ def job_class(release):
 
         @raftd.storable(renamed={"attempts": "retries"})
         @dataclasses.dataclass(frozen=True)
-        class Job:
+        class Job:  # type: ignore[no-redef]
             name: str
             attempts: int = 5
             owner: str = ""
@@ -31,25 +33,30 @@ def job_class(release):
     return Job
 
 
-def member(id, release, folder, pipe):
+def member(id: int, release: int, folder: str, pipe: Any) -> None:
     """Run a member, and carry out the steps that arrive through the pipe."""
     job = job_class(release)
 
-    class Jobs(raftd.ReplicatedDict):
+    class Jobs(raftd.ReplicatedDict[Any]):
         @raftd.replicated
-        def submit(self, key):
+        def submit(self, key: str) -> None:
             self[key] = job(key)
 
         @raftd.replicated
-        def shout(self, key):
+        def shout(self, key: str) -> None:
             self[key] = dataclasses.replace(self[key], name=key.upper())
 
     jobs = Jobs()
-    steps = {
+
+    def show(key: str) -> object:
+        found: Any = jobs.get.blocking(key)
+        return dataclasses.asdict(found)
+
+    steps: dict[str, Callable[[str], object]] = {
         "submit": jobs.submit,
         "shout": jobs.shout,
         "assign": lambda key: jobs.set(key, job(key, owner="ada")),
-        "show": lambda key: dataclasses.asdict(jobs.get.blocking(key)),
+        "show": show,
     }
     with raftd.BlockingNode(id, PEERS, data_dir=f"{folder}/{id}", objects={"jobs": jobs}) as node:
         for step, key in iter(pipe.recv, None):
@@ -57,20 +64,20 @@ def member(id, release, folder, pipe):
             pipe.send(steps[step](key))
 
 
-def main(folder):
+def main(folder: str) -> None:
     """Upgrade the members one after the other, and go back."""
-    running = {}
+    running: dict[int, tuple[multiprocessing.Process, Any]] = {}
 
-    def stop(id):
+    def stop(id: int) -> None:
         process, pipe = running.pop(id)
         pipe.send(None)
         process.join()
 
-    def do(id, step, key):
+    def do(id: int, step: str, key: str) -> object:
         running[id][1].send((step, key))
         return running[id][1].recv()
 
-    def deploy(release, *ids):
+    def deploy(release: int, *ids: int) -> None:
         for id in ids:
             if is_restart := id in running:
                 stop(id)
