@@ -183,6 +183,8 @@ class WrongMembers(Mechanism):
     def _go_wrong(self):
         node, nodes = self.some_node(), self.world.nodes.values()
         wrong = {other.id for other in nodes if other.mistakes or other.wrong_since()}
+        # One that a snapshot has put right stays outvoted, and no witness, until its repair.
+        wrong |= {one.id for one in nodes if one.up and one.consensus.cluster.outvoted_at}
         wrong |= {other.id for other in nodes if not other.up} & self.world.has_gone_wrong
         if node is None:
             return
