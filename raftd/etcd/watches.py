@@ -63,9 +63,26 @@ class WatchStream:
         self._places = call.backend.watch_places(call.account)
         self._sent_up_to = 0  # The newest revision of which an event was sent.
         self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
+        self._held: list[pb.WatchRequest] = []  # They wait for the member's first entries.
         call.backend.supervise(call)
 
     def receive(self, request: pb.WatchRequest) -> None:
+        if not self._held and self._backend.member.consensus.cluster.has_data:
+            self._answer(request)
+            return
+        # On an empty store, a watch "from now" would get all earlier writes as events.
+        check_task_limit(self._call, len(self._held))
+        self._held.append(request)
+        if len(self._held) == 1:
+            self._call.read((), self._release)
+
+    def _release(self) -> None:
+        held, self._held = self._held, []
+        for request in held:
+            self._answer(request)
+        self._end_if_idle()
+
+    def _answer(self, request: pb.WatchRequest) -> None:
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             self._create(request.create_request)
@@ -85,7 +102,7 @@ class WatchStream:
         self._end_if_idle()
 
     def _end_if_idle(self) -> None:
-        if self._requests_ended and not self._watches and not self._progress_wanted:
+        if self._requests_ended and not (self._watches or self._progress_wanted or self._held):
             self._call.end()
 
     def _send(self, response: pb.WatchResponse, revision: int = 0) -> None:

@@ -168,12 +168,16 @@ def test_a_founder_that_has_received_no_entry_does_not_call_its_store_empty():
         assert raised.value.code == Code.NO_QUORUM
         # With node 2 it has a majority, but still no leader.
         cluster.links.rule(between([3], [2]), SLOW)
-        with GrpcClient(port.address) as client:
+        with GrpcClient(port.address) as client, client.stream("watch") as watch:
+            watch.send(create_request={"key": b"k"})
             client.call("maintenance/status")
             read = client.begin("kv/range", 60, key=b"k", serializable=True)
             client.call("maintenance/status")
             cluster.links.heal()
             assert read.result().count == 1
+            assert watch.next().header.revision == read.result().header.revision
+            client.call("kv/put", key=b"k", value=b"later")
+            assert [event.kv.value for event in watch.next().events] == [b"later"]
 
 
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
