@@ -13,7 +13,6 @@ from raftctl.output import Styled, format_bytes, format_ms
 from raftctl.session import Session, repeat
 from raftctl.text import config_label, config_text, health_text, print_reasons, yes
 from raftwire import admin
-from raftwire.expiry import time_left
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import PeerStatus
 
@@ -174,6 +173,8 @@ def _print_tls(out: Output, reply: StatusReply) -> None:
     left = end_ms // 1000 - int(time.time())
     overdue = any(reason.cause == "certificate" for reason in reply.health.reasons)
     style = "red" if overdue or left <= 0 else "yellow" if tls.due else ""
+    from raftwire.expiry import time_left  # Here, because most of a start is spent on imports.
+
     out.line(f"TLS {tls.name} · {f'good for {time_left(left)}' if left > 0 else 'expired'}", style)
     if tls.error:
         out.line(f"  newer files are not used: {tls.error}", "red")

@@ -71,7 +71,7 @@ class PeerSession(Session):
         self._peers = peers
         self._peer_id = peer_id
         self._connection = connection
-        self._contact = peers.contacts[peer_id]
+        self._contact = peers.contacts.greeted(peer_id, peers.loop.time())
         self._link_state = LinkState()  # The outgoing link's; looked up again while it is down.
         # By field of `PeerFrame`. A handler returns False for a malformed part.
         self._handlers: dict[str, Callable[[Any], bool | None]] = {

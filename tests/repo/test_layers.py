@@ -53,6 +53,7 @@ REAL: Final = (
     "tests.harness.false_peer",
     "tests.harness.faulty",
     "tests.harness.forking",
+    "tests.harness.loops",
     "tests.harness.processes",
     "tests.harness.proxied",
     "tests.harness.remote",

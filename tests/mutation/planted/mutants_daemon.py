@@ -143,7 +143,7 @@ plant(
     "port-read-not-confirmed",
     "the client port answers a linearizable range from the state that its node has",
     "I11",
-    ("raftd.etcd.call:EtcdCall.read", "if stale:", "if True:"),
+    ("raftd.etcd.call:EtcdCall.read", "if stale and consensus.cluster.has_data:", "if True:"),
     needs=_PORT,
 )
 plant(

@@ -5,6 +5,7 @@ import logging
 import sys
 import tracemalloc
 from contextlib import contextmanager, suppress
+from unittest.mock import patch
 
 from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Node, Program, Wrong
@@ -139,7 +140,9 @@ def _warnings():
     logging.disable(logging.NOTSET)
     logger.addHandler(handler)
     try:
-        yield found
+        # Earlier tests of this process may have left a level, or a node that diverts the lines.
+        with patch.multiple(logger, level=logging.WARNING, filters=[], disabled=False, _cache={}):
+            yield found
     finally:
         logger.removeHandler(handler)
         logger.propagate = True
