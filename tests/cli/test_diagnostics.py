@@ -170,6 +170,7 @@ def test_doctor_of_running_nodes(cluster: Cluster) -> None:
     assert "start nodes 2, 3" in ran.out.splitlines()[1]
 
 
+@pytest.mark.long
 def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster[2]
     node.terminate()

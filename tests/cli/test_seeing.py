@@ -162,6 +162,7 @@ def test_wait_checks_its_arguments(ctl: Ctl, args: list[str]) -> None:
     assert ctl("wait", *args).code == 2
 
 
+@pytest.mark.long
 def test_wait_also_waits_for_a_node_that_is_being_started(
     node: FakeNode, ctl: Ctl, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -157,6 +157,7 @@ def test_mypy_finds_each_mistake_and_nothing_else(tmp_path):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_pyright_finds_each_mistake_and_nothing_else(tmp_path):
     pytest.importorskip("pyright")
     (tmp_path / "program.py").write_text(PROGRAM)

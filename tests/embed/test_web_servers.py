@@ -102,6 +102,7 @@ class Servers:
         pytest.param("fastapi_app", 3, marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_every_acknowledged_write_is_kept_and_one_job_runs(tmp_path_factory, name, size):
     servers = Servers(tmp_path_factory.mktemp("web"), name, size)
     acknowledged, errors, stop = {id: [] for id in servers.ports}, [], threading.Event()

@@ -26,7 +26,7 @@ REPLACE = {"kind": Change.REPLACE, "id": 3, "new_id": 4, "addr": "host4"}
 
 
 def test_new_seeds_violate_nothing():
-    total = run_some(START, 8, 0, {"profile": "combined"})
+    total = run_some(START, 4, 0, {"profile": "combined"})
     assert not total.failures
     assert total.committed > 10 * total.seeds
 

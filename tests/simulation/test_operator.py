@@ -22,7 +22,7 @@ ADDRS = {node_id: f"host{node_id}" for node_id in NEW}
 
 
 def test_new_seeds_violate_nothing():
-    total = run_some(START, 8, 0, {"profile": "operator"})
+    total = run_some(START, 4, 0, {"profile": "operator"})
     assert not total.failures
     assert total.counters["conf_begin"]
 

@@ -108,6 +108,7 @@ def refusals(node: Node) -> str:
     return "" if status is None else " ".join(peer.error for peer in status.peers)
 
 
+@pytest.mark.long
 def test_the_survivor_with_the_newest_log_is_recovered(short_dir: Path) -> None:
     with running_cluster(5) as cluster:
         with cluster[1].client() as client:

@@ -74,6 +74,7 @@ def logs(node, words):
     wait_for(f"node {node.id} to log {words!r}", lambda: words in node.last_lines(200))
 
 
+@pytest.mark.long
 def test_numbers_rise_whichever_file_is_restored(backups):
     older, newer = backups
     with Cluster(1, *OPTIONS) as cluster:
@@ -111,6 +112,7 @@ def test_a_clock_that_was_set_back_repeats_nothing(backups):
         pytest.param(("--new-cluster-id", "ab" * 16), marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_a_node_left_over_from_the_same_restore_is_refused(backups, options):
     with Cluster(3, *OPTIONS) as cluster:
         restore(cluster, backups[0], [1, 2, 3], *options)
