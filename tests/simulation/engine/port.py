@@ -166,7 +166,10 @@ class Remote:
         start = seen + 1 if seen else 0
         request.watch.data = kv.watch(WATCHED[number], prefix=True, start_revision=start)
         text = json.dumps(asked(request)[1]).encode()
+        had_data = node.engine.cluster.has_data
         answer = await _post(node, "watch", text)
+        if not had_data and isinstance(answer.body, bytes | bytearray):
+            return  # It has waited for the first entries in vain.
         stream = self._streams[number] = answer.body
         assert not isinstance(stream, bytes | bytearray)
         async for line in stream:
