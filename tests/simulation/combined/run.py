@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import os
-import random
 import tempfile
 from contextlib import ExitStack
 from functools import partial
@@ -96,9 +95,6 @@ class CombinedRun(OperatorRun):
     def run(self):
         with ExitStack() as stack:
             stack.callback(self.close)
-            # The daemon draws the pauses between campaigns for a rollback.
-            stack.callback(random.setstate, random.getstate())
-            random.seed(self.seed)
             stack.enter_context(patch("raftd.snapshot.make.now_ms", lambda: int(self.now)))
             stack.enter_context(patch.object(logging.getLogger("raftd"), "disabled", new=True))
             return super().run()

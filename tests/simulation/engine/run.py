@@ -141,11 +141,14 @@ class Run:
 
     def run(self) -> Outcome:
         """Run the seed; a violation is returned, not raised."""
-        outcome = Outcome(self.seed)
+        outcome, random_state = Outcome(self.seed), random.getstate()
+        random.seed(self.seed)  # The daemon draws the pauses between campaigns for a rollback.
         try:
             self.phases()
         except Violation as violation:
             outcome.violation = violation
+        finally:
+            random.setstate(random_state)
         world = self.world
         for node in world.nodes.values():
             if isinstance(node, EngineNode):
