@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, TypeVar
+from unittest.mock import patch
 from zlib import crc32
 
 from raft.eraftpb import Message, MessageType, MsgSnapshot
@@ -141,14 +142,13 @@ class Run:
 
     def run(self) -> Outcome:
         """Run the seed; a violation is returned, not raised."""
-        outcome, random_state = Outcome(self.seed), random.getstate()
-        random.seed(self.seed)  # The daemon draws the pauses between campaigns for a rollback.
+        outcome = Outcome(self.seed)
         try:
-            self.phases()
+            # The daemon draws the pauses between campaigns for a rollback.
+            with patch("raftd.membership.rollback.random", random.Random(self.seed)):
+                self.phases()
         except Violation as violation:
             outcome.violation = violation
-        finally:
-            random.setstate(random_state)
         world = self.world
         for node in world.nodes.values():
             if isinstance(node, EngineNode):
