@@ -224,6 +224,8 @@ class State(Generic[StorageT]):
         self._delayed_campaign = DelayedCampaign()
         self.awaits_configuration_since: int | None = None
         """The tick at which this node first asked for a snapshot to learn the configuration."""
+        self.skipped_change: Entry | None = None
+        """The last change that was applied without a configuration; the log may be compacted."""
 
         # Of a leader.
         self.uncommitted = UncommittedSize(config.max_uncommitted_size)

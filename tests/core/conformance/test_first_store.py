@@ -1,6 +1,7 @@
 """A cluster whose stores begin with voters and an empty log takes in a node."""
 
 import random
+from functools import partial
 
 import pytest
 
@@ -14,6 +15,8 @@ from raft.eraftpb import (
     ConfState,
     Entry,
     EntryConfChange,
+    Explicit,
+    FinalizeMembershipChange,
     HardState,
     MsgSnapshot,
     Snapshot,
@@ -337,3 +340,32 @@ def test_the_target_of_an_earlier_release_counts_only_once_it_is_finalized():
     program.leader.propose_rollback()
     program.run(100)
     assert program.voters(2) == []
+
+
+@pytest.mark.usefixtures("earlier_release")
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_newcomer_that_has_compacted_the_begin_of_an_earlier_release_learns_it(restarts):
+    program = Program({i: with_voters() for i in FIRST})
+    program.start(4, store := MemStorage())
+    program.leader.propose_membership_change(([1, 2, 3, 4], []), auto_finalize=False)
+    program.run(3)
+    program.change()
+    applied = program.nodes[4].raft.raft_log.applied
+    store.create_snapshot(applied, ConfState(), program.states[4])
+    store.compact(applied)
+    if restarts:
+        program.start(4, store, applied)
+    program.leader.propose_finalize()
+    program.run(10)
+    assert (program.voters(4), program.states[4], program.refusals) == ([1, 2, 3, 4], b"ab", [])
+
+
+def test_a_finalize_that_tells_no_configuration_does_not_replace_the_snapshot(monkeypatch):
+    monkeypatch.setitem(globals(), "Config", partial(Config, max_size_per_msg=1 << 20))
+    program = Program({i: with_voters() for i in FIRST})
+    learner = ConfChangeSingle(change_type=AddLearnerNode, node_id=4)
+    program.change(ConfChangeV2(changes=[learner], transition=Explicit))
+    program.change(ConfChange(change_type=FinalizeMembershipChange), change(AddNode, 4))
+    program.start(4, MemStorage())
+    program.run(20)
+    assert program.voters(4) == [1, 2, 3, 4]
