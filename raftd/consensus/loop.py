@@ -83,6 +83,8 @@ class RaftLoop(NodeContext):
         self._sync = sync if config.fsync == "always" else lambda: None
         self._flusher = flusher(loop, self._sync, self._flushed)
         self._flushing = False
+        self._unheard: set[int] = set()  # See `hear_after_flush`.
+        self._heard_after_flush: Set[int] = frozenset()  # Those that the running flush covers.
         driver.send = network.send
 
         self._applied_term = 0
@@ -135,7 +137,7 @@ class RaftLoop(NodeContext):
 
         ``misplaced`` has the types that may not come on this kind of connection.
         """
-        if self.failed or self.cluster.unmet:
+        if self.failed or self.cluster.unmet or peer_id in self._unheard:
             return
         if peer_id not in self.raft.prs.progress and self.raft.ignores(peer_id):
             return
@@ -525,11 +527,25 @@ class RaftLoop(NodeContext):
         self._note_conf_state()
         self.wake()
 
+    def hear_after_flush(self, peer_ids: Set[int]) -> None:
+        """Make what the store has written of these peers durable, before their messages count.
+
+        A slow disk is flushed in the thread. Messages are dropped meanwhile; Raft repeats them.
+        """
+        if self.flush_times.mean < INLINE_SECONDS_MAX:
+            self._sync()
+            return
+        self._unheard |= peer_ids
+        if not self._flushing:
+            self._flush()
+
     def _flush(self) -> None:
         """Make the writes durable: here while the disk is fast, otherwise in a thread."""
         if self.raft.membership_log:
             self.lost_entries.note_growth()
         mark = self._driver.begin_sync()
+        if self._unheard:
+            self._heard_after_flush = frozenset(self._unheard)
         if self.flush_times.mean < INLINE_SECONDS_MAX:
             started = self.clock()
             self._sync()
@@ -544,13 +560,15 @@ class RaftLoop(NodeContext):
         if failure is not None:
             self.fail(failure)
         self._guard(lambda: self._durable(mark, seconds))
-        if self._driver.unsynced and not self._flushing:
+        if (self._driver.unsynced or self._unheard) and not self._flushing:
             self._guard(self._flush)
         if self.proposals.forwards or self.proposals.waiting.held:
             self.schedule()
 
     def _durable(self, mark: int, seconds: float) -> None:
         self.flush_times.add(seconds)
+        if self._unheard:
+            self._unheard -= self._heard_after_flush
         log = self.raft.raft_log
         applied = log.applied
         self._driver.end_sync(mark)

@@ -93,7 +93,7 @@ class Driver(Generic[AppliedT]):
 
     def begin_sync(self) -> int:
         """Return the mark of a flush that starts now, for `end_sync`."""
-        return self.unsynced[-1].number
+        return self.unsynced[-1].number if self.unsynced else 0
 
     def end_sync(self, mark: int) -> None:
         """A flush begun at ``mark`` has succeeded: what it covers is durable."""

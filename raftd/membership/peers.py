@@ -3,7 +3,7 @@
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -276,9 +276,7 @@ class Peers:
 
     def timeline_begun(self, founders: Sequence[tuple[int, int]]) -> None:
         """Record the data of the timeline's founders, and start connecting to the members."""
-        for peer_id, made_ms in founders:
-            if peer_id != self.node.id:
-                self._known_data.note(peer_id, made_ms)
+        self._note_data({peer_id: made for peer_id, made in founders if peer_id != self.node.id})
         self.absent.clear()
         self.update_links()
 
@@ -530,12 +528,15 @@ class Peers:
         """
         if self.node.cluster.unmet:
             return
+        met = (peer_id for peer_id in self.node.raft.prs.ids() if peer_id in self.contacts)
         try:
-            for peer_id in self.node.raft.prs.ids():
-                if (contact := self.contacts.get(peer_id)) is not None:
-                    self._known_data.note(peer_id, contact.data_made_ms)
+            self._note_data({peer_id: self.contacts[peer_id].data_made_ms for peer_id in met})
         except StoreError as error:
             self.node.fail(error)
+
+    def _note_data(self, made_ms: Mapping[int, int]) -> None:
+        if new := {peer for peer, made in made_ms.items() if self._known_data.note(peer, made)}:
+            self.node.hear_after_flush(new)
 
     def announced(self, announce: Announce, direct: bool) -> bool:
         """Record and forward a joining node's announcement; return False if it is malformed."""

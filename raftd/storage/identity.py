@@ -213,17 +213,17 @@ class KnownData:
         """Creation times by node id, as Unix time in milliseconds."""
         return self._made
 
-    def note(self, node_id: int, made_ms: int) -> None:
-        """Record a member's data when it is first seen. Blocks.
+    def note(self, node_id: int, made_ms: int) -> bool:
+        """Record a member's data when it is first seen; return whether that was now.
 
-        This must be durable before the member's messages count. Otherwise the member could lose its
-        disk and this node the record, and the member's votes would be forgotten unnoticed.
+        The caller must flush before the member's messages count. Otherwise the member could lose
+        its disk and this node the record, and the member's votes would be forgotten unnoticed.
         """
         if not made_ms or node_id in self._made:
-            return
+            return False
         self._made[node_id] = made_ms
         batch = self._kv.new_batch()
         record = encode_json({str(key): value for key, value in sorted(self._made.items())})
         batch.put(_META, keys.KNOWN_DATA, keys.seal(record))
         self._kv.write(batch)
-        self._kv.sync()
+        return True

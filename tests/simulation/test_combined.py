@@ -7,6 +7,7 @@ import os
 
 import pytest
 
+from raftd.storage.identity import KnownData
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.harness.cluster import Op
@@ -275,3 +276,15 @@ def test_newer_received_files_do_not_displace_the_snapshot_of_the_own_state(clus
     files.keep, files.is_own = 1, lambda file: file.id == made[0]
     files.prune()
     assert {file.id for file in files.list()} == {*made}
+
+
+def test_a_slow_disk_records_a_newcomer_without_holding_the_loop(cluster, monkeypatch):
+    run = cluster(flush_ms=(5.0, 5.0))
+    node, in_thread = run.world.nodes[1], []
+    sync = node.kv.sync
+    monkeypatch.setattr(node.kv, "sync", lambda: (in_thread.append(node.kv.deferred), sync()))
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    assert run.wait(2000.0, lambda: run.world.nodes[4].applied >= node.applied)
+    assert 4 in KnownData(node.kv).made
+    assert in_thread
+    assert None not in in_thread

@@ -167,6 +167,7 @@ class DaemonNode(SimNode):
         known = KnownData(self.kv)
         for node_id in members if self._data_made == 1 else ():
             known.note(node_id, 1)  # The initial members have met.
+            self.kv.sync()
 
     def lose_disk(self) -> None:
         """Replace the disk by an empty one."""

@@ -89,3 +89,16 @@ def test_a_large_batch_does_not_wait():
     leader = Leader()
     leader.propose(b"first", bytes(300_000))
     assert leader.batches == [1, 1]
+
+
+def test_peers_are_heard_only_after_a_flush_that_began_after_their_record():
+    leader = Leader()
+    log = leader.raw.raft.raft_log
+    leader.propose(b"a")
+    leader.node.hear_after_flush({2, 3})
+    for _ in range(2):
+        leader.receive(MsgAppendResponse)
+        assert log.committed < log.last_index()
+        leader.end_flush()
+    leader.receive(MsgAppendResponse)
+    assert log.committed == log.last_index()
