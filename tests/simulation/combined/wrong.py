@@ -45,7 +45,6 @@ class Containment:
         self._in_step_since = 0.0
         self._incarnations = {}
         self._present = set()  # The members that ran undisturbed at the last look.
-        self._unlinked_at = {}  # For a wrong member: when its witnesses last lacked a link.
 
     def begin(self):
         self._run.at(_LOOK_MS, CALL, self.begin)
@@ -113,20 +112,11 @@ class Containment:
         self._since = since
         for node_id in filter(wrong.get, wrong):
             witnesses = self._contradicting(node_id) - self._copied.keys()
-            linked = self._linked_since(node_id, witnesses)
-            if linked and len(witnesses) > 1 and has_majority(conf.quorums(), witnesses):
+            if len(witnesses) > 1 and has_majority(conf.quorums(), witnesses):
                 world.checker.count("contained", node_id not in self.due)
                 self.due.add(node_id)
             if node_id in self.due and world.nodes[node_id].why_not_serving() is None:
                 self.answers(world.nodes[node_id], "a probe")
-
-    def _linked_since(self, node_id, witnesses):
-        """Return whether the witnesses have also reached each other for the last five seconds."""
-        links = self._unlinked_at
-        near = {voter for wrong, voter in self._since if wrong == node_id}
-        if not self._linked(near):
-            links[node_id] = self._run.now
-        return self._run.now >= links.get(node_id, 0.0) + _DUE_MS
 
     def _contradicting(self, node_id):
         """Return the sound voters that a wrong member could compare with for five seconds."""
