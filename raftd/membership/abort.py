@@ -55,14 +55,14 @@ class Abort:
                 reply = MemberChangeReply()
             return await self._finish(before, reply, deadline)
 
-    async def by_force(self, deadline: float) -> MemberChangeReply:
+    async def by_force(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Campaign among the old voters alone, then go on as leader.
 
         Raises:
             ConfChangeError: This node may not campaign.
             AdminError: It is not elected.
         """
-        node, request = self._node, MemberChangeRequest(kind=Kind.ABORT)
+        node = self._node
         before = require_joint(request, node.raft.prs.to_conf_state())
         reply = self._outcomes.preview_end(request, before)
         with self._planned.holding():

@@ -17,7 +17,19 @@ def require_leader(node: RaftLoop) -> None:
 
 
 def check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
-    """Require the configuration that the request names, if it names one."""
+    """Require the configuration that the request names, if it names one.
+
+    A finalize or an abort that is repeated after a lost answer names the one of its first attempt:
+    that may have succeeded, and another change may have begun since.
+    """
+    is_same = now.voters_outgoing and now.config_index <= request.repeats_after
+    if request.repeats_after and request.kind in (Kind.FINALIZE, Kind.ABORT) and not is_same:
+        raise AdminError(
+            Code.CANCELLED,
+            "the leader's answer was lost, and the change in progress may be a later one, so it "
+            "was left as it is",
+            hint="see `raftctl member status`, and repeat the command if you mean this change",
+        )
     if request.expect_config not in (0, now.config_index):
         raise AdminError(
             Code.PRECONDITION,

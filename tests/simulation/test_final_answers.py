@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from raftwire.errors import Code
+from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import REPLACE, apart, change, cluster, done, heal
+from tests.simulation.test_combined import MOVE, NEW, REPLACE, apart, change, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -170,3 +170,41 @@ def test_a_member_without_a_leader_does_not_deny_a_change_that_it_has_missed(clu
     assert run.wait(10_000.0, lambda: not run.world.nodes[3].raft.leader_id)
     answer = change(run, 3, kind=Change.ABORT, campaign=True)
     assert answer.error.code in (Code.NO_LEADER, Code.NO_QUORUM)
+
+
+def test_an_old_voter_that_has_missed_the_begin_passes_an_abort_on(cluster):
+    run = cluster()
+    run.sever(apart([3], [1, 2, 4, 5, 6]))
+    done(run, 1, kind=Change.BEGIN, unsafe=True, **MOVE)
+    run.wait(500.0)
+    for node_id in NEW:
+        run.kill(node_id)
+    assert run.wait(10_000.0, lambda: not run.world.leader())
+    heal(run)
+    run.wait(3000.0)
+    assert not run.world.nodes[3].raft.is_in_membership_change()
+    done(run, 3, kind=Change.ABORT)
+    assert (run.world.checker.conf.voters, run.world.checker.conf.joint) == ({1, 2, 3}, False)
+
+
+@pytest.mark.parametrize("kind", [Change.FINALIZE, Change.ABORT], ids=["finalize", "abort"])
+def test_a_request_that_is_repeated_after_a_lost_answer_ends_no_later_change(cluster, kind):
+    run = cluster(delay_ms=10.0)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    assert run.wait(1000.0, nodes[2].raft.is_in_membership_change)
+    run.wait(500.0)
+    answer = ask(run.world, 2, 60.0, member_change=Change(kind=kind))
+    run.wait(15.0)
+    run.freeze(2)
+    run.sever(apart([2], [1, 3, 4, 5, 6]))
+    assert run.wait(10_000.0, lambda: not nodes[1].raft.is_in_membership_change())
+    run.wait(500.0)
+    later = {*run.world.checker.conf.voters, 5}
+    done(run, 1, seconds=30.0, kind=Change.BEGIN, voters=later, addrs={5: "host5"}, unsafe=True)
+    run.wait(2000.0)
+    run.mend(2)
+    assert run.wait(60_000.0, answer.has_come)
+    run.wait(2000.0)
+    assert run.world.checker.conf.new_voters == later
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)

@@ -98,13 +98,14 @@ class MembershipService(HandlerGroup):
         node, membership, lost = self._node, self._member.membership, False
         change, before = request.member_change, self._view.members.to_conf_state()
         plan, applied = membership.planned.request, self._view.applied
+        prepares = plan is not None and plan.kind != _Kind.FINALIZE
         while True:
             left = end - node.loop.time()
             try:
                 return await attempt(caller, request, end)
             except AdminError as error:
                 if lost and error.code == Code.NOT_JOINT:
-                    if change.kind == _Kind.ABORT and plan and plan.kind != _Kind.FINALIZE:
+                    if change.kind == _Kind.ABORT and plan and prepares:
                         return await membership.outcomes.aborted(plan, before, end)
                     if before.voters_outgoing:
                         return await membership.outcomes.ended(change, before, end)
@@ -114,7 +115,8 @@ class MembershipService(HandlerGroup):
                         error.outcome = Outcome.UNKNOWN
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
-            if lost:
+            # The abort of a plan must also end the joint configurations that its steps begin.
+            if lost and (change.kind != _Kind.ABORT or (before.voters_outgoing and not prepares)):
                 change.repeats_after = max(1, applied)
             # Wait for the next leader.
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
@@ -150,12 +152,11 @@ class MembershipService(HandlerGroup):
         decides = self._view.members.to_conf_state().voters_outgoing or request.no_forward
         try:
             if change.campaign and decides and not node.is_leader and not node.cluster.leader:
-                return await self._member.membership.abort.by_force(end)
+                return await self._member.membership.abort.by_force(change, end)
             return await self._record(caller, request, end)
         except AdminError as error:
             stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
-            joint = self._view.members.to_conf_state().voters_outgoing
-            if request.no_forward or not (stuck and joint):
+            if request.no_forward or not stuck:
                 raise
             return await self._abort_without_leader(caller, change, end, error)
 
@@ -176,7 +177,8 @@ class MembershipService(HandlerGroup):
     ) -> pb.MemberChangeReply:
         """Have one old voter after the other campaign by the old majority alone.
 
-        The client has asked to abort the change, and without a leader there is no other way.
+        The client has asked to abort the change, and without a leader there is no other way. If
+        this node has not applied the Begin, the voters that it knows are the old ones.
         ``failure`` is the error of the previous attempt; the last one is raised.
         """
         node = self._node
@@ -194,7 +196,7 @@ class MembershipService(HandlerGroup):
             request.deadline_ms = max(1, int(left * 1000))
             try:
                 if peer_id == node.id:
-                    reply = await self._member.membership.abort.by_force(end)
+                    reply = await self._member.membership.abort.by_force(change, end)
                 else:
                     response = await self._service.ask(caller, peer_id, request, left)
                     if response.HasField("error"):

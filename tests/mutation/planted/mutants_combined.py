@@ -5,6 +5,11 @@ from tests.mutation.planted.mutants import plant
 _ABORT = "raftd.membership.abort:Abort"
 _LOST = "raftd.consensus.lost_entries:LostEntries"
 _WITNESSES = "raftd.duties.witnesses:Witnesses"
+_SERVICE = "raftd.service.handlers.membership:MembershipService"
+
+
+def _test(name):
+    return {"test": f"tests/simulation/test_final_answers.py::test_{name}"}
 
 
 def _with(*mechanisms):
@@ -57,6 +62,45 @@ plant(
     "abort_refused",
     (f"{_ABORT}._leave_joint", ' or (only_prepares and node.unapplied("FINALIZE"))', ""),
     needs=_with("operator"),
+)
+plant(
+    "combined-abort-not-passed-on",
+    "a member that has missed the Begin keeps an abort from the voters that could roll back",
+    "test",
+    (
+        f"{_SERVICE}._abort",
+        "or not stuck:",
+        "or not (stuck and self._view.members.to_conf_state().voters_outgoing):",
+    ),
+    needs=_test("an_old_voter_that_has_missed_the_begin_passes_an_abort_on"),
+)
+plant(
+    "combined-deposed-leader-refuses",
+    "a leader that has been replaced refuses an abort by its own view",
+    "test",
+    (f"{_SERVICE}._record", " or error.code in _BY_VIEW:", ":"),
+    needs=_test("a_deposed_leader_does_not_deny_a_change_of_its_successor"),
+)
+plant(
+    "combined-abort-misses-the-plan",
+    "an abort finds nothing while the plan is in the log, and not committed",
+    "test",
+    (f"{_ABORT}.as_leader", "bool(has_change or log.applied >= last_index) and ", ""),
+    needs=_test("an_abort_finds_a_change_whose_record_is_not_committed_yet"),
+)
+plant(
+    "combined-leaderless-member-refuses",
+    "a member without a leader denies a change that it has missed",
+    "test",
+    (f"{_SERVICE}._abort", "change.campaign and decides", "change.campaign"),
+    needs=_test("a_member_without_a_leader_does_not_deny_a_change_that_it_has_missed"),
+)
+plant(
+    "combined-repeat-ends-a-later-change",
+    "a finalize that is repeated after a lost answer ends the next change",
+    "test",
+    (f"{_SERVICE}._until_answered", "if lost and (change.kind", "if False and (change.kind"),
+    needs=_test("a_request_that_is_repeated_after_a_lost_answer_ends_no_later_change"),
 )
 plant(
     "combined-rollback-stranded",
