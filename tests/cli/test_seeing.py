@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -169,7 +171,9 @@ def test_wait_also_waits_for_a_node_that_is_being_started(
     node.answer("wait", Response(wait=WaitReply(detail="node 1 leads")))
     socket = Path(node.socket)
     hidden = socket.rename(socket.with_name("hidden"))
-    monkeypatch.setattr("raftctl.commands.wait.time.sleep", lambda _: hidden.rename(socket))
+    # Not `time.sleep` itself, which other threads of this process call too.
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: hidden.rename(socket))
+    monkeypatch.setattr("raftctl.commands.wait.time", clock)
     assert ctl("wait", "leader").code == 0
 
 
