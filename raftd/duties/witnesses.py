@@ -335,8 +335,11 @@ class Witnesses:
 
     def may_send(self, index: int, to: int) -> bool:
         """Return whether this node's state at ``index`` may replace that of member ``to``."""
-        if self.standing.outvoted_at or not self.is_compared(index, but=to):
+        if self.standing.outvoted_at:
             return False
+        if not self.is_compared(index, but=to):
+            # A member that is ahead can compare only after a commit, which may need this snapshot.
+            return self._quorum_needs(to)
         if self.confirmed >= index or not (self.differing() or self._has_disputed_source()):
             return True
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.

@@ -288,3 +288,24 @@ def test_a_slow_disk_records_a_newcomer_without_holding_the_loop(cluster, monkey
     assert 4 in KnownData(node.kv).made
     assert in_thread
     assert None not in in_thread
+
+
+def test_a_snapshot_that_the_quorum_needs_waits_for_no_comparison(cluster):
+    run = cluster()
+    world, nodes = run.world, run.world.nodes
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    run.kill(3)
+    for _ in range(15):
+        assert run.serves(1000.0)
+    run.wait(3000.0)
+    world.operate(1, "compact", 0)
+    assert run.serves(1000.0)
+    run.wait(500.0)
+    # The learner has applied more than the next leader can, and keeps no earlier digest.
+    nodes[4].replica.save()
+    run.kill(2)
+    run.kill(4)
+    cut_power(run, nodes[1])
+    run.mend_all(but={2})
+    assert nodes[4].applied > nodes[1].applied
+    assert run.serves(10_000.0)
