@@ -10,7 +10,7 @@ from raftd.etcd.commands import copy_pair
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service.changes import ChangeReader
-from raftd.service.watch import ProgressPacer
+from raftd.service.watch import ProgressPacer, caught_up
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv.records import DELETE
 from raftwire.errors import AdminError
@@ -74,9 +74,12 @@ class WatchStream:
         check_task_limit(self._call, len(self._held))
         self._held.append(request)
         if len(self._held) == 1:
-            self._call.read((), self._release)
+            self._call.spawn(self._release)
 
-    def _release(self) -> None:
+    async def _release(self) -> None:
+        # Without a time limit: at the error of a read, etcd's client gives its watches up.
+        while not await caught_up(self._backend.service, self._call.request()):
+            pass
         held, self._held = self._held, []
         for request in held:
             self._answer(request)

@@ -180,6 +180,52 @@ def test_a_founder_that_has_received_no_entry_does_not_call_its_store_empty():
             assert [event.kv.value for event in watch.next().events] == [b"later"]
 
 
+@contextlib.contextmanager
+def founder_without_entries():
+    """Yield a cluster and the port of node 3, which has a majority, but no leader and no entry.
+
+    The key ``k`` has been written. Node 2 wins an election, but begins none by itself.
+    """
+    with ProxiedCluster(3, "--election-timeout", "60s", "--state-machine", "kv") as cluster:
+        port, late = Port(free_port()), cluster[3]
+        late.arguments += ["--client-listen", port.address, "--insecure-clients"]
+        for node in cluster.nodes.values():
+            node.start()
+        for node in cluster.nodes.values():
+            wait_for("the meeting", lambda node=node: "all first members" in node.last_lines(100))
+        late.kill()
+        raftctl("campaign", node=cluster[1])
+        with cluster.client(1, timeout=60) as client:
+            client.kv.put("k", "earlier")
+        cluster[1].kill()
+        late.start("--election-timeout", "1s", "--heartbeat", "100ms")
+        wait_for("the restart", late.status)
+        wait_for("a majority", lambda: "header" in port.post("cluster/member/list", {}))
+        yield cluster, port
+
+
+@pytest.mark.long
+def test_a_watch_waits_for_the_first_entries_for_longer_than_a_read():
+    with (
+        founder_without_entries() as (cluster, port),
+        GrpcClient(port.address) as client,
+        client.stream("watch") as watch,
+        client.stream("watch", metadata=REQUIRE_LEADER) as impatient,
+    ):
+        for stream in (watch, impatient):
+            stream.send(create_request={"key": b"k"})
+        client.call("maintenance/status")
+        txn = client.begin(
+            "kv/txn", success=[{"request_range": {"key": b"k", "serializable": True}}]
+        )
+        # At this error etcd's client gives a watch up for good.
+        assert txn.details() == impatient.responses.details() == "etcdserver: no leader"
+        raftctl("campaign", node=cluster[2])
+        assert watch.next().created
+        client.call("kv/put", key=b"k", value=b"later")
+        assert [event.kv.value for event in watch.next().events] == [b"later"]
+
+
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_member_that_lags_sends_its_clients_to_the_others(restarts):
     with ProxiedCluster(3, "--election-timeout", "2s") as cluster, contextlib.ExitStack() as stack:
