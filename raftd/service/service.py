@@ -65,7 +65,7 @@ class Service(Relaying):
         self.audit = AuditLog(log, member.loop, member.identity.state_machine)
         self.gate = Gate(member, self.audit)
         self.availability = Availability(member, log)
-        # Not in an embedded node: its program reads the same objects directly, from the start.
+        # New watches too. Not in an embedded node: its program reads the same objects directly.
         self.stale_reads_need_data = False
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))

@@ -226,6 +226,37 @@ def test_a_watch_waits_for_the_first_entries_for_longer_than_a_read():
         assert [event.kv.value for event in watch.next().events] == [b"later"]
 
 
+@pytest.mark.long
+def test_raftwire_starts_no_watch_at_a_founder_without_entries():
+    with (
+        founder_without_entries() as (cluster, port),
+        Client(url(port), discover=False, timeout=60) as client,
+    ):
+        with Client(url(port), discover=False, retries=False) as once, pytest.raises(AdminError):
+            once.kv.watch("k").start()
+        raftctl("campaign", node=cluster[2])
+        with client.kv.watch("k", timeout=60) as changes:
+            client.kv.put("k", "later")
+            assert next(changes).kv.value == b"later"
+
+
+def test_a_watch_at_a_newcomer_does_not_get_earlier_writes_as_changes():
+    with Cluster(1, "--state-machine", "kv") as cluster:
+        cluster.start()
+        with cluster.client(1, timeout=60) as client:
+            client.kv.put("k", "earlier")
+        newcomer = cluster.join(2, 1)
+        watch = admin.Request(id=1, deadline_ms=60_000, watch={"data": kv.watch("k")})
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(60)
+            connection.connect(str(newcomer.socket))
+            connection.sendall(encode_frame(watch.SerializeToString()))
+            raftctl("member", "add", "2", "--yes", node=cluster[1])
+            first = admin.parse_response(FrameDecoder(1 << 20).feed(connection.recv(1 << 16))[0])
+        # It starts after the write, or its client is sent to another member.
+        assert first.error.code == Code.NO_LEADER or kv.read_events(first.watch.data).revision == 2
+
+
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_member_that_lags_sends_its_clients_to_the_others(restarts):
     with ProxiedCluster(3, "--election-timeout", "2s") as cluster, contextlib.ExitStack() as stack:
