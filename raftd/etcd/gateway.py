@@ -152,10 +152,10 @@ class _Exchange(Pending):
         self._call = call = EtcdCall(backend, user, account, self)
         if "grpc-metadata-hasleader" in request.headers:
             call.requires_leader = request.headers["grpc-metadata-hasleader"] == "true"
-        begin = self._begin if is_open else self._begin_when_open
+        begin = self._begin if is_open else partial(self._begin_when_open, request)
         call.start(begin, request.body, costly=len(request.body) > _SHORT_BYTES)
 
-    def _begin_when_open(self, body: bytes | bytearray) -> None:
+    def _begin_when_open(self, request: Request, body: bytes | bytearray) -> None:
         """Wait until a node that has just started knows whether it may serve."""
         call = self._call
         availability = call.backend.service.availability
@@ -163,9 +163,10 @@ class _Exchange(Pending):
         if consensus.closing or consensus.failed:
             raise EtcdError(*errors.STOPPED)
         if availability.starting:
-            again = partial(call.later, self._begin_when_open, body, costly=True)
+            again = partial(call.later, self._begin_when_open, request, body, costly=True)
             call.backend.member.loop.call_later(_START_POLL_SECONDS, again)
         elif (refused := availability.refusal()) is not None:
+            request.keep_alive = False  # As in `Gateway._turn_away`.
             raise errors.not_serving(refused)
         else:
             self._begin(body)

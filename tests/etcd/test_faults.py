@@ -133,6 +133,10 @@ def test_a_member_of_a_cluster_that_has_not_started_does_not_call_its_store_empt
     with PlainCluster(2) as cluster:
         cluster[1].start()
         wait_for("node 1", cluster[1].status)
+        with cluster.ports[1].connect() as connection:  # This call waits for the start.
+            connection.request("POST", "/v3/kv/range", json.dumps(STALE))
+            answer = connection.getresponse()
+            assert (answer.status, answer.getheader("Connection")) == (503, "close")
         assert_takes_no_clients(cluster.ports[1], Code.NO_QUORUM, "first_start", "first members")
         cluster.start()
         cluster.ports[1].post("kv/put", {"key": b64("k")})
