@@ -25,7 +25,8 @@ from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.operating.commands import draw_command
 
 _NODES_MAX = 9
-_COMMAND_SECONDS = 6.0
+_COMMAND_SECONDS = (1.0, 6.0)
+"""A command that has timed out no longer helps the cluster along."""
 _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
 
 
@@ -34,7 +35,7 @@ class _Before(NamedTuple):
 
     conf: Conf
     plan: Change | None
-    time: float
+    nearly_timed_out_at: float
 
 
 class Operator(Mechanism):
@@ -139,9 +140,10 @@ class Operator(Mechanism):
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
-        before = _Before(self._conf(), self._plan(), self.run.now)
+        seconds = self.rng.choice(_COMMAND_SECONDS)
+        before = _Before(self._conf(), self._plan(), self.run.now + 900 * seconds)
         then = partial(self._answered, command, self._changes, before)
-        self.run.ask(node_id, _COMMAND_SECONDS, then, member_change=command)
+        self.run.ask(node_id, seconds, then, member_change=command)
         if "handicaps" in self.run.mechanisms and self.rng.random() < 0.15:
             self.later(self.run.between((0.0, 60.0)), partial(self._lose_answer, node_id))
 
@@ -176,7 +178,7 @@ class Operator(Mechanism):
             self._check_aborted(answer.response.member_change)
         elif command.kind == Change.ABORT:
             refused = error.code in _TOO_LATE and error.outcome is Outcome.NOT_APPLIED
-            timed_out = run.now > before.time + 900 * _COMMAND_SECONDS
+            timed_out = run.now > before.nearly_timed_out_at
             if refused and not timed_out and self._can_be_aborted(before):
                 raise run.violation("abort_refused", "an abort is refused, but is not too late")
         elif error is None and not self._conf().joint and self._conf().voters != before.conf.voters:
