@@ -290,5 +290,6 @@ def core_config(config: DaemonConfig, store: LogStore) -> Config:
         batch_append=True,
         async_log_fetch=True,  # See `raftd.consensus.catch_up`.
         automatic_changes=False,  # See `raftd.membership.planned`.
+        begin_names_previous=False,  # Every newcomer begins with a snapshot.
         disable_proposal_forwarding=True,
     )

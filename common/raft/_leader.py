@@ -70,8 +70,9 @@ class LeaderPart(State[StorageT]):
         if isinstance(change, pb.ConfChange) and change.change_type == pb.BeginMembershipChange:
             change.start_index = index  # Its proposer could not know it.
             change.ClearField("previous")
-            if self.raft_log.first_index() == 1:
-                # A newcomer gets this log, and no snapshot that would tell it the configuration.
+            if self.config.begin_names_previous:
+                # A node that got the log from index 1 has had no snapshot with the configuration,
+                # also if this log has been compacted since.
                 change.previous.CopyFrom(self.prs.to_conf_state())
             entry.data = change.SerializeToString()
 

@@ -68,6 +68,8 @@ class Config:
         automatic_changes: Whether a leader ends a joint configuration that has `auto_leave`, and
             promotes the learners in `awaiting_promotion`, by itself. If not, the application
             proposes these changes, and can first check more than the core knows.
+        begin_names_previous: Whether a leader writes the present configuration into a Begin, for
+            members that have never been told one. Not needed if no log has ever begun at index 1.
         catch_up_rounds: Rounds of replication in which a learner must catch up to be promoted
             (thesis §4.2.1).
         catch_up_round_ticks: Ticks that the last of these rounds may take; 0: `election_tick`.
@@ -102,6 +104,7 @@ class Config:
     step_down_on_removal: bool = True
     allow_removed_ids: bool = False
     automatic_changes: bool = True
+    begin_names_previous: bool = True
     catch_up_rounds: int = 10
     catch_up_round_ticks: int = 0
     transfer_ticks: int = 0

@@ -369,3 +369,36 @@ def test_a_finalize_that_tells_no_configuration_does_not_replace_the_snapshot(mo
     program.start(4, MemStorage())
     program.run(20)
     assert program.voters(4) == [1, 2, 3, 4]
+
+
+def compact(program, node_id):
+    """Drop the applied entries of a node; return the last one's index."""
+    node = program.nodes[node_id]
+    applied = node.raft.raft_log.applied
+    node.store.create_snapshot(applied, node.raft.prs.to_conf_state(), program.states[node_id])
+    node.store.compact(applied)
+    return applied
+
+
+def with_a_learner_in_a_joint_change(voters):
+    """Return a program whose node 2 has followed the log from index 1, which is compacted now."""
+    program = Program({1: with_voters(voters=[1]), 2: MemStorage()})
+    program.change(change(AddLearnerNode, 2))
+    compact(program, 1)
+    program.leader.propose_membership_change((voters, []), auto_finalize=False)
+    program.run(3)
+    program.change()
+    return program
+
+
+def test_a_learner_is_told_the_configuration_by_a_leader_that_has_compacted_its_log():
+    program = with_a_learner_in_a_joint_change([2])
+    program.leader.propose_finalize(hand_over=False)
+    for node in program.nodes.values():
+        program._carry_out(node)
+    newcomer = program.nodes.pop(2)  # It misses the commit of the Finalize.
+    program.run(1)
+    assert program.voters(1) == [2]
+    program.nodes[2] = newcomer
+    program.run(200)
+    assert newcomer.raft.is_leader()

@@ -126,6 +126,7 @@ class Settings:
             max_committed_size_per_ready=self.max_committed_size_per_ready,
             max_apply_unpersisted_log_limit=self.max_apply_unpersisted,
             automatic_changes=self.mode != "engine",
+            begin_names_previous=self.mode != "engine",
             disable_proposal_forwarding=not self.forwarding or self.mode == "engine",
         )
 
