@@ -402,3 +402,16 @@ def test_a_learner_is_told_the_configuration_by_a_leader_that_has_compacted_its_
     program.nodes[2] = newcomer
     program.run(200)
     assert newcomer.raft.is_leader()
+
+
+@pytest.mark.usefixtures("earlier_release")
+def test_a_newcomer_that_the_finalize_needs_takes_a_snapshot_from_before_it():
+    program = with_a_learner_in_a_joint_change([1, 2])
+    program.start(2, program.nodes[2].store, compact(program, 2))
+    program.leader.propose_finalize()
+    program.run(5)
+    compact(program, 1)
+    program.run(5)
+    program.change()
+    assert (program.voters(2), program.states[2]) == ([1, 2], program.states[1])
+    assert not program.leader.raft.is_in_membership_change()
