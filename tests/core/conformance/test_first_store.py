@@ -415,3 +415,10 @@ def test_a_newcomer_that_the_finalize_needs_takes_a_snapshot_from_before_it():
     program.change()
     assert (program.voters(2), program.states[2]) == ([1, 2], program.states[1])
     assert not program.leader.raft.is_in_membership_change()
+
+
+@pytest.mark.usefixtures("earlier_release")
+def test_the_begin_of_an_earlier_release_may_end_with_an_empty_v2_change():
+    program = with_a_learner_in_a_joint_change([1, 2])
+    program.change(ConfChangeV2())
+    assert program.voters(2) == [1, 2]
