@@ -532,6 +532,8 @@ class RaftLoop(NodeContext):
 
         A slow disk is flushed in the thread. Messages are dropped meanwhile; Raft repeats them.
         """
+        if self.failed:
+            return  # Nothing counts any more, and a new thread could outlive the store.
         if self.flush_times.mean < INLINE_SECONDS_MAX:
             self._sync()
             return

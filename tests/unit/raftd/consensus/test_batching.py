@@ -102,3 +102,10 @@ def test_peers_are_heard_only_after_a_flush_that_began_after_their_record():
         leader.end_flush()
     leader.receive(MsgAppendResponse)
     assert log.committed == log.last_index()
+
+
+def test_a_stopped_node_starts_no_flush_for_a_peer():
+    leader = Leader()
+    leader.node.fail(RuntimeError("stopped"))
+    leader.node.hear_after_flush({2})
+    assert not leader.flushes
