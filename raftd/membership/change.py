@@ -185,6 +185,8 @@ class Membership:
             )
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
+            if not before.auto_leave:  # Otherwise this request may have begun it.
+                end.repeats_after = request.repeats_after
             return await self._finalize(end, deadline)
         target = self._target(request, before)
         moved = await self._check_addresses(request, known)
@@ -206,9 +208,7 @@ class Membership:
                 "was not begun again",
                 hint="see `raftctl member status`, and repeat the command if you want the change",
             )
-        plan = MemberChangeRequest()
-        plan.CopyFrom(request)
-        plan.repeats_after = 0
+        plan = _plan_of(request)
         for node_id, address in addresses.items():
             plan.addrs[node_id] = address
         reply.index = await self.planned.record(plan, _seconds_left(deadline))
@@ -397,7 +397,7 @@ class Membership:
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
             require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
         reply = self.outcomes.preview_end(request, before)
-        reply.index = await self.planned.record(request, _seconds_left(deadline))
+        reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
         if not request.unsafe and voters != {*before.voters_outgoing}:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
             judge_outcome(reply, facts, voters)
@@ -418,6 +418,14 @@ def _judge(
         awaited -= facts.missing.keys()
     reply.quorum_before.CopyFrom(quorum_of(facts, present))
     judge_outcome(reply, facts, voters, awaited)
+
+
+def _plan_of(request: MemberChangeRequest) -> MemberChangeRequest:
+    """Return a copy of a request for the log, which does not record that it was repeated."""
+    plan = MemberChangeRequest()
+    plan.CopyFrom(request)
+    plan.repeats_after = 0
+    return plan
 
 
 def _seconds_left(deadline: float) -> float:

@@ -208,3 +208,23 @@ def test_a_request_that_is_repeated_after_a_lost_answer_ends_no_later_change(clu
     run.wait(2000.0)
     assert run.world.checker.conf.new_voters == later
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
+
+
+def test_a_repeated_change_does_not_finalize_a_later_begin_of_the_same_voters(cluster):
+    run = cluster()
+    target = {"voters": [1, 2, 3, 4], "addrs": {4: "host4"}}
+    run.fill(4)
+    answer = ask(run.world, 2, 60.0, member_change=Change(kind=Change.CHANGE, **target))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].planned.request is not None)
+    run.freeze(2)
+    done(run, 1, kind=Change.ABORT)
+    run.free_space(4)
+    done(run, 1, kind=Change.BEGIN, unsafe=True, **target)
+    run.wait(500.0)
+    run.kill(1)
+    run.world.start(1)
+    thaw_without_the_answer(run)
+    assert run.wait(60_000.0, answer.has_come)
+    run.wait(2000.0)
+    assert run.world.checker.conf.joint
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
