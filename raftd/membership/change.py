@@ -186,7 +186,7 @@ class Membership:
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             if not before.auto_leave:  # Otherwise this request may have begun it.
-                end.repeats_after = request.repeats_after
+                end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
             return await self._finalize(end, deadline)
         target = self._target(request, before)
         moved = await self._check_addresses(request, known)

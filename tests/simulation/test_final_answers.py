@@ -228,3 +228,13 @@ def test_a_repeated_change_does_not_finalize_a_later_begin_of_the_same_voters(cl
     run.wait(2000.0)
     assert run.world.checker.conf.joint
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
+
+
+def test_a_change_finalizes_a_begin_only_in_the_expected_configuration(cluster):
+    run = cluster()
+    target = {"voters": [1, 2, 3, 4], "addrs": {4: "host4"}}
+    index = done(run, 1, kind=Change.BEGIN, **target).after.index
+    answer = change(run, 1, kind=Change.CHANGE, expect_config=index - 1, **target)
+    assert run.world.checker.conf.joint
+    assert answer.error.code == Code.PRECONDITION
+    done(run, 1, kind=Change.CHANGE, expect_config=index, **target)
