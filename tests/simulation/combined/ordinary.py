@@ -114,7 +114,7 @@ class Snapshots(Mechanism):
 
     def before_storm(self):
         if self.rng.random() < 0.5:
-            self._keep_away(self.run.between((3000.0, 15_000.0)))
+            self._keep_away(self.run.between((3000.0, 12_000.0)))
 
     def strike(self):
         if self.rng.random() < 0.6:
@@ -130,8 +130,18 @@ class Snapshots(Mechanism):
         if (node := self.some_node()) is not None:
             self.run.tell(f"kill {node.id}")
             self.run.kill(node.id)
+            self.run.prolong(milliseconds + 500.0)
             self.later(milliseconds, self._compact)
-            self.later(milliseconds + 1.0, partial(self.world.start, node.id))
+            self.later(milliseconds + 1.0, partial(self._bring_back, node.id))
+
+    def _bring_back(self, node_id):
+        """Start a node; any of the others may have to send the snapshot."""
+        run, leader = self.run, self.world.leader()
+        if leader in self.running() and self.rng.random() < 0.5:
+            successor = self.rng.choice(self.running()).id
+            run.tell(f"transfer from {leader.id} to {successor}")
+            self.world.operate(leader.id, "transfer", successor)
+        self.later(self.rng.choice((0.0, 200.0)), partial(self.world.start, node_id))
 
     def _compact(self):
         self.run.tell("compact")

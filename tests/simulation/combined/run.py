@@ -148,14 +148,15 @@ class CombinedRun(OperatorRun):
     def _storm(self):
         self.tell("storm")
         self.storm, self._after_storm, self.quiet = object(), None, False
-        self._storm_ends = self._latest_end = 0.0
+        self._storm_ends, self._latest_end = 0.0, self.now + _STORM_MS_MAX
         for mechanism in self.mechanisms.values():
             mechanism.before_storm()
         length = self.rng.choice((2000.0, 5000.0, 10_000.0))
         self._aims = _AIMED_MAX
         for _ in range(self.rng.choice((1, 3, 6, 12))):
             self._strike_in(self.between((0.0, 0.8 * length)))
-        self._storm_ends, self._latest_end = self.now + length, self.now + _STORM_MS_MAX
+        self._latest_end = self.now + _STORM_MS_MAX
+        self.prolong(length)
         while self.now < self._storm_ends and not self._after_storm:
             self.wait(self._storm_ends - self.now, lambda: self._after_storm)
         self.storm = None
