@@ -60,6 +60,15 @@ class Incident(Mixed):
             if node.id != node_id and node.release == TODAY:
                 wait_for("the others to know", lambda node=node: "is outvoted" in reasons(node))
 
+    def start_in_dispute(self, *, wrong=3, leader=1, absent=(2,)):
+        """Start, kill the members that would decide, and let one of the others go wrong."""
+        self.start()
+        self.lead(leader)
+        for node_id in absent:
+            self[node_id].kill()
+        self.spoil(wrong, on=next(node.id for node in self.running() if node.id != wrong))
+        wait_for_dispute(*(node for node in self.running() if node.release == TODAY))
+
     def restart(self, node_id):
         """Stop a member in good order, if it runs, and start it.
 
@@ -73,6 +82,13 @@ class Incident(Mixed):
         for node_id in ids:
             with self[node_id].client(DEADLINE) as client:
                 client.compact(keep=1, force=True)
+
+    def go_on_without_the_log(self, *ids):
+        """Write and compact on these members, so that another one needs a snapshot."""
+        for number in range(5):
+            self.put(f"k{number}", on=ids[0])
+        self.catch_up(ids)
+        self.compact(*ids)
 
     def probes(self, node_id):
         """Return the statuses of the readiness probes on both ports."""
@@ -110,6 +126,16 @@ def fetch(port, path, body=None):
 def reasons(node):
     status = node.status()
     return "" if status is None else "; ".join(one.text for one in status.health.reasons)
+
+
+def wait_for_dispute(*nodes):
+    for node in nodes:
+        wait_for("the dispute", lambda node=node: "neither has a majority" in reasons(node))
+
+
+def wait_for_ticks(node, count):
+    goal = node.status().counters["ticks"] + count
+    wait_for("some heartbeats", lambda: node.status().counters["ticks"] > goal)
 
 
 def serves(node):

@@ -11,7 +11,7 @@ import pytest
 
 from raftwire import AdminError, Client, Code, admin
 from raftwire.errors import Outcome
-from tests.daemon.soundness.incident import Incident, fetch, is_withheld, logged, reasons, serves
+from tests.daemon.soundness.incident import Incident, fetch, is_withheld, logged, serves
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl, run_ctl
 from tests.harness.needs import needs
@@ -279,11 +279,7 @@ def test_it_passes_on_entries_that_only_it_has_but_never_its_state():
 @pytest.mark.long
 def test_a_wrong_leader_does_not_overwrite_a_member_that_lags():
     with Incident() as cluster:
-        cluster.start()
-        cluster.lead(3)
-        cluster[2].kill()
-        cluster.spoil(3)
-        wait_for("the dispute", lambda: "neither has a majority" in reasons(cluster[3]))
+        cluster.start_in_dispute(leader=3)
         for number in range(20):
             cluster.put(f"k{number}")
         cluster.compact(3)

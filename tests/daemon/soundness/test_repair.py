@@ -9,7 +9,15 @@ import pytest
 
 from raftd import failpoints
 from raftwire import AdminError, Code, kv
-from tests.daemon.soundness.incident import Incident, is_withheld, logged, reasons, saved, value_in
+from tests.daemon.soundness.incident import (
+    Incident,
+    is_withheld,
+    logged,
+    reasons,
+    saved,
+    value_in,
+    wait_for_dispute,
+)
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl, run_ctl
 from tests.harness.processes import DEADLINE, environment, wait_for
@@ -148,7 +156,7 @@ def test_it_is_refused_once_the_majority_has_split():
         cluster.lead(1)
         cluster.outvote(3)
         cluster.spoil(2, key="other")
-        wait_for("the dispute", lambda: "neither has a majority" in reasons(cluster[2]))
+        wait_for_dispute(cluster[2])
         wait_for("a refusal", lambda: on(cluster[3], "repair", "--dry-run").code == 5)
         assert "not a majority with one state" in repair(cluster[3], expect=5)["message"]
         assert not saved(cluster[3])

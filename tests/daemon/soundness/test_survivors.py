@@ -4,9 +4,8 @@ import shutil
 
 import pytest
 
-from tests.daemon.soundness.incident import Incident, reasons
+from tests.daemon.soundness.incident import Incident
 from tests.harness.ctl import raftctl, run_ctl
-from tests.harness.processes import wait_for
 
 pytestmark = pytest.mark.long
 
@@ -52,11 +51,7 @@ def test_old_copies_that_reach_the_same_term_are_another_history():
 
 def test_a_plan_warns_of_a_disputed_survivor():
     with Incident() as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster[2].kill()
-        cluster.spoil(3)
-        wait_for("the dispute", lambda: "neither has a majority" in reasons(cluster[3]))
+        cluster.start_in_dispute()
         cluster[3].terminate()
         stop(cluster)
         assert "MAY BE WRONG: the data of node 3 differed" in plan(cluster, 3).out

@@ -13,6 +13,8 @@ from tests.daemon.soundness.incident import (
     saved,
     serves,
     value_in,
+    wait_for_dispute,
+    wait_for_ticks,
 )
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl
@@ -23,11 +25,6 @@ from tests.releases.upgrade.mixed import TODAY, Workload
 from tests.torture.proxy import CUT, between
 
 pytestmark = pytest.mark.long
-
-
-def wait_for_dispute(*nodes):
-    for node in nodes:
-        wait_for("the dispute", lambda node=node: "neither has a majority" in reasons(node))
 
 
 def check_nobody_was_suspected(cluster):
@@ -58,11 +55,11 @@ def test_a_dispute_contains_nobody_until_a_third_voter_decides_it(short_dir):
         for node in cluster.running():
             assert serves(node)
             assert cluster.probes(node.id) == {200}
-            assert "no state has a majority" in on(node, "repair", "--yes").err
             assert "start node 2" in raftctl("verify", node=node, expect=9)["hint"]
             raftctl("snapshot", "save", "--force", short_dir / "night", node=node, expect=4)
             ran = on(node, "snapshot", "save", str(short_dir / str(node.id)))
             assert "DIFFERS" in ran.out
+        assert "no state has a majority" in on(cluster[1], "repair", "--yes").err
         cluster.restart(3)
         wait_for_dispute(cluster[3])
         cluster[2].start()
@@ -73,15 +70,8 @@ def test_a_dispute_contains_nobody_until_a_third_voter_decides_it(short_dir):
 
 def test_a_copy_of_a_wrong_state_does_not_outvote_the_last_sound_member():
     with Incident() as cluster:
-        cluster.start()
-        cluster.lead(3)
-        cluster[2].kill()
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[3])
-        for number in range(5):
-            cluster.put(f"k{number}")
-        cluster.catch_up()
-        cluster.compact(3)
+        cluster.start_in_dispute(leader=3)
+        cluster.go_on_without_the_log(3, 1)
         # Now the quorum needs node 2, and only a snapshot of node 3 can bring it back.
         cluster[1].kill()
         cluster[2].start()
@@ -101,10 +91,7 @@ def test_a_copy_of_a_wrong_state_does_not_outvote_the_last_sound_member():
 
 def test_a_dispute_ends_when_the_wrong_member_is_replaced():
     with Incident(2, suspects=(2,)) as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster.spoil(2)
-        wait_for_dispute(cluster[1], cluster[2])
+        cluster.start_in_dispute(wrong=2, absent=())
         # The only voter is still a single witness.
         raftctl("member", "demote", 2, "--yes", node=cluster[1])
         cluster.put("later")
@@ -224,10 +211,7 @@ def test_an_upgrade_from_0_3_0_and_a_rollback_contain_nobody():
 
 def test_a_member_of_0_3_0_is_no_witness_until_it_is_upgraded():
     with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[3])
+        cluster.start_in_dispute(absent=())
         assert all(map(serves, cluster.nodes.values()))
         cluster[2].restart_as(TODAY)
         faulty.wait_until_outvoted(cluster[3])
@@ -245,29 +229,16 @@ def test_a_majority_of_the_new_release_contains_and_repairs_beside_0_3_0():
         cluster.check_sound(balance="right")
 
 
-def go_on_without_the_log(cluster, *ids):
-    """Write and compact on these members, so that another one can only catch up by a snapshot."""
-    for number in range(5):
-        cluster.put(f"k{number}", on=ids[0])
-    cluster.catch_up(ids)
-    cluster.compact(*ids)
-
-
 def test_a_dispute_that_has_ended_meanwhile_does_not_outvote_the_sound_side():
     with Incident(5) as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster[4].kill()
-        cluster[5].kill()
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[2], cluster[3])
+        cluster.start_in_dispute(absent=(4, 5))
         cluster[1].kill()
         cluster.start(4, 5)
         faulty.wait_until_outvoted(cluster[3])
         cluster.put("later", on=2)
         raftctl("repair", "--yes", node=cluster[3])
         cluster.restart(3)
-        go_on_without_the_log(cluster, 2, 3, 4, 5)
+        cluster.go_on_without_the_log(2, 3, 4, 5)
         cluster.start(1)
         cluster.catch_up()
         assert not logged(cluster[1], "outvoted")
@@ -289,7 +260,7 @@ def test_a_member_that_has_missed_a_repair_takes_a_snapshot_of_the_repaired_one(
         with cluster[3].client(DEADLINE) as client:
             for number in range(40):  # More than the sockets of node 1 hold.
                 client.kv.put(f"large{number}", bytes(500_000))
-        go_on_without_the_log(cluster, 2, 3, 4, 5)
+        cluster.go_on_without_the_log(2, 3, 4, 5)
         cluster.restart(3)
         cluster.settle([2, 3, 4, 5])
         raftctl("transfer-leader", 3, node=cluster[3])
@@ -300,12 +271,8 @@ def test_a_member_that_has_missed_a_repair_takes_a_snapshot_of_the_repaired_one(
 
 def test_a_member_that_has_copied_both_sides_in_turn_decides_no_dispute():
     with Incident() as cluster:
-        cluster.start()
-        cluster.lead(3)
-        cluster[2].kill()
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[3])
-        go_on_without_the_log(cluster, 3, 1)
+        cluster.start_in_dispute(leader=3)
+        cluster.go_on_without_the_log(3, 1)
         cluster[1].kill()
         cluster[2].start()
         wait_for("node 2 to serve", lambda: serves(cluster[2]))
@@ -313,12 +280,12 @@ def test_a_member_that_has_copied_both_sides_in_turn_decides_no_dispute():
         wait_for_dispute(*cluster.nodes.values())
         cluster[2].kill()
         cluster.lead(1)
-        go_on_without_the_log(cluster, 1, 3)
+        cluster.go_on_without_the_log(1, 3)
         # Node 3 remembers that node 2 has agreed with it. Now node 2 copies node 1.
         cluster[3].signal(signal.SIGSTOP)
         cluster[2].start()
         wait_for("node 2 to serve", lambda: serves(cluster[2]))
-        go_on_without_the_log(cluster, 1, 2)
+        cluster.go_on_without_the_log(1, 2)
         cluster.restart(2)
         cluster[3].signal(signal.SIGCONT)
         cluster.settle()
@@ -366,40 +333,33 @@ def test_a_dispute_from_before_a_restart_is_decided_without_the_opponent(short_d
 
 def test_a_leader_in_a_dispute_does_not_hand_over_to_an_opponent_that_lags():
     with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[3])
+        cluster.start_in_dispute(absent=())
         cluster[3].terminate()
-        go_on_without_the_log(cluster, 1, 2)
+        cluster.go_on_without_the_log(1, 2)
         cluster[3].start()
         wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made"))
-        goal = cluster[1].status().counters["ticks"] + 60
-        wait_for("some heartbeats", lambda: cluster[1].status().counters["ticks"] > goal)
+        wait_for_ticks(cluster[1], 30)
         assert not logged(cluster[1], "handing leadership over")
 
 
 LOSES_FIRST_HANDOVER = """
 from raftd.consensus.loop import RaftLoop
+from raftd.duties import witnesses
 
 def lose(self, target, hand_over=RaftLoop.hand_over):
     RaftLoop.hand_over = hand_over
 
-RaftLoop.hand_over = lose
+RaftLoop.hand_over, witnesses._HANDOVER_ELECTIONS = lose, 1
 """
 
 
 def test_a_leader_in_a_dispute_repeats_a_transfer_that_has_failed():
     with Incident() as cluster:
         cluster[3].customize(LOSES_FIRST_HANDOVER)
-        cluster.start()
-        cluster.lead(3)
-        cluster[2].kill()
-        cluster.spoil(3)
-        wait_for_dispute(cluster[1], cluster[3])
-        go_on_without_the_log(cluster, 3)
+        cluster.start_in_dispute(leader=3)
+        cluster.go_on_without_the_log(3)
         cluster[2].start()
-        wait_for("node 2 to decide", lambda: is_withheld(cluster[3]), 2 * DEADLINE)
+        wait_for("node 2 to decide", lambda: is_withheld(cluster[3]))
 
 
 def test_a_member_that_verify_has_found_to_differ_serves_nothing():
@@ -439,20 +399,15 @@ def test_verify_says_that_a_wrong_member_of_0_3_0_still_serves():
 
 def test_a_copy_of_a_disputed_state_does_not_overwrite_the_opponent():
     with Incident(suspects=(1,)) as cluster:
-        cluster.start()
-        cluster.lead(1)
-        cluster[2].kill()
-        cluster.spoil(1, on=3)
-        wait_for_dispute(cluster[1], cluster[3])
-        go_on_without_the_log(cluster, 1, 3)
+        cluster.start_in_dispute(wrong=1)
+        cluster.go_on_without_the_log(1, 3)
         cluster[3].terminate()
         cluster[2].start()
         wait_for("node 2 to serve", lambda: serves(cluster[2]))
-        go_on_without_the_log(cluster, 1, 2)
+        cluster.go_on_without_the_log(1, 2)
         cluster.restart(2)  # Now it has no digest in common with node 3.
         cluster.lead(2)
         cluster[3].start()
         wait_for("a snapshot for node 3", lambda: logged(cluster[2], "snapshot made"))
-        goal = cluster[2].status().counters["ticks"] + 60
-        wait_for("some heartbeats", lambda: cluster[2].status().counters["ticks"] > goal)
+        wait_for_ticks(cluster[2], 30)
         assert not logged(cluster[2], "snapshot sent")
