@@ -7,7 +7,8 @@ differ will differ at all later ones. Therefore comparisons in pairs are enough:
   had its digest; see `raftd.consensus.majority` for who counts.
 * A member is *outvoted* if it differs from another at an index that is confirmed for that one, or
   if a majority, whose members may not reach each other, reports one other digest to it.
-* Any other difference is a *dispute*: nobody is outvoted, and a person decides.
+* Any other difference is a *dispute*: nobody is outvoted, and a person decides. A copy of a
+  disputed state inherits the dispute, since it may have no digest in common with the opponent.
 
 A restart, a snapshot or a repair can give a member other digests. So a comparison counts only for
 the state that it was made with; only a dispute lasts until the two members agree, or a majority
@@ -28,7 +29,7 @@ from raftd.storage.cluster_settings import STANDING_VERSION
 from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.standing import ANY_MEMBER, Standing, load_standing, put_standing, save_standing
 from raftwire.limits import MEMBERS_MAX
-from raftwire.proto.peer_pb2 import Condition, Testimony
+from raftwire.proto.peer_pb2 import Condition, Dispute, Testimony
 
 _HANDOVER_ELECTIONS: Final = 10
 """Election timeouts before a failed transfer is repeated. Each holds up writes for one."""
@@ -57,7 +58,6 @@ class _Witness:
     contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
     state_id: int = 0
-    is_disputed: bool = False
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
     def contradicts(self, other: "_Witness") -> bool:
@@ -108,8 +108,9 @@ class Witnesses:
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
             state_id=self._state_id,
-            disputed=bool(standing.disputes),
         )
+        for member, index in standing.disputes.items():
+            testimony.disputes.add(member=member, index=index)
         # The member cannot know this node's digests, if it lags, before it has applied as much.
         for index in {theirs, checkpoint_before(theirs), checkpoint_before(self._applier.index)}:
             if (digest := self._applier.digests.at(index)) is not None:
@@ -134,7 +135,6 @@ class Witnesses:
             (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
-        witness.is_disputed = testimony.disputed
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -143,6 +143,8 @@ class Witnesses:
             self._node.log.error("data differs", peer=peer_id, applied=witness.differs_at)
         before = self.standing
         self._confirm(witness)
+        for dispute in testimony.disputes[:MEMBERS_MAX]:
+            self._inherit(peer_id, witness, dispute)
         self._judge(witness)
         if self.standing is not before or (witness.differs_at and not differed_at):
             self.ask()
@@ -161,6 +163,24 @@ class Witnesses:
             witness.agreed = max(witness.agreed, index)
             if index >= witness.differs_at:
                 witness.differs_at, witness.contradicts_at, witness.is_wrong = 0, 0, False
+
+    def _inherit(self, reporter: int, witness: _Witness, dispute: Dispute) -> None:
+        """Take over a reported dispute if this state is a copy of either side."""
+        sources, index = self.standing.sources, dispute.index
+        if not sources or index <= self.confirmed:
+            return
+        is_uncompared = not witness.agreed and witness.applied < self._applier.index
+        if witness.agreed >= index:
+            opponent = dispute.member
+        elif is_uncompared and dispute.member in sources and reporter not in sources:
+            opponent = reporter  # The source may be down, and unable to tell.
+        else:
+            return
+        if opponent != self._node.id and opponent in self._node.raft.prs.progress:
+            one = self._witnesses.setdefault(opponent, _Witness())
+            if not (one.differs_at or one.outvoted_at) and one.agreed < index:
+                one.differs_at = index
+                self._node.log.error("data differs", peer=opponent, applied=index)
 
     # --- conclusions --------------------------------------------------------------------------
 
@@ -340,7 +360,7 @@ class Witnesses:
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
             return self._quorum_needs(to)
-        if self.confirmed >= index or not (self.differing() or self._has_disputed_source()):
+        if self.confirmed >= index or not self.differing():
             return True
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
         receiver = self._witnesses.get(to)
@@ -348,11 +368,6 @@ class Witnesses:
             return True
         self._let_opponent_lead()
         return False
-
-    def _has_disputed_source(self) -> bool:
-        """Return whether this state is a copy of a disputed one, whose opponent it may not know."""
-        witnesses = self._members()
-        return any(k in witnesses and witnesses[k].is_disputed for k in self.standing.sources)
 
     def _let_opponent_lead(self) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs."""

@@ -411,3 +411,51 @@ def test_a_copy_of_a_disputed_state_does_not_overwrite_the_opponent():
         wait_for("a snapshot for node 3", lambda: logged(cluster[2], "snapshot made"))
         wait_for_ticks(cluster[2], 30)
         assert not logged(cluster[2], "snapshot sent")
+
+
+HEARS_OF_NO_DISPUTE_BUT_FROM_NODE_3 = """
+from raftd.duties.witnesses import Witnesses
+
+def heard(self, peer_id, report, heard=Witnesses.heard):
+    if peer_id != 3:
+        report.testimony.ClearField("disputes")
+    heard(self, peer_id, report)
+
+Witnesses.heard = heard
+"""
+
+
+@pytest.mark.parametrize("source_has_told", [True, False])
+def test_copies_whose_source_is_down_do_not_overwrite_the_opponent(source_has_told):
+    with Incident(5, suspects=(1,)) as cluster:
+        if not source_has_told:  # As if it had gone down right after each snapshot.
+            for node_id in (2, 4, 5):
+                cluster[node_id].customize(HEARS_OF_NO_DISPUTE_BUT_FROM_NODE_3)
+        cluster.start_in_dispute(wrong=1, absent=(4, 5))
+        cluster.go_on_without_the_log(1, 2, 3)
+        cluster[3].terminate()
+        cluster[2].kill()
+        # Each of the others in turn is needed for the quorum, and gets a snapshot of node 1.
+        for node_id in (4, 5):
+            cluster[node_id].start()
+        wait_for("the first copies", lambda: serves(cluster[4]) and serves(cluster[5]))
+        cluster.go_on_without_the_log(1, 4, 5)
+        cluster[5].terminate()
+        cluster[2].start()
+        wait_for("the third copy", lambda: serves(cluster[2]))
+        cluster.start(5)
+        cluster.go_on_without_the_log(1, 2, 4, 5)
+        for node in cluster.running():
+            node.terminate()
+        for node_id in (2, 4, 5):
+            cluster[node_id].start()
+        leader = cluster[cluster.settle()]
+        if source_has_told:
+            wait_for_dispute(*cluster.running())
+        cluster[3].start()
+        wait_for_dispute(leader)
+        wait_for("a snapshot for node 3", lambda: logged(leader, "snapshot made"))
+        wait_for_ticks(leader, 30)
+        assert not logged(leader, "snapshot sent")
+        with cluster[3].client(DEADLINE) as client:
+            assert client.kv.get("balance", consistency="stale").value == b"right"
