@@ -252,13 +252,12 @@ class Witnesses:
 
     def _is_settled(self, standing: Standing) -> bool:
         """Return whether the state that this node has copied can no longer be contradicted."""
-        index, cluster = standing.copied_at, self._node.cluster
+        index = standing.copied_at
         if self.confirmed >= index:
             return True
-        voters = cluster.members.voter_ids()
-        # A learner that is down for good must not keep every copy in doubt.
-        others = {k for k in cluster.members.ids() if k in voters or cluster.reachable(k)}
-        witnesses = [self._witnesses.get(k, _Witness()) for k in others - {self._node.id}]
+        # A learner that is down counts too: it may be the only sound member.
+        others = {*self._node.cluster.members.ids()} - {self._node.id}
+        witnesses = [self._witnesses.get(k, _Witness()) for k in others]
         return not standing.disputes and all(one.agreed >= index for one in witnesses)
 
     def _change_to(self, standing: Standing) -> None:

@@ -459,3 +459,24 @@ def test_copies_whose_source_is_down_do_not_overwrite_the_opponent(source_has_to
         assert not logged(leader, "snapshot sent")
         with cluster[3].client(DEADLINE) as client:
             assert client.kv.get("balance", consistency="stale").value == b"right"
+
+
+@pytest.mark.parametrize("has_compared", [True, False])
+def test_a_wrong_voter_and_its_copy_do_not_outvote_a_learner_that_was_down(has_compared):
+    with Incident(2, suspects=(1,)) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        raftctl("member", "demote", 2, "--yes", node=cluster[1])
+        if has_compared:
+            cluster.spoil(1)
+            wait_for_dispute(cluster[1])
+        cluster[2].terminate()
+        cluster.spoil(1)
+        raftctl("member", "add", 3, cluster.join(3, 1).address, node=cluster[1])
+        assert logged(cluster[1], "snapshot sent")
+        raftctl("verify", node=cluster[3], expect=7)
+        wait_for_ticks(cluster[3], 50)
+        cluster[2].start()
+        wait_for_dispute(*cluster.nodes.values())
+        assert "no majority" in raftctl("verify", node=cluster[2], expect=9)["message"]
+        assert not logged(cluster[2], "outvoted")
