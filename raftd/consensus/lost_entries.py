@@ -15,7 +15,8 @@ node also commits no entry on a heartbeat's word alone: it may have lost the ent
 that one.
 
 A loss that nothing reveals can still elect a leader without committed entries. A member that has
-them stops, instead of acknowledging that leader's log or answering reads by its indexes.
+them stops, instead of acknowledging that leader's log or answering reads by its indexes. Members
+with old copies of their data count the terms again, so entries of equal terms are compared too.
 """
 
 from collections.abc import Iterator
@@ -71,6 +72,7 @@ class LostEntries:
         self._kv: KeyValueStore
         self.settled_term = _NO_TERM
         """Messages of this term need no `admits`: the log is complete, and is that leader's."""
+        self._continued_term = _NO_TERM  # Its leader's appends have reached the commit index.
         self._lost_term = 0  # The last term of which entries may be missing.
         # A log that reaches this place has all that may be missing; None if this log is complete.
         self._enough: _Place | None = None
@@ -112,7 +114,8 @@ class LostEntries:
             self._context.log.info("log is complete", index=log.persisted)
             if self._cluster.reports is not None:
                 self._cluster.reports.report_soon()
-        if self.settled_term != raft.term and raft.committed_in_own_term():
+        is_compared = raft.term == self._continued_term or raft.leader_id == self._context.id
+        if self.settled_term != raft.term and is_compared and raft.committed_in_own_term():
             self.settled_term = raft.term
 
     def note_growth(self) -> None:
@@ -273,12 +276,15 @@ class LostEntries:
         places = list(_places(message))
         if not all(each.number and 0 < each.term <= message.term for each in places):
             return True  # It names the start of the log, or the core refuses it.
-        if (place := next(filter(self._contradicts, places), None)) is not None:
+        place = next(filter(self._contradicts, places), None) or self._other_entry(message)
+        if place is not None:
             if message.msg_type != MsgAppend or place.number <= message.commit:
                 raise self._diverged(message.from_, place)
             # A deposed leader may send this too, so it proves nothing. But the core would
             # acknowledge it without comparing.
             return False
+        if message.msg_type == MsgAppend and places[-1].number >= self._raft.raft_log.committed:
+            self._continued_term = message.term
         if self._enough is not None and message.msg_type == MsgAppend:
             self._compare_with_claim(message.term, places[0])
         same_leader = message.term == self._lost_term and message.msg_type != MsgReadIndexResp
@@ -296,6 +302,15 @@ class LostEntries:
             return place.term != log.term(place.number)
         except Compacted:
             return place.term > log.term(log.first_index() - 1)
+
+    def _other_entry(self, message: Message) -> _Place | None:
+        """Return the last entry of a message that is committed here, if its proposer differs."""
+        log = self._raft.raft_log
+        for entry in reversed(message.entries):
+            if log.first_index() <= entry.index <= log.committed:
+                (own,) = log.slice(entry.index, entry.index + 1)
+                return None if own.context == entry.context else _Place(entry.term, entry.index)
+        return None
 
     def _diverged(self, leader: int, place: _Place) -> LogsDiverged:
         committed = self._place(self._raft.raft_log.committed)

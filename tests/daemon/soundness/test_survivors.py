@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from tests.daemon.soundness.incident import Incident
+from tests.daemon.soundness.incident import Incident, logged
 from tests.harness.ctl import raftctl, run_ctl
+from tests.harness.processes import wait_for
 
 pytestmark = pytest.mark.long
 
@@ -22,31 +23,62 @@ def stop(cluster):
         node.kill()
 
 
+def write_after_a_cold_copy(cluster, writes):
+    """Copy the data of nodes 2 and 3 while all are stopped, then write in the next term."""
+    cluster.start()
+    cluster.put("old")
+    cluster.catch_up()
+    stop(cluster)
+    for node_id in (2, 3):
+        shutil.copytree(cluster[node_id].data_dir, cluster.folder / f"copy{node_id}")
+    cluster.start()
+    for _ in range(writes):
+        cluster.put("only on node 1")
+    cluster.catch_up()
+    cluster[2].kill()
+    cluster[3].kill()
+    cluster[1].terminate()
+
+
+def go_back_to_the_copies(cluster, writes):
+    for node_id in (2, 3):
+        shutil.rmtree(cluster[node_id].data_dir)
+        (cluster.folder / f"copy{node_id}").rename(cluster[node_id].data_dir)
+        cluster[node_id].start()
+    cluster.settle()
+    for number in range(writes):
+        cluster.put(f"k{number}", on=2)
+
+
 def test_old_copies_that_reach_the_same_term_are_another_history():
     with Incident(suspects=()) as cluster:
-        cluster.start()
-        cluster.put("old")
-        cluster.catch_up()
-        stop(cluster)
-        for node_id in (2, 3):
-            shutil.copytree(cluster[node_id].data_dir, cluster.folder / f"copy{node_id}")
-        cluster.start()
-        cluster.put("only on node 1")
-        cluster.catch_up()
-        stop(cluster)
+        write_after_a_cold_copy(cluster, 1)
         assert plan(cluster, 1, 2, 3).code == 0
         for file in (*cluster.folder.glob("*.json"), cluster.folder / "plan"):
             file.unlink()
-        for node_id in (2, 3):
-            shutil.rmtree(cluster[node_id].data_dir)
-            (cluster.folder / f"copy{node_id}").rename(cluster[node_id].data_dir)
-            cluster[node_id].start()
-        cluster.settle()
-        for number in range(5):
-            cluster.put(f"k{number}", on=2)
+        go_back_to_the_copies(cluster, 5)
         stop(cluster)
         ran = plan(cluster, 1, 2)
         assert "different histories" in ran.err, ran.out
+
+
+@pytest.mark.parametrize(("own", "before", "after"), [(1, 8, 0), (30, 1, 0), (30, 0, 1)])
+def test_a_member_stops_if_old_copies_have_filled_its_term_with_other_entries(own, before, after):
+    with Incident(suspects=()) as cluster:
+        write_after_a_cold_copy(cluster, own)
+        go_back_to_the_copies(cluster, before)
+        met = logged(cluster[1], "leadership")
+        cluster[1].start()
+        if after:
+            wait_for(
+                "node 1 to meet the leader",
+                lambda: not cluster[1].running or logged(cluster[1], "leadership") > met,
+            )
+            cluster.put("later", on=2)
+        assert cluster[1].wait() in (4, 9)
+        assert "this node may have the only copy" in cluster[1].last_lines()
+        stop(cluster)
+        assert "different histories" in plan(cluster, 1, 2).err
 
 
 def test_a_plan_warns_of_a_disputed_survivor():
