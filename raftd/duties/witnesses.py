@@ -268,6 +268,7 @@ class Witnesses:
             else:
                 node.log.info("repaired", applied=self._applier.index)
             node.set_outvoted(standing.outvoted_at)
+            self._may_ask_at = 0.0  # The others must hear of this before a client tells them.
         try:
             save_standing(self._store, standing)
         except StoreError as error:

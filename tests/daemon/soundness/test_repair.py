@@ -259,3 +259,16 @@ def test_verify_knows_of_a_repair_before_the_next_report():
         cluster.outvote(3)
         repair(cluster[3])
         raftctl("verify", node=cluster[3])
+
+
+@pytest.mark.long
+def test_the_others_know_of_a_repair_when_it_returns():
+    with Incident() as cluster:
+        cluster.start()
+        for _ in range(3):
+            cluster.lead(1)
+            cluster.outvote(3)
+            with cluster[3].client(DEADLINE) as client:
+                client.repair()
+                client.transfer_leader(3)
+            assert cluster.settle() == 3
