@@ -158,7 +158,9 @@ class RemoteConnection(AdminConnection):
             self.request_failed(request.id, AdminError(Code.SHUTTING_DOWN, "the node is stopping"))
             return
         body = request.WhichOneof("body")
-        if body in FOR_DATA and (refused := self._availability.refusal()) is not None:
+        # With the uncommitted entries, a log shows the state of this node, as its status does.
+        for_data = body in FOR_DATA or (body == "log_read" and not request.log_read.uncommitted)
+        if for_data and (refused := self._availability.refusal()) is not None:
             self.request_failed(request.id, refused)
             return
         if body == "watch":

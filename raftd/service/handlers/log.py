@@ -73,6 +73,10 @@ class LogService(HandlerGroup):
         unknown = frozenset(read.types) - {"normal", "noop", "control", "conf"}
         if unknown:
             raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is not a type of entry")
+        # Without data, the log would seem to be empty, and a tail would begin at its first entry.
+        depends_on_end = not read.follow or read.last
+        if depends_on_end and not (read.uncommitted or self._view.has_data):
+            await self._service.linearize(request)
         entries = _source(self._member, request)
 
         def end() -> int:
