@@ -56,6 +56,7 @@ class DataService(HandlerGroup):
         )
 
     async def _snapshot_create(self, caller: Caller, request: Request) -> Message:
+        self._require_data("make the snapshot")
         started = self._node.loop.time()
         try:
             async with asyncio.timeout(seconds_of(request)):
@@ -77,12 +78,8 @@ class DataService(HandlerGroup):
         stale = request.snapshot_save.allow_stale or bool(forced and self._view.outvoted_at)
         if not stale:
             await self._confirm_current(request)
-        elif self._member.applier.index <= BOOTSTRAP_INDEX:
-            raise AdminError(
-                Code.PRECONDITION,
-                f"node {self._node.id} holds no data: it has never taken part in its cluster",
-                hint="take the backup on another node",
-            )
+        else:
+            self._require_data("take the backup")
         file = await self._member.snapshots.fresh()
         await self._member.snapshots.compared(file.header.index)
         info, restored = info_of(file), self._member.peers.timeline
@@ -111,6 +108,14 @@ class DataService(HandlerGroup):
         if digest.digest() != file.sha256:
             # The client sees it too, and gets a new file at its next attempt.
             self._member.snapshots.files.remove(file)
+
+    def _require_data(self, action: str) -> None:
+        if self._member.applier.index <= BOOTSTRAP_INDEX:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"node {self._node.id} holds no data: it has never taken part in its cluster",
+                hint=f"{action} on another node",
+            )
 
     async def _confirm_current(self, request: Request) -> None:
         """Wait until this node has applied every acknowledged write; AdminError if it cannot."""
