@@ -37,6 +37,7 @@ from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
+from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
@@ -65,7 +66,7 @@ class Service(Relaying):
         self.audit = AuditLog(log, member.loop, member.identity.state_machine)
         self.gate = Gate(member, self.audit)
         self.availability = Availability(member, log)
-        # New watches too. Not in an embedded node: its program reads the same objects directly.
+        # In an embedded node only those of built-in state machines; see `lacks_data`.
         self.stale_reads_need_data = False
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
@@ -329,7 +330,7 @@ class Service(Relaying):
                 math.ceil(min(node.reads.age(), limits.NUMBER_MAX) * 1000), limits.NUMBER_MAX
             )
             if not query.max_stale_ms or stale_ms <= query.max_stale_ms:
-                if self.stale_reads_need_data and not self._view.has_data:
+                if self.lacks_data(request):
                     return self._view.no_leader_error()
                 answer = self.answers.read(request.id, wanted, stale_ms)
                 caller.send_encoded(request.id, answer)
@@ -341,6 +342,17 @@ class Service(Relaying):
         # Whether the leader asks a quorum or has a lease is a setting of the cluster. A client that
         # asks for a lease read gets a linearizable one.
         return node.read(caller, request.id, wanted, seconds_within(request.deadline_ms))
+
+    def lacks_data(self, request: Request) -> bool:
+        """Return whether a stale read or a new watch would find a store that has no data yet.
+
+        An embedded node allows that for the state machines of its program, which reads them
+        directly from the start.
+        """
+        if self._view.has_data:
+            return False
+        name = request.state_machine or self.member.identity.state_machine
+        return self.stale_reads_need_data or name in BUILT_IN
 
     def _too_stale(self, stale_ms: int, limit_ms: int) -> AdminError:
         known = stale_ms < limits.NUMBER_MAX

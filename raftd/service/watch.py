@@ -36,7 +36,7 @@ class WatchService(HandlerGroup):
         return {"watch": self._watch}
 
     async def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
-        if self._service.stale_reads_need_data and not self._member.consensus.cluster.has_data:
+        if self._service.lacks_data(request):
             # On an empty store, a watch "from now" would get all earlier writes as changes.
             await self._service.linearize(request)
         applier = self._member.applier
