@@ -23,6 +23,9 @@ NO_WATCH: Final = -1
 FRAGMENT_BYTES: Final = 1 * MIB
 """Events in one response, if the watch allows fragments; a single one may be larger."""
 
+HELD_BYTES_MAX: Final = MIB
+"""Requests of one stream that wait for the member's first entries."""
+
 _STEP_EVENTS: Final = 500
 _PROGRESS_POLL_SECONDS: Final = 0.005
 
@@ -64,6 +67,7 @@ class WatchStream:
         self._sent_up_to = 0  # The newest revision of which an event was sent.
         self._progress_wanted = 0  # The revision that the answer to a progress request must reach.
         self._held: list[pb.WatchRequest] = []  # They wait for the member's first entries.
+        self._held_bytes = 0
         call.backend.supervise(call)
 
     def receive(self, request: pb.WatchRequest) -> None:
@@ -72,6 +76,9 @@ class WatchStream:
             return
         # On an empty store, a watch "from now" would get all earlier writes as events.
         check_task_limit(self._call, len(self._held))
+        self._held_bytes += request.ByteSize()
+        if self._held_bytes > HELD_BYTES_MAX:
+            raise EtcdError(*errors.TOO_MANY_REQUESTS)
         self._held.append(request)
         if len(self._held) == 1:
             self._call.spawn(self._release)
@@ -80,7 +87,7 @@ class WatchStream:
         # Without a time limit: at the error of a read, etcd's client gives its watches up.
         while not await caught_up(self._backend.service, self._call.request()):
             pass
-        held, self._held = self._held, []
+        held, self._held, self._held_bytes = self._held, [], 0
         for request in held:
             self._answer(request)
         self._end_if_idle()

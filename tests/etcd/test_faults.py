@@ -103,8 +103,9 @@ class Register(raftd.StateMachine):
 """
 
 
-@pytest.mark.long
-def test_an_outvoted_member_sends_its_clients_to_the_others(tmp_path):
+@contextlib.contextmanager
+def cluster_with_faulty_member(tmp_path):
+    """Yield a cluster whose node 3 is outvoted at the first proposal to the default machine."""
     (tmp_path / "faulty.py").write_text(FAULTY)
     (package := tmp_path / "faulty-1.dist-info").mkdir()
     (package / "METADATA").write_text("Metadata-Version: 2.1\nName: faulty\nVersion: 1\n")
@@ -114,6 +115,12 @@ def test_an_outvoted_member_sends_its_clients_to_the_others(tmp_path):
             node.variables["PYTHONPATH"] = f"{tmp_path}{os.pathsep}{environment()['PYTHONPATH']}"
         cluster[3].variables["FAULT"] = "!"
         cluster.start()
+        yield cluster
+
+
+@pytest.mark.long
+def test_an_outvoted_member_sends_its_clients_to_the_others(tmp_path):
+    with cluster_with_faulty_member(tmp_path) as cluster:
         with balanced(*cluster.ports.values()) as client, cluster.client(1, timeout=60) as frames:
             client.call("kv/put", key=b"k")
             wait_for("a call at node 3", lambda: member_of(client) == 3)
@@ -228,6 +235,18 @@ def test_a_watch_waits_for_the_first_entries_for_longer_than_a_read():
         assert watch.next().created
         client.call("kv/put", key=b"k", value=b"later")
         assert [event.kv.value for event in watch.next().events] == [b"later"]
+
+
+@pytest.mark.long
+def test_watches_that_wait_for_the_first_entries_take_little_memory():
+    with (
+        founder_without_entries() as (_, port),
+        GrpcClient(port.address) as client,
+        client.stream("watch", 30) as watch,
+    ):
+        for _ in range(3):
+            watch.send(create_request={"key": bytes(500_000)})
+        assert watch.responses.details() == "etcdserver: too many requests"
 
 
 @pytest.mark.long
