@@ -123,6 +123,8 @@ def tail(
         session.out.warn("--last is not used together with --from")
     if last == 0 and not from_index:
         first = session.call(admin.log_stat()).applied + 1
+        if follow and first <= 2:  # The node has no data, so all earlier entries are still to come.
+            first = session.call(admin.read_index()).index + 1
     count = 0 if first else last
     if not follow:
         end = 0 if last or from_index else first
