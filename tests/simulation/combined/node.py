@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 from raft.eraftpb import MsgSnapshot
@@ -25,6 +26,7 @@ from tests.harness.cluster import World
 from tests.harness.disk import KEEP_ALL
 from tests.simulation.combined.transfers import SnapshotConnection
 from tests.simulation.engine.engine import EngineNode
+from tests.simulation.engine.events import CALL
 from tests.simulation.engine.node import SimCrash
 from tests.simulation.objects import ObjectNode, ObjectWorld
 
@@ -302,7 +304,8 @@ class FullWorld(World):
             super().completed(op, result, index, node)
 
     def sends_state(self, sender, receiver):
-        self.run.containment.sends_state(sender, receiver)
+        # Outside the sender's task, which would take a violation for a failed transfer.
+        self.run.at(0.0, CALL, partial(self.run.containment.sends_state, sender, receiver))
 
     def state_copied(self, node):
         self.run.containment.state_copied(node)
