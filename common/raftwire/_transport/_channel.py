@@ -161,15 +161,15 @@ class Channel:
         return False
 
     def _probe(self) -> None:
-        self._probing = True
         self._ask(admin.hello(), self._take_version)
+        self._probing = True  # Last, or after an interrupt calls would wait for no request.
 
     def _greet(self, now: float) -> None:
+        self._ask(admin.hello(), self._take_hello)  # First, as in `_probe`.
         self._refresh_at = now + REFRESH_S
         # A TCP connection can die unnoticed while it is idle, and a write that is sent into it has
         # an unknown outcome. So after a silence, requests wait for a hello, as on a new one.
         self._greeting = not self._greeted or now - self.received_at > REFRESH_S
-        self._ask(admin.hello(), self._take_hello)
         if self._route.discovers and self.url is not None:
             self._ask(admin.member_list(), self._take_members)
 

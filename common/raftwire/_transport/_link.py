@@ -224,8 +224,8 @@ class AsyncConnection(asyncio.Protocol):
         if len(self.channel.queued) >= _WRITE_FRAMES:
             self.flush()
         elif not self._flush_due:
-            self._flush_due = True
             self.loop.call_soon(self.flush)
+            self._flush_due = True  # Last, or after an interrupt nothing would be written again.
 
     def flush(self) -> None:
         self._flush_due = False
@@ -307,15 +307,16 @@ class AsyncConnection(asyncio.Protocol):
                 self.flush_soon()
 
     def _wake_at(self, time: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._wakes_at = time
-        delay = min(max(time - monotonic(), _TIMER_STEP_S), 3600.0)
-        self._timer = self.loop.call_later(delay, self._check)
+        # In this order, an interrupt leaves a timer too many, and never none.
+        earlier, delay = self._timer, min(max(time - monotonic(), _TIMER_STEP_S), 3600.0)
+        self._timer, self._wakes_at = self.loop.call_later(delay, self._check), time
+        if earlier is not None:
+            earlier.cancel()
 
     def _check(self) -> None:
         """Time out requests whose responses are late, and ping a silent node."""
-        now, wake_at = monotonic(), inf
+        self._wakes_at = wake_at = inf
+        now = monotonic()
         for answer, earliest, failover, since, patience in self._waiters.values():
             deadline = self.channel.extended(earliest, patience)
             if deadline <= now:
@@ -331,7 +332,6 @@ class AsyncConnection(asyncio.Protocol):
                 settle(changed)
             else:
                 wake_at = min(wake_at, limit)
-        self._wakes_at = inf
         if wake_at < inf:
             self._wake_at(wake_at)
         self.flush()

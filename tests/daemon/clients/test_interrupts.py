@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import socket
 import sys
 import threading
 import time
@@ -11,7 +12,7 @@ from traceback import walk_stack
 
 import pytest
 
-from raftwire import AsyncClient
+from raftwire import AdminError, AsyncClient
 from raftwire._locks._keeper import Keeper
 from tests.harness.processes import DEADLINE, wait_for
 
@@ -60,6 +61,18 @@ class Points:
             self.error = error
         finally:
             sys.setprofile(None)
+
+
+class InTask(Points):
+    """Raises only in the task that has made it."""
+
+    def __init__(self, number, kind=Interrupt):
+        super().__init__(number, kind)
+        self.task = asyncio.current_task()
+
+    def __call__(self, frame, event, argument):
+        if asyncio.current_task(self.task.get_loop()) is self.task:
+            super().__call__(frame, event, argument)
 
 
 def with_statement(lock):
@@ -171,18 +184,11 @@ def test_at_each_point_in_a_task(client, single, kind, every):
     class Soft(Exception):
         """As Celery's SoftTimeLimitExceeded."""
 
-    class InThisTask(Points):
-        def __call__(self, frame, event, argument):
-            if asyncio.current_task() is self.task:
-                super().__call__(frame, event, argument)
-
     async def main():
         async with AsyncClient(single, timeout=DEADLINE) as other:
             held = other.lock(name, ttl=TTL) if kind == "lock" else other.lease(TTL)
             for number in count(0, every):
-                points = InThisTask(number, Soft)
-                points.task = asyncio.current_task()
-                with points.armed():
+                with (points := InTask(number, Soft)).armed():
                     async with held:
                         if kind == "lease":
                             sys.setprofile(None)
@@ -195,6 +201,51 @@ def test_at_each_point_in_a_task(client, single, kind, every):
             assert number > 50
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("greets", [False, True])
+def test_a_shared_connection_serves_the_next_call(client, single, greets):
+    client.kv.get("k")
+    options = {"cluster_id": client.last.cluster_id} if greets else {}
+
+    class InTransport(InTask):
+        def is_within(self, frame):
+            return frame.f_code.co_filename.endswith(("/_link.py", "/_channel.py"))
+
+    async def main():
+        for number in count():
+            async with AsyncClient(single, timeout=TTL, **options) as other:
+                with (points := InTransport(number)).armed():
+                    await other.kv.grant(1)
+                await asyncio.wait_for(other.kv.grant(1), DEADLINE)
+            if points.where is None:
+                return number
+
+    assert asyncio.run(main()) > 30
+
+
+def test_a_shared_connection_keeps_its_timer(short_dir):
+    class InTimer(InTask):
+        def is_within(self, frame):
+            return frame.f_code.co_name in ("_wake_at", "call_later")
+
+    async def ask(other):
+        with pytest.raises(AdminError):
+            await other.kv.get("k", timeout=0.01)
+
+    async def main(endpoint):
+        for number in count():
+            async with AsyncClient(endpoint) as other:
+                with (points := InTimer(number)).armed():
+                    await ask(other)
+                await asyncio.wait_for(ask(other), DEADLINE)
+            if points.where is None or "call_later" in points.where:
+                return number
+
+    with socket.socket(socket.AF_UNIX) as silent:
+        silent.bind(str(short_dir / "silent"))
+        silent.listen()
+        assert asyncio.run(main(silent.getsockname())) > 1
 
 
 @pytest.mark.parametrize("kind", [TimeoutError, InterruptedError])
