@@ -16,6 +16,7 @@ from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftwire import Client
+from raftwire._transport._waits import new_rlock
 from raftwire.envelope import one_key
 
 T = TypeVar("T")
@@ -79,7 +80,7 @@ class BlockingNode(ClientMethods):
         self._thread: threading.Thread | None = None
         self._starting: Future[None] = Future()
         self._handed_over = False
-        self._lifecycle_lock = threading.RLock()  # Held while the thread starts or stops.
+        self._lifecycle_lock = new_rlock()  # Held while the thread starts or stops.
 
     def __enter__(self) -> Self:
         self.start()
@@ -130,7 +131,7 @@ class BlockingNode(ClientMethods):
         self._loop.call_later(seconds, self._serve_reloader)
 
     def _forked(self) -> None:
-        self._thread, self._lifecycle_lock = None, threading.RLock()
+        self._thread, self._lifecycle_lock = None, new_rlock()
 
     def close(self) -> None:
         """Stop the node and its thread; see `Node.close`."""

@@ -14,6 +14,7 @@ from raftd.embed import host
 from raftd.member import Member
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftwire._transport._waits import new_rlock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
@@ -85,7 +86,7 @@ class MemberHandle:
         self._ended_outvoted: AdminError | None = None
         self._pid = 0
         self._thread = 0
-        self._lock = threading.RLock()  # No work is handed to a member that was withdrawn.
+        self._lock = new_rlock()  # No work is handed to a member that was withdrawn.
 
     def publish(self, member: Member) -> None:
         """Record that the member runs in this thread."""
@@ -99,7 +100,7 @@ class MemberHandle:
 
     def forked(self) -> None:
         """Forget the member, in a forked child of its process."""
-        self.member, self._lock = None, threading.RLock()
+        self.member, self._lock = None, new_rlock()
 
     @property
     def is_runnable(self) -> bool:
@@ -163,8 +164,6 @@ class MemberHandle:
                 loop = self.running().loop
                 return schedule(loop)
         except BaseException:
-            with suppress(RuntimeError):  # On Python 3.14 an interrupt can leave it locked.
-                self._lock.release()
             if loop is None:  # Otherwise the loop may be running it.
                 work.close()
             raise

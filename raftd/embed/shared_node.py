@@ -21,6 +21,7 @@ from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
+from raftwire._transport._waits import new_rlock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
@@ -106,7 +107,7 @@ class SharedNode(ClientMethods):
         self._hosting = False
         self._holder: int | None = None  # The process that had the data directory at the last try.
         self._stopping = threading.Event()
-        self._lifecycle_lock = threading.RLock()
+        self._lifecycle_lock = new_rlock()
 
     def __enter__(self) -> Self:
         self.start()

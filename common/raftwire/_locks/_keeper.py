@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
 from raftwire._locks._statement import Statement
-from raftwire._transport._waits import Waits, start_thread
+from raftwire._transport._waits import Waits, new_rlock, start_thread
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
 
@@ -85,8 +85,7 @@ class Keeper(BaseKeeper):
         self._lost, self._on_lost = lost, on_lost
         self._keeping = Waits(strict=True)
         # After `release` has begun, the thread must not set `lost`: the next holder shares it.
-        # Reentrant, because on Python 3.14 an interrupt can leave it locked by a `with` statement.
-        self._reporting = threading.RLock()
+        self._reporting = new_rlock()
         self._thread = threading.Thread(
             target=self._keep, args=(threading.get_native_id(),), name=name, daemon=True
         )

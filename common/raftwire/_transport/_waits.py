@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import _thread
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
+from typing import Any, cast
 
 from raftwire.errors import AdminError, Code, Outcome
 
@@ -83,6 +85,30 @@ class Wakeup:
     def wait(self, seconds: float) -> None:
         """Wait until it is set, or the time is up."""
         self._lock.acquire(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
+
+
+class _RLock(_thread.RLock):  # type: ignore[misc]
+    """Its ``__enter__`` is in Python: no signal handler runs between that and the block."""
+
+    def __enter__(self: Any) -> bool:
+        depth = self._recursion_count()
+        try:
+            self.acquire()
+        except BaseException:
+            if self._recursion_count() > depth:
+                self.release()
+            raise
+        return True
+
+
+def new_rlock() -> threading.RLock:
+    """Return a reentrant lock that no exception from a signal handler leaves locked in ``with``.
+
+    Python 3.14 runs handlers after an ``__enter__`` in C, before the statement is sure to exit.
+    """
+    lock = threading.RLock()
+    is_affected = sys.version_info >= (3, 14) and type(lock) is _thread.RLock  # Not gevent's.
+    return cast("threading.RLock", _RLock()) if is_affected else lock
 
 
 def start_thread(thread: threading.Thread) -> None:

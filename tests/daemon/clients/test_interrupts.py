@@ -14,6 +14,7 @@ import pytest
 
 from raftwire import AdminError, AsyncClient
 from raftwire._locks._keeper import Keeper
+from raftwire._transport._waits import new_rlock
 from tests.harness.processes import DEADLINE, wait_for
 
 TTL = 3600
@@ -286,6 +287,34 @@ def test_an_exit_method_that_a_debugger_drops_ends_nothing(client):
         assert lock.locked()
         assert client.holder("inspected")
     assert not client.holder("inspected")
+
+
+@pytest.mark.timeout(60, method="thread")  # The other method needs the timer.
+def test_a_real_signal_leaves_no_mutex_locked():
+    """On Python 3.14, some leave a plain RLock locked."""
+
+    def handler(*_):
+        if sys._getframe(1).f_code.co_name not in ("use", "__enter__"):
+            signal.setitimer(signal.ITIMER_REAL, 1e-4)
+        else:
+            raise Interrupt
+
+    def use():
+        signal.setitimer(signal.ITIMER_REAL, 1e-4)
+        while True:
+            with mutex, mutex:
+                pass
+
+    mutex, before = new_rlock(), signal.signal(signal.SIGALRM, handler)
+    try:
+        for _ in range(300):
+            with pytest.raises(Interrupt):
+                use()
+            with pytest.raises(RuntimeError, match="un-acquired"):
+                mutex.release()
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
 
 
 @pytest.mark.parametrize("rounds", [100, pytest.param(5000, marks=pytest.mark.long)])
