@@ -3,15 +3,14 @@
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
-from contextlib import suppress
-from typing import Any, Final, Self, TypeVar, Unpack
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final, Self, TypeVar, Unpack
 
 from raftd.embed import host, reloaders
 from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
 from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
+from raftd.embed.node_thread import NodeThread, Step
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects.state.link import CALL_TIMEOUT
@@ -77,8 +76,7 @@ class BlockingNode(ClientMethods):
             link.awaited = False
         self._wait = self._node._access.wait
         self.client = Client(self._node._endpoint, timeout=TIMEOUT)
-        self._thread: threading.Thread | None = None
-        self._starting: Future[None] = Future()
+        self._thread: NodeThread | None = None
         self._handed_over = False
         self._lifecycle_lock = new_rlock()  # Held while the thread starts or stops.
 
@@ -93,22 +91,21 @@ class BlockingNode(ClientMethods):
         """Start the node, and the thread that it runs in; see `Node.start`."""
         host.notice_fork()
         host.check_may_start()
-        with self._lifecycle_lock:
-            if self._thread is not None:
-                raise RuntimeError(f"node {self.id} runs already")
-            self._handed_over = False
-            self._loop = loop = asyncio.new_event_loop()
-            loop.set_default_executor(_Resolver(4, "raftd"))
-            self._thread = threading.Thread(target=_run, args=(loop,), name="raftd", daemon=True)
-            self._thread.start()
-            host.after_fork[self], host.at_exit[self] = self._forked, self.close
-            starting = self._starting = asyncio.run_coroutine_threadsafe(self._start(), loop)
+        thread = NodeThread(self._start)
         try:
-            starting.result()
-        except CancelledError:
-            raise self._node._access.not_running() from None  # Another thread has closed it.
+            with self._lifecycle_lock:
+                if self._thread is not None and self._thread.is_stopping:
+                    self.close()
+                if self._thread is not None:
+                    raise RuntimeError(f"node {self.id} runs already")
+                self._handed_over = False
+                host.after_fork[self], host.at_exit[self] = self._forked, self.close
+                self._thread = thread
+            if not thread.start():  # Another thread has closed it, or its own has failed.
+                raise self._node._access.not_running()
         except BaseException:
-            self.close()
+            if self._thread is thread:
+                self.close()
             raise
 
     async def _start(self) -> None:
@@ -128,7 +125,7 @@ class BlockingNode(ClientMethods):
                 self._handed_over = True
                 threading.Thread(target=self.close, name="raftd handover", daemon=True).start()
                 return
-        self._loop.call_later(seconds, self._serve_reloader)
+        asyncio.get_running_loop().call_later(seconds, self._serve_reloader)
 
     def _forked(self) -> None:
         self._thread, self._lifecycle_lock = None, new_rlock()
@@ -137,23 +134,21 @@ class BlockingNode(ClientMethods):
         """Stop the node and its thread; see `Node.close`."""
         self._stop(self._node.close)
 
-    def _stop(self, stop: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def _stop(self, stop: Step) -> None:
         host.notice_fork()
-        if self._thread is threading.current_thread():
+        if (thread := self._thread) is not None and thread.is_current:
             raise RuntimeError("a node cannot be closed from its own thread")
         with self._lifecycle_lock:
-            thread, self._thread = self._thread, None
-            if thread is None:
+            if (thread := self._thread) is None:
                 return  # It is closed, or this process was forked and the node is its parent's.
-            self._starting.cancel()  # It may wait for a member to join, or for the directory.
-            try:
-                asyncio.run_coroutine_threadsafe(stop(), self._loop).result()
-            finally:
-                self._loop.call_soon_threadsafe(self._loop.stop)
-                thread.join()
-                self.client.close()
-                host.at_exit.pop(self, None)
-                host.after_fork.pop(self, None)
+            thread.request_stop(stop)
+            error = thread.join()
+            self.client.close()
+            self._thread = None
+            host.at_exit.pop(self, None)
+            host.after_fork.pop(self, None)
+        if error is not None:
+            raise error
 
     @property
     def failure(self) -> BaseException | None:
@@ -232,27 +227,3 @@ class BlockingNode(ClientMethods):
     def members(self) -> dict[int, str]:
         """The ids and addresses of all members."""
         return self._node.members
-
-
-def _run(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    loop.run_forever()
-    while calls := asyncio.all_tasks(loop):  # Calls of other threads, which now fail.
-        loop.run_until_complete(asyncio.wait(calls))
-    with suppress(RuntimeError):  # It needs a thread, which an ending program may not start.
-        loop.run_until_complete(loop.shutdown_default_executor())
-    loop.close()
-
-
-class _Resolver(ThreadPoolExecutor):
-    """Resolves the names of members; in the caller's thread once the main thread has ended."""
-
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        with suppress(RuntimeError):
-            return super().submit(function, *args, **kwargs)
-        future: Future[T] = Future()
-        try:
-            future.set_result(function(*args, **kwargs))
-        except Exception as error:
-            future.set_exception(error)
-        return future

@@ -1,50 +1,89 @@
-"""An exception from a signal handler in a call of a `BlockingNode` leaves the node running."""
+"""A signal handler that raises or closes the node leaves no embedded node blocked."""
 
 import subprocess
 import sys
 
+import pytest
+
 from raftctl.ports import free_port
 from tests.harness.processes import environment
 
-PROGRAM = """
+PRELUDE = """
 import faulthandler, itertools, sys, raftd
 faulthandler.dump_traceback_later(50, exit=True)
 
 class Interrupt(BaseException):
     pass
 
-def interrupt_at(number):
+def interrupt():
+    raise Interrupt
+
+def handled_at(number, call, handler=interrupt):
+    # Runs the handler at one of the points where Python would; returns whether it was reached.
     def profile(frame, event, _):
         nonlocal number
-        if event in ("call", "c_return") and (number := number - 1) < 0:
-            raise Interrupt
-    return profile
+        if event in ("call", "c_return") and (number := number - 1) == -1:
+            handler()
+    try:
+        sys.setprofile(profile)
+        call()
+    except Interrupt:
+        pass
+    finally:
+        sys.setprofile(None)
+    return number < 0
 
+options = {"data_dir": "data", "fsync": "unsafe-never"}
+node = raftd.BlockingNode(1, {1: sys.argv[1]}, **options)
+"""
+
+CALL = """
 def connect():
     node._node._connect().close()
 
-with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir="data", fsync="unsafe-never") as node:
+with node:
     node.ready()
     for call in (lambda: node.propose(b"x"), connect):
         for number in itertools.count():
-            try:
-                sys.setprofile(interrupt_at(number))
-                call()
-                sys.setprofile(None)
+            if not handled_at(number, call):
                 break
-            except Interrupt:
-                node.propose(b"after")
-                node.client.close()
-                node.kv.put("k", "v")
+            node.propose(b"after")
+            node.client.close()
+            node.kv.put("k", "v")
         assert number > 10
 """
 
+START_AND_CLOSE = """
+with node:
+    pass
+for call in (node.start, node.close):
+    for number in itertools.count(0, EVERY):
+        if call == node.close:
+            node.start()
+        is_reached = handled_at(number, call)
+        node.close()
+        with node:
+            pass
+        if not is_reached:
+            break
+    assert number > 10
+"""
 
-def test_at_each_point_of_a_call(short_dir):
+
+def run(program, directory):
     """In a process of its own, because a node that is blocked cannot be closed."""
-    command = [sys.executable, "-c", PROGRAM, f"127.0.0.1:{free_port()}"]
+    command = [sys.executable, "-c", PRELUDE + program, f"127.0.0.1:{free_port()}"]
     ran = subprocess.run(
-        command, cwd=short_dir, env=environment(), capture_output=True, text=True, check=False
+        command, cwd=directory, env=environment(), capture_output=True, text=True, check=False
     )
     assert ran.returncode == 0, ran.stderr
     assert "Exception in callback" not in ran.stderr
+
+
+def test_at_each_point_of_a_call(short_dir):
+    run(CALL, short_dir)
+
+
+@pytest.mark.parametrize("every", [9, pytest.param(1, marks=pytest.mark.long)])
+def test_at_each_point_of_starting_and_closing(short_dir, every):
+    run(f"EVERY = {every}" + START_AND_CLOSE, short_dir)

@@ -1,0 +1,118 @@
+"""The thread and the event loop of a `BlockingNode`, from one start to its stop."""
+
+import asyncio
+import math
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, TypeVar
+
+from raftwire._transport._waits import Waits, start_thread
+from raftwire.errors import AdminError
+
+T = TypeVar("T")
+
+Step = Callable[[], Coroutine[Any, Any, None]]
+
+
+class NodeThread:
+    """Starts a node in a thread, and stops it when it is asked to.
+
+    A signal handler may raise at any point of the caller. So the thread takes all steps itself, and
+    callers only make requests, which can be repeated, and wait without holding a mutex.
+    """
+
+    def __init__(self, start: Step) -> None:
+        self._start, self._context = start, copy_context()
+        self._stop: Step | None = None
+        self._thread = threading.Thread(target=self._run, name="raftd", daemon=True)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._stopping = asyncio.Event()
+        self._starting: asyncio.Task[None] | None = None
+        self._has_begun = False
+        self._started, self._ended = Waits(), Waits()
+        self._error: BaseException | None = None
+
+    @property
+    def is_current(self) -> bool:
+        return self._thread is threading.current_thread()
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stop is not None
+
+    def start(self) -> bool:
+        """Wait for the start; False if a stop has ended it. After an exception, stop and join."""
+        start_thread(self._thread)
+        _wait_for_end(self._started)
+        if self._starting is None or self._starting.cancelled():
+            return False
+        self._starting.result()
+        return True
+
+    def request_stop(self, stop: Step) -> None:
+        self._stop = self._stop or stop
+        if self._loop is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(self._stopping.set)
+
+    def join(self) -> BaseException | None:
+        """Wait for the stop that was requested; return the error that has ended the thread."""
+        if self._has_begun:  # Otherwise it does nothing, if it ever runs.
+            _wait_for_end(self._ended)
+            self._thread.join()
+        return self._error
+
+    def _run(self) -> None:
+        self._has_begun = True
+        try:
+            if self._stop is None:
+                self._run_loop()
+        except BaseException as error:
+            self._error = error
+        finally:
+            self._started.end()
+            self._ended.end()
+
+    def _run_loop(self) -> None:
+        self._loop = loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(loop)
+        loop.set_default_executor(_Resolver(4, "raftd"))
+        try:
+            loop.run_until_complete(self._serve())
+        finally:
+            while calls := asyncio.all_tasks(loop):  # Calls of other threads, which now fail.
+                loop.run_until_complete(asyncio.wait(calls))
+            with suppress(RuntimeError):  # An ending program may not start the thread for this.
+                loop.run_until_complete(loop.shutdown_default_executor())
+            loop.close()
+
+    async def _serve(self) -> None:
+        self._starting = starting = asyncio.create_task(self._start(), context=self._context)
+        starting.add_done_callback(lambda _: self._started.end())
+        while self._stop is None:
+            await self._stopping.wait()
+        starting.cancel()  # It may wait for a member to join, or for the directory.
+        await asyncio.gather(starting, return_exceptions=True)
+        await self._stop()
+
+
+def _wait_for_end(waits: Waits) -> None:
+    with suppress(AdminError):
+        waits.sleep(math.inf)
+
+
+class _Resolver(ThreadPoolExecutor):
+    """Resolves the names of members; in the caller's thread once the main thread has ended."""
+
+    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        with suppress(RuntimeError):
+            return super().submit(function, *args, **kwargs)
+        future: Future[T] = Future()
+        try:
+            future.set_result(function(*args, **kwargs))
+        except Exception as error:
+            future.set_exception(error)
+        return future
