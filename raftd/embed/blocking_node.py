@@ -131,7 +131,11 @@ class BlockingNode(ClientMethods):
         self._thread, self._lifecycle_lock = None, new_rlock()
 
     def close(self) -> None:
-        """Stop the node and its thread; see `Node.close`."""
+        """Stop the node and its thread; see `Node.close`.
+
+        A signal handler may call it. If that has interrupted a call of the node or of an object,
+        the node may stop only after the handler; another ``close()``, or the exit, waits for that.
+        """
         self._stop(self._node.close)
 
     def _stop(self, stop: Step) -> None:
@@ -142,6 +146,9 @@ class BlockingNode(ClientMethods):
             if (thread := self._thread) is None:
                 return  # It is closed, or this process was forked and the node is its parent's.
             thread.request_stop(stop)
+            if self._blocks_node():
+                host.at_exit[self] = self.close
+                return
             error = thread.join()
             self.client.close()
             self._thread = None
@@ -149,6 +156,12 @@ class BlockingNode(ClientMethods):
             host.after_fork.pop(self, None)
         if error is not None:
             raise error
+
+    def _blocks_node(self) -> bool:
+        """Return whether this thread holds a mutex that the node needs, as in a signal handler."""
+        node = self._node
+        mutexes = [node._access._lock, *(link._state.lock for link in node._machines.links)]
+        return any(mutex._is_owned() for mutex in mutexes)  # type: ignore[attr-defined]
 
     @property
     def failure(self) -> BaseException | None:

@@ -9,7 +9,7 @@ from raftctl.ports import free_port
 from tests.harness.processes import environment
 
 PRELUDE = """
-import faulthandler, itertools, sys, raftd
+import faulthandler, itertools, sys, threading, raftd
 faulthandler.dump_traceback_later(50, exit=True)
 
 class Interrupt(BaseException):
@@ -24,6 +24,7 @@ def handled_at(number, call, handler=interrupt):
         nonlocal number
         if event in ("call", "c_return") and (number := number - 1) == -1:
             handler()
+    faulthandler.dump_traceback_later(50, exit=True)
     try:
         sys.setprofile(profile)
         call()
@@ -57,7 +58,7 @@ START_AND_CLOSE = """
 with node:
     pass
 for call in (node.start, node.close):
-    for number in itertools.count(0, EVERY):
+    for number in itertools.count():
         if call == node.close:
             node.start()
         is_reached = handled_at(number, call)
@@ -67,6 +68,49 @@ for call in (node.start, node.close):
         if not is_reached:
             break
     assert number > 10
+"""
+
+CLOSING_HANDLER = """
+def ask():
+    try:
+        node.wait_for(lambda _: True)
+    except raftd.AdminError as error:
+        assert error.code == "SHUTTING_DOWN", error
+
+for number in itertools.count():
+    with node:
+        if not handled_at(number, ask, node.close):
+            break
+assert number > 10
+"""
+
+CLOSING_IN_A_READ = """
+class Counter(raftd.Replicated):
+    def __init__(self):
+        self.value = 0
+
+    @raftd.replicated
+    def add(self):
+        self.value += 1
+
+    @raftd.readonly
+    def read(self):
+        during_read()
+
+def during_read():
+    other = threading.Thread(target=lambda: node._node._access.submit(counter.add.aio()))
+    other.start()
+    other.join()
+    node.close()
+
+counter = Counter()
+node = raftd.BlockingNode(1, {1: sys.argv[1]}, objects={"counter": counter}, **options)
+with node:
+    counter.add()
+    counter.read()
+with node:
+    node.ready()
+    assert counter.value >= 1
 """
 
 
@@ -84,6 +128,17 @@ def test_at_each_point_of_a_call(short_dir):
     run(CALL, short_dir)
 
 
-@pytest.mark.parametrize("every", [9, pytest.param(1, marks=pytest.mark.long)])
-def test_at_each_point_of_starting_and_closing(short_dir, every):
-    run(f"EVERY = {every}" + START_AND_CLOSE, short_dir)
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_at_each_point_of_starting_and_closing(short_dir):
+    run(START_AND_CLOSE, short_dir)
+
+
+def test_a_handler_may_close_the_node_within_a_read(short_dir):
+    run(CLOSING_IN_A_READ, short_dir)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_handler_may_close_the_node_at_each_point_of_a_call(short_dir):
+    run(CLOSING_HANDLER, short_dir)
