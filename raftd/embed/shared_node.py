@@ -255,8 +255,12 @@ class Terms:
     def __iter__(self) -> Iterator[Term]:
         while not self._stopping.wait(_POLL_SECONDS):
             if self._shared.is_host:
-                with suppress(Exception):  # The node has failed, and is started again.
+                try:
                     yield from self._node._leadership.blocking_terms()
+                except Exception as error:
+                    # A node that has failed is started again. Anything else is a signal handler's.
+                    if self._node._access.is_runnable and not isinstance(error, AdminError):
+                        raise
 
     async def __aiter__(self) -> AsyncIterator[Term]:
         while not self._stopping.is_set():

@@ -113,6 +113,28 @@ with node:
     assert counter.value >= 1
 """
 
+SHARED_TERMS = """
+import signal
+
+class Stop(Exception):
+    pass
+
+def stop(_, frame):
+    while frame and frame.f_code.co_name != "blocking_terms":
+        frame = frame.f_back
+    if frame:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        raise Stop
+
+signal.signal(signal.SIGALRM, stop)
+with raftd.SharedNode(1, {1: sys.argv[1]}, **options) as shared:
+    try:
+        for term in shared.leadership():
+            signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+    except Stop:
+        pass
+"""
+
 
 def run(program, directory):
     """In a process of its own, because a node that is blocked cannot be closed."""
@@ -142,3 +164,7 @@ def test_a_handler_may_close_the_node_within_a_read(short_dir):
 @pytest.mark.timeout(900)
 def test_a_handler_may_close_the_node_at_each_point_of_a_call(short_dir):
     run(CLOSING_HANDLER, short_dir)
+
+
+def test_the_terms_of_a_shared_node_pass_on_a_handlers_exception(short_dir):
+    run(SHARED_TERMS, short_dir)
