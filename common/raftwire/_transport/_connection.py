@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections import deque
 from contextlib import suppress
+from math import inf
 from os import getpid
 from time import monotonic
 from typing import Any, Final
@@ -50,6 +51,7 @@ class Connection:
         if url is None:
             self._sock = connect(endpoint)
             return
+        due = inf
         try:
             addresses = numeric_addresses(url) or _look_up(url, deadline, waits)
             for left, (family, address) in zip(
@@ -59,16 +61,18 @@ class Connection:
                 try:
                     self._sock = sock = tcp_socket(family)
                     waits.check()
-                    sock.settimeout(connect_limit(deadline - monotonic(), left, unproven=unproven))
+                    seconds = connect_limit(deadline - monotonic(), left, unproven=unproven)
+                    sock.settimeout(seconds)
+                    due = monotonic() + seconds
                     sock.connect(address)
                 except OSError as error:
-                    raise_if_interrupt(error)
+                    raise_if_interrupt(error, due)
                     if left == 1:
                         raise
                 else:
                     return
         except OSError as error:
-            raise_if_interrupt(error)
+            raise_if_interrupt(error, due)
             raise cannot_connect(endpoint, error) from None
 
     def close(self) -> None:
@@ -107,13 +111,14 @@ class Connection:
         view = memoryview(self.channel.outgoing())
         seconds = 0.0  # Nearly every request fits the socket's buffer at once.
         while view:
+            due = monotonic() + seconds if seconds else inf
             try:
                 if seconds != self._timeout:
                     sock.settimeout(seconds)
                 self._timeout, seconds = seconds, _WRITE_SLICE_S
                 view = view[sock.send(view) :]
             except OSError as error:
-                raise_if_interrupt(error)
+                raise_if_interrupt(error, due)
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
@@ -127,13 +132,14 @@ class Connection:
         sock, channel = self._sock, self.channel
         assert sock is not None
         seconds = min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0
+        due = monotonic() + seconds if seconds else inf
         try:
             if seconds != self._timeout:
                 sock.settimeout(seconds)
                 self._timeout = seconds
             data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
-            raise_if_interrupt(error)
+            raise_if_interrupt(error, due)
             if _is_wait_over(error):
                 return
             data = b""

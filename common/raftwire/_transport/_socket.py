@@ -6,6 +6,8 @@ import os
 import socket
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
+from math import inf
+from time import monotonic
 from typing import Any, Final
 
 from raftwire.credentials import credentials_of, trusted_owner
@@ -28,13 +30,22 @@ _SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
 Address = tuple[socket.AddressFamily, Any]
 
 
-def raise_if_interrupt(error: OSError) -> None:
-    """Raise an exception again that is a signal handler's, such as an alarm's ``TimeoutError``."""
-    if error.errno is None and (trace := error.__traceback__) is not None:
-        while trace.tb_next is not None:
-            trace = trace.tb_next
-        if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
-            raise error
+def raise_if_interrupt(error: OSError, due: float = inf) -> None:
+    """Raise an exception again that is the program's, such as an alarm's ``TimeoutError``.
+
+    ``due`` is when the socket's own timeout passes, which a wrapper of any package may then raise.
+    """
+    if error.errno is not None or (trace := error.__traceback__) is None:
+        return
+    if isinstance(error, TimeoutError):
+        if error.args != ("timed out",):
+            raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
+        if monotonic() >= due:
+            return
+    while trace.tb_next is not None:
+        trace = trace.tb_next
+    if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
+        raise error
 
 
 def resolve(url: Url, flags: int = 0) -> list[Address]:

@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -12,10 +13,10 @@ from traceback import walk_stack
 
 import pytest
 
-from raftwire import AdminError, AsyncClient
+from raftwire import AdminError, AsyncClient, Client
 from raftwire._locks._keeper import Keeper
 from raftwire._transport._waits import new_rlock
-from tests.harness.processes import DEADLINE, wait_for
+from tests.harness.processes import DEADLINE, environment, wait_for
 
 TTL = 3600
 
@@ -276,6 +277,39 @@ def test_a_handler_may_raise_what_a_socket_does(client, kind):
             signalling.join()
             signal.signal(signal.SIGUSR1, before)
     check_free(client, name, Points(0))
+
+
+GEVENT_TIMEOUT = """
+from gevent import Timeout, monkey
+monkey.patch_all()
+import sys, raftwire
+
+waiter = raftwire.Client(sys.argv[1]).lock("gevent")
+for error in (TimeoutError, TimeoutError("too slow")):
+    try:
+        with Timeout(0.3, error):
+            waiter.acquire(timeout=10)
+        sys.exit("the wait went on")
+    except TimeoutError:
+        pass
+"""
+
+
+def test_a_timeout_of_gevent_may_raise_what_a_socket_does(client, single):
+    pytest.importorskip("gevent")
+    with client.lock("gevent", ttl=TTL):
+        command = [sys.executable, "-c", GEVENT_TIMEOUT, single]
+        subprocess.run(command, env=environment(), check=True)
+
+
+def test_the_timeout_of_a_wrapped_socket_is_no_interrupt(single, monkeypatch):
+    class Traced(socket.socket):
+        def recv(self, size):
+            return super().recv(size)
+
+    monkeypatch.setattr(socket, "socket", Traced)
+    with Client(single) as other, pytest.raises(AdminError, match="TIMEOUT"):
+        next(other.kv.watch("unchanged", timeout=0.1))
 
 
 def test_an_exit_method_that_a_debugger_drops_ends_nothing(client):
