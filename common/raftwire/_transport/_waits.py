@@ -90,7 +90,7 @@ class Wakeup:
 class _RLock(_thread.RLock):  # type: ignore[misc]
     """Its ``__enter__`` is in Python: no signal handler runs between that and the block."""
 
-    def __enter__(self: Any) -> bool:
+    def __enter__(self: Any) -> bool:  # type: ignore[override]
         depth = self._recursion_count()
         try:
             self.acquire()

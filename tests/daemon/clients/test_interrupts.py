@@ -221,9 +221,10 @@ def test_a_shared_connection_serves_the_next_call(client, single, greets):
                     await other.kv.grant(1)
                 await asyncio.wait_for(other.kv.grant(1), DEADLINE)
             if points.where is None:
-                return number
+                break
+        assert number > 30
 
-    assert asyncio.run(main()) > 30
+    asyncio.run(main())
 
 
 def test_a_shared_connection_keeps_its_timer(short_dir):
@@ -242,12 +243,13 @@ def test_a_shared_connection_keeps_its_timer(short_dir):
                     await ask(other)
                 await asyncio.wait_for(ask(other), DEADLINE)
             if points.where is None or "call_later" in points.where:
-                return number
+                break
+        assert number > 1
 
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(short_dir / "silent"))
         silent.listen()
-        assert asyncio.run(main(silent.getsockname())) > 1
+        asyncio.run(main(silent.getsockname()))
 
 
 @pytest.mark.parametrize("kind", [TimeoutError, InterruptedError])
