@@ -135,6 +135,30 @@ with raftd.SharedNode(1, {1: sys.argv[1]}, **options) as shared:
         pass
 """
 
+READS = """
+import signal
+
+def handler(_, frame):
+    if "/raftd/" in frame.f_code.co_filename:
+        raise Interrupt
+    signal.setitimer(signal.ITIMER_REAL, 1e-4)
+
+def read():
+    signal.setitimer(signal.ITIMER_REAL, 1e-4)
+    while True:
+        values.get("a")
+
+signal.signal(signal.SIGALRM, handler)
+values = raftd.ReplicatedDict()
+with raftd.BlockingNode(1, {1: sys.argv[1]}, objects={"values": values}, **options):
+    for number in range(300):
+        values["a"] = number
+        try:
+            read()
+        except Interrupt:
+            pass
+"""
+
 
 def run(program, directory):
     """In a process of its own, because a node that is blocked cannot be closed."""
@@ -168,3 +192,8 @@ def test_a_handler_may_close_the_node_at_each_point_of_a_call(short_dir):
 
 def test_the_terms_of_a_shared_node_pass_on_a_handlers_exception(short_dir):
     run(SHARED_TERMS, short_dir)
+
+
+def test_real_signals_in_reads_of_an_object(short_dir):
+    """On Python 3.14 they can leave a plain RLock locked."""
+    run(READS, short_dir)

@@ -12,6 +12,7 @@ from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import Table
 from raftd.objects.state.history import History
 from raftd.objects.state.link import ObjectRoute, Pause
+from raftwire._transport._waits import Wakeup, new_rlock
 
 _STATES: Final[WeakSet["State"]] = WeakSet()
 
@@ -31,7 +32,7 @@ class State:
         self.tables: dict[str, Table] = {}
         self.objects: dict[str, Any] = {"": root}  # By path.
         self.history = History()
-        self.lock = threading.RLock()
+        self.lock = new_rlock()
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
@@ -90,7 +91,7 @@ class State:
             self._waiters.discard(wake)
 
     def pause(self, step: Pause) -> None:
-        woken = threading.Event()
+        woken = Wakeup()  # An interrupt can leave an Event's mutex locked, which the node needs.
         with self._waiting(woken.set):
             if self.history.revision <= step.revision:
                 woken.wait(step.seconds)
@@ -116,7 +117,7 @@ class State:
         return {k: v for k, v in vars(self).items() if k not in ("lock", "_waiters", "replaced")}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
-        vars(self).update(attributes, lock=threading.RLock(), _waiters=set(), replaced={})
+        vars(self).update(attributes, lock=new_rlock(), _waiters=set(), replaced={})
         _STATES.add(self)
 
 
@@ -124,7 +125,7 @@ def _after_fork() -> None:
     """Threads that held a lock or waited do not exist in the child."""
     for state in _STATES:
         if state.reader != threading.get_ident():
-            state.lock, state.reader = threading.RLock(), 0
+            state.lock, state.reader = new_rlock(), 0
         state._waiters = set()
 
 
