@@ -244,6 +244,39 @@ def test_hooks_may_write_a_set_in_the_order_of_their_process(encode):
     assert cluster.nodes[0].root.tags == {*"abc"}
 
 
+_MONEY = """
+import enum, raftd
+Unit = raftd.storable(enum.Enum("Unit", "{units}"))
+class Money(list): pass
+raftd.storable(Money, encode=lambda money: {encode}, decode=lambda data: Money({decode}))
+class Root(raftd.ReplicatedDict):
+    @raftd.replicated
+    def earn(self, unit): self.set("a", Money([5, Unit[unit]]))
+"""
+
+
+def money(units="EUR DEM", encode="[money[0], Unit[money[1].name]]", decode="data"):
+    return _MONEY.format(units=units, encode=encode, decode=decode)
+
+
+def earn_and_spend(cluster, unit):
+    cluster.call(cluster.nodes[0], "earn", unit)
+    cluster.call(cluster.nodes[0], "clear")
+    return cluster
+
+
+@pytest.mark.parametrize("change", [{"encode": "[*money, 0]"}, {"decode": "data['cents']"}])
+def test_changed_hooks_are_refused_although_their_values_are_deleted(change):
+    with pytest.raises(Refused, match=r"of Money have changed.*stored last.*version=2"):
+        deploy(earn_and_spend(Cluster(money()), "EUR"), money(**change))
+
+
+def test_a_deleted_value_is_no_lasting_obstacle():
+    deploy(earn_and_spend(Cluster(money()), "DEM"), money("EUR"))
+    cluster = earn_and_spend(earn_and_spend(Cluster(money()), "DEM"), "EUR")
+    deploy(cluster, money(decode="{Unit.EUR: data}[data[1]]"))
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Any, Final
 
 from raftd.objects.apply.recording import own_schemas
+from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, decode, parse, text_of
@@ -16,6 +17,7 @@ from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
+from raftd.state_machine.interface import Reader
 
 _SAMPLES: Final = 10
 """Stored values on which the hooks of a class are tried."""
@@ -24,15 +26,22 @@ _Found = tuple[str, Stored, bool]
 """The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
 
 
-def obstacle(state: State, recorded: Mapping[str, Schema], tables: Mapping[str, Table]) -> str:
+def obstacle(
+    state: State, recorded: Mapping[str, Schema], tables: Mapping[str, Table], reader: Reader
+) -> str:
     """Return why this program must not serve these tables, and what to do; empty if it may."""
-    return next(filter(None, _Admission(state, recorded, tables).obstacles()), "")
+    return next(filter(None, _Admission(state, recorded, tables, reader).obstacles()), "")
 
 
 class _Admission:
     def __init__(
-        self, state: State, recorded: Mapping[str, Schema], tables: Mapping[str, Table]
+        self,
+        state: State,
+        recorded: Mapping[str, Schema],
+        tables: Mapping[str, Table],
+        reader: Reader,
     ) -> None:
+        self._reader = reader
         self._state = state
         self._recorded = recorded
         self._tables = tables
@@ -118,10 +127,17 @@ class _Admission:
                     return f"the default of {owner}.{field}"
         return next((where for where, one, _ in self._instances(name) if has_it(one)), "")
 
-    def _changed_hooks(self, form: classes.Hooks) -> str:
+    def _samples(self, form: classes.Hooks) -> Iterator[tuple[str, bytes, int]]:
+        """Yield values that the hooks have once reproduced: their place, data and version."""
         exact = (each for each in self._instances(form.name, EXACT) if EXACT in each[1].notes)
         for where, stored, _ in islice(exact, _SAMPLES):
-            data, version = json.dumps(stored.data).encode(), stored.notes.get(VERSION, 1)
+            yield f"in {where}", json.dumps(stored.data).encode(), stored.notes.get(VERSION, 1)
+        for version in range(1, len(form.versions) + 1):
+            if (data := load_sample(self._reader, form.name, version)) is not None:
+                yield "(the value that a call has stored last)", data, version
+
+    def _changed_hooks(self, form: classes.Hooks) -> str:
+        for where, data, version in self._samples(form):
             try:
                 again = text_of(form.write(form.read(decode(data), version), version))
             except classes.HOST_FAULTS:
@@ -132,7 +148,7 @@ class _Admission:
             # Unchanged hooks may write the items of a set, which each process orders differently.
             if Counter(again) != Counter(before):
                 return (
-                    f"encode= and decode= of {form.name} have changed: they turn {before:.200} in"
+                    f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
                     f" {where} into {again or 'no value':.200}; restore them, and declare the new"
                     f" ones after them with raftd.storable(version={len(form.versions) + 1})"
                 )

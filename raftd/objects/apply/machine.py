@@ -128,7 +128,7 @@ class ObjectMachine(StateMachine):
             tables = self._raftd_preloader.load(reader)
             schemas = recording.load_schemas(tables)
             with using_schemas(schemas):
-                if is_new and (why := admission.obstacle(state, schemas, tables)):
+                if is_new and (why := admission.obstacle(state, schemas, tables, reader)):
                     raise CannotApply(
                         f"this program cannot serve {self.name}: {why}; nothing was changed"
                     )

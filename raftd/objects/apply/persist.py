@@ -1,7 +1,7 @@
 """The tables of an object in the node's store, from cluster version 2 on: one record for each row.
 
 ``t PATH NUL KEY`` holds a row, ``h`` the header, and ``a NAME`` the initial value of an attribute
-that a later version of the class has added.
+that a later version of the class has added. For ``s``, see `samples`.
 """
 
 import re
@@ -10,6 +10,7 @@ from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
+from raftd.objects.apply.samples import EXACT_NOTE, store_samples
 from raftd.objects.format.calls import initialize_command, join
 from raftd.objects.format.codec import decode_given, is_typed, without_defaults, without_notes
 from raftd.objects.format.features import Features, applying
@@ -74,6 +75,8 @@ def store_rows(
         else:
             put(stored_key, row)
             checksum = crc32(without_defaults(row), checksum)
+            if EXACT_NOTE in row and applying.features.records_schemas:
+                store_samples(context, row)
     return checksum
 
 
