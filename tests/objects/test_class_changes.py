@@ -401,7 +401,7 @@ class Shop(raftd.Replicated, local=["_seen", "__last"]):
     def run(self, code):
         self._seen.append(threading.Lock())
         self.__last = code
-        modules = array, copy, heapq, json, pydantic
+        modules = array, copy, dataclasses, heapq, json, pydantic
         return eval(code, {"self": self, **{module.__name__: module for module in modules}})
 
 
@@ -426,6 +426,8 @@ def test_a_local_attribute_belongs_to_the_process_and_a_guess_is_named(member, c
         "[[each.append(0) for each in v][:0], d['7']]",
         "[d.pop(key) for key in d][:2] + [len(d)]",
         "v",
+        "v.reverse() or len(dataclasses.asdict(dataclasses.make_dataclass('R', 'v')(v))['v'])",
+        "[len(v), [name for name in dir(v) if name[0] != '_']]",
     ],
 )
 def test_the_values_of_a_large_dict_behave_as_a_list(member, code):

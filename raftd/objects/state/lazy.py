@@ -39,7 +39,7 @@ class Loan:
         if self.is_filled or (made := self.list()) is None:
             return
         is_intact = list.__len__(made) == _PLACEHOLDERS
-        list.__setitem__(made, slice(None), list(made.items()))
+        list.__setitem__(made, slice(None), list(made._items()))
         self.is_used = self.is_filled = True
         self.is_bypassed |= not is_intact or self._has_placeholders()
 
@@ -74,21 +74,25 @@ for _name in {*vars(int), *vars(str), *vars(dict), *vars(set), "__setattr__", "_
 
 
 class _LazyList(list[Any], ItemView):
-    __slots__ = ("__weakref__", "items", "loan", "size")
+    __slots__ = ("__weakref__", "_items", "_loan", "_size")
+    _items: Callable[[], Iterator[Any]]
+    _loan: Loan
+    _size: int
 
-    def __init__(self, items: Callable[[], Iterator[Any]], size: int) -> None:
-        self.items, self.size, self.loan = items, size, Loan(self)
+    def __new__(cls, /, *args: Any) -> Any:
+        """Make an ordinary list, for ``type(value)(items)`` as in ``dataclasses.asdict``."""
+        return list(*args)
 
     def __len__(self) -> int:
-        self.loan.is_used = True
-        return super().__len__() if self.loan.is_filled else self.size
+        self._loan.is_used = True
+        return super().__len__() if self._loan.is_filled else self._size
 
     def __iter__(self) -> Iterator[Any]:
-        self.loan.is_used = True
-        return super().__iter__() if self.loan.is_filled else _iterate(self.loan, self.items())
+        self._loan.is_used = True
+        return super().__iter__() if self._loan.is_filled else _iterate(self._loan, self._items())
 
     def __getitem__(self, index: Any) -> Any:
-        loan = self.loan
+        loan = self._loan
         if type(index) is int and not loan.is_filled:
             if index == 0:
                 return next(iter(self))
@@ -98,7 +102,7 @@ class _LazyList(list[Any], ItemView):
         return super().__getitem__(index)
 
     def __radd__(self, other: object) -> Any:
-        self.loan.fill()
+        self._loan.fill()
         return NotImplemented  # Python goes on with ``+`` or ``+=`` of the other list.
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
@@ -123,7 +127,7 @@ def _filling(name: str) -> Callable[..., Any]:
     def method(*args: Any, **kwargs: Any) -> Any:
         for each in args:
             if type(each) is _LazyList:
-                each.loan.fill()
+                each._loan.fill()
         return getattr(list, name)(*args, **kwargs)
 
     return method
@@ -141,6 +145,8 @@ def as_list(items: Mapping[str, Any], part: Literal["keys", "values"]) -> list[A
     if not (is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST):
         return list(items if part == "keys" else items.values())
     moment = items.moment()
-    made = _LazyList(moment.keys if part == "keys" else moment.values, moment.size)
-    applying.transaction.loans.append(made.loan)
+    made = list.__new__(_LazyList)
+    made._items = moment.keys if part == "keys" else moment.values
+    made._size, made._loan = moment.size, Loan(made)
+    applying.transaction.loans.append(made._loan)
     return made
