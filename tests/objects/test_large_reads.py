@@ -3,6 +3,7 @@
 import bisect
 import collections
 import copy
+import dataclasses
 import heapq
 import json
 import pickle
@@ -119,6 +120,15 @@ def test_plain_reads_keep_their_cache_and_see_what_the_program_changes(member):
     assert root.read(["dump(x)['2']"], "") == ["'through the object'"]
     root.read(["x.setdefault('cached', 1)"], "")
     assert (root.read(["x['cached']"], ""), table["cached"]) == (["1"], 1)
+
+
+@pytest.mark.parametrize("kind", _KINDS)
+def test_a_read_makes_another_container_of_the_same_class(member, monkeypatch, kind):
+    report = dataclasses.make_dataclass("Report", ["x"])
+    monkeypatch.setitem(_NAMES, "asdict", lambda x: dataclasses.asdict(report(x)))
+    codes = ["asdict(x)", "type(x)()", "type(x)(x)"] + ["x.fromkeys('a')"] * ("ict" in kind)
+    make = _KINDS[kind][0]
+    assert member(lambda: Tables(make, "_table"), 4).root.read(codes, "") == _results(make, codes)
 
 
 def test_a_part_that_two_keys_lead_to_has_no_trace(member):

@@ -199,6 +199,10 @@ class _StandIn:
     _path: Path
     _visit: Visit | None = None
 
+    def __new__(cls, /, *args: Any, **kwargs: Any) -> Any:
+        """Make an ordinary container, for ``type(value)(items)`` as in ``dataclasses.asdict``."""
+        return cls._kind(*args, **kwargs)
+
     @classmethod
     def _of(cls, part: Any, path: Path) -> "_StandIn":
         made: _StandIn = cls._base.__new__(cls)
