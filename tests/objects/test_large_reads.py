@@ -131,6 +131,34 @@ def test_a_read_makes_another_container_of_the_same_class(member, monkeypatch, k
     assert member(lambda: Tables(make, "_table"), 4).root.read(codes, "") == _results(make, codes)
 
 
+@dataclasses.dataclass
+class Entry:
+    hits: int = dataclasses.field(default=0, compare=False)
+
+
+@pytest.mark.parametrize("size", [1, _SIZE])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "x.__setitem__('in', x.pop('in'))",
+        "x['in'].__setitem__('a', x['in'].pop('a'))",
+        "x['in'].__setitem__('a', True)",
+        "setattr(x['in']['b'], 'hits', 1)",
+    ],
+)
+@pytest.mark.usefixtures("declared")
+def test_a_change_that_leaves_a_value_equal_has_no_trace(member, size, code):
+    def make():
+        return {"in": {"a": 1, "b": Entry()}, **dict.fromkeys(map(str, range(size)))}
+
+    raftd.storable(Entry)
+    one = member(lambda: Tables(make, "_table"), 4)
+    for _ in range(2):
+        assert run_read(one.machine.state, "read", [["x", code], ""], {})[0] == repr(make())
+        one.root.read([code], "")
+    assert one.call("look", "") == [repr(make())]
+
+
 def test_a_part_that_two_keys_lead_to_has_no_trace(member):
     one = member(lambda: Tables(lambda: dict.fromkeys(_pairs(), []), "_table"), 4)  # noqa: RUF024
     one.root.read(["x['1'].append(1)"], "")

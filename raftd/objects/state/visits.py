@@ -7,13 +7,14 @@ so it is kept for later reads.
 """
 
 import copy
+import operator
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesView
 from contextlib import suppress
 from typing import Any, Final
 
 from raftd.objects.format import classes
-from raftd.objects.state.private import copy_containers
+from raftd.objects.state.private import Fingerprint, copy_containers
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -44,7 +45,7 @@ class Aids:
 
     def __init__(self) -> None:
         self.stand_ins: dict[Path, _StandIn] = {}
-        self.copy: Any = _ABSENT  # Of the whole value: comparing is much faster than copying.
+        self.copy: Any = _ABSENT  # Of the whole value: comparing is faster than copying.
 
 
 class Visit:
@@ -152,10 +153,35 @@ def is_large(value: Any) -> bool:
 
 
 def are_equal(one: Any, other: Any) -> bool:
+    """Compare a value with a copy. Unlike ``==``, order, types and all fields count."""
     try:
-        return bool([one] == [other])
+        return one is other or _are_equal(one, other)
     except Exception:  # Such as the comparison of two arrays.
         return False
+
+
+def _are_equal(one: Any, other: Any) -> bool:
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind is list or kind is tuple or kind is deque:
+        return _have_equal_items(one, other)
+    if isinstance(one, dict):
+        return _have_equal_items(one, other) and _have_equal_items(one.values(), other.values())
+    if isinstance(form := classes.BY_TYPE.get(kind), classes.Record):
+        if are_equal(form.write(one), form.write(other)):
+            return True
+        # Its copy also has copies of the other objects in it, which may lack ``==``.
+        mine, theirs = (Fingerprint(each, lambda _: True).parts for each in (one, other))
+        return bool(mine == theirs)
+    return bool(one == other)
+
+
+def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:
+    # A copy shares the items that cannot change, so the first comparison often decides.
+    return len(one) == len(other) and (
+        all(map(operator.is_, one, other)) or all(map(are_equal, one, other))
+    )
 
 
 def _part_at(value: Any, path: Path) -> Any:
