@@ -5,6 +5,7 @@ import dataclasses
 import gc
 import typing
 
+import pydantic
 import pytest
 
 import raftd
@@ -142,6 +143,12 @@ def test_a_member_stops_before_it_stores_a_value_that_has_lost_a_field(head, reb
     node.start(Program(source(head, "b: int = 3")), node.saved)
     cluster.catch_up(node)
     assert node.root.jobs["new"].b == 5
+
+
+def test_pydantic_extends_a_class_that_has_carried_fields():
+    cluster, _ = rolled_back(_FROZEN)
+    job = cluster.nodes[2].program.enter().Job
+    assert pydantic.dataclasses.dataclass(type("Child", (job,), {}), frozen=True)("1").a == 1
 
 
 def test_the_fields_are_kept_as_long_as_their_instance():

@@ -152,10 +152,11 @@ class _FieldsToReplace(dict[str, Any]):
         return [*super().values(), *_Replaceable.__dataclass_fields__.values()]
 
 
-class _FieldsOf:
+class _FieldsOf(dict[str, Any]):
     """The ``__dataclass_fields__`` of a class, which has one more for an instance that carries."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
+        super().__init__(fields)  # Pydantic takes it from ``vars`` of a base class.
         self._own, self._extended = fields, _FieldsToReplace(fields)
 
     def __get__(self, instance: Any, owner: type | None = None) -> dict[str, Any]:
