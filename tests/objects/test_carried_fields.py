@@ -145,6 +145,37 @@ def test_a_member_stops_before_it_stores_a_value_that_has_lost_a_field(head, reb
     assert node.root.jobs["new"].b == 5
 
 
+_PLAN = """
+import pydantic
+@raftd.storable
+class Plan(pydantic.BaseModel):
+    jobs: list[Job]
+@raftd.storable
+@pydantic.dataclasses.dataclass
+class Step:
+    job: Job
+"""
+
+
+@pytest.mark.parametrize(
+    ("head", "code", "stops"),
+    [
+        (_MODEL, "Plan(**Plan(jobs=[high]).model_dump())", True),
+        (_FROZEN, "Plan.model_validate_json(Plan(jobs=[high]).model_dump_json())", True),
+        (_TUPLE, "Plan(jobs=[high])", True),
+        (_TUPLE, "Plan.model_validate({'jobs': [high]})", True),
+        (_TUPLE, "Step(high)", True),
+        (_TUPLE, "Plan(jobs=[usual, Job(2)])", False),
+        (_MODEL, "Plan(jobs=[high, Job(a=2)]).model_copy(deep=True)", False),
+        (_FROZEN, "[dataclasses.replace(Step(high)), Job(2)]", False),
+    ],
+)
+def test_a_model_that_rebuilds_a_value_in_it_loses_no_field(head, code, stops):
+    cluster, run = rolled_back(head, body=_PLAN)
+    run(f"self.put('new', {code})")
+    assert ("the field Job.b" in cluster.nodes[2].failure) == stops
+
+
 def test_pydantic_extends_a_class_that_has_carried_fields():
     cluster, _ = rolled_back(_FROZEN)
     job = cluster.nodes[2].program.enter().Job

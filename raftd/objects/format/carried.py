@@ -21,7 +21,9 @@ from raftd.objects.format import classes
 from raftd.objects.format.features import applying
 
 _COPIERS: Final = ("__copy__", "__deepcopy__", "__replace__", "_replace", "__setstate__")
-_LISTERS: Final = ("__iter__", "_asdict", "model_dump", "model_dump_json")
+_LISTERS: Final = ("__iter__", "_asdict")
+_DUMPERS: Final = ("model_dump", "model_dump_json")
+_VALIDATORS: Final = ("__init__", "model_validate")
 _ORDERINGS: Final = ("__lt__", "__le__", "__gt__", "__ge__")
 _UNPRUNED_LEAST: Final = 64
 
@@ -112,6 +114,9 @@ def _prepare(kind: Any) -> None:
             if (original := getattr(kind, name, None)) is not None:
                 setattr(kind, name, functools.wraps(original)(wrap(original)))
         type.__setattr__(kind, "_raftd_carried", property(_replaced))
+        for form in list(classes.BY_TYPE.values()):
+            if isinstance(form, classes.Record) and form.validates:
+                _prepare_holder(form.kind, has_tuples=issubclass(kind, tuple))
 
 
 # --- copies -------------------------------------------------------------------------------------
@@ -209,6 +214,38 @@ def _listing(original: Any) -> Callable[..., Any]:
         return original(self, *args, **kwargs)
 
     return list_fields
+
+
+def _prepare_holder(kind: Any, *, has_tuples: bool) -> None:
+    """Count the instances that pydantic takes apart in another class, without calling them."""
+    for name in (*_DUMPERS, *_VALIDATORS * has_tuples):
+        method = inspect.getattr_static(kind, name, None)
+        original = getattr(method, "__func__", method)
+        if original is not None and not hasattr(original, "_raftd_lists_parts"):
+            wrapper = _listing_parts(original, validates=name in _VALIDATORS)
+            setattr(kind, name, wrapper if method is original else type(method)(wrapper))
+
+
+def _listing_parts(original: Any, *, validates: bool) -> Any:
+    @functools.wraps(original)
+    def list_parts(*args: Any, **kwargs: Any) -> Any:
+        if applying.version:
+            _count_parts([args[1:], kwargs] if validates else args[0], validates)
+        return original(*args, **kwargs)
+
+    vars(list_parts)["_raftd_lists_parts"] = True
+    return list_parts
+
+
+def _count_parts(value: Any, only_tuples: bool) -> None:
+    """Count a listing of each instance in a value; validation rebuilds only named tuples."""
+    form = classes.BY_TYPE.get(type(value))
+    if isinstance(form, classes.Record) and (issubclass(type(value), tuple) or not only_tuples):
+        _count_listing(value, 1)
+        value = form.write(value)
+    if issubclass(type(value), (dict, list, tuple, set, frozenset)):
+        for item in (*value, *value.values()) if isinstance(value, dict) else value:
+            _count_parts(item, only_tuples)
 
 
 def _unlisted(function: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -216,6 +216,11 @@ class Record(Form):
         self._factories: dict[str, Callable[[], Any]] = {}
         self._validated: dict[str, Any] = {}  # The fields that pydantic converts, as it has them.
 
+    @property
+    def validates(self) -> bool:
+        """Whether it is a model or a dataclass of pydantic."""
+        return self.family == schemas.MODEL or bool(self._validated)
+
     def _add_field(self, own: str, default: Any, factory: Any = None) -> None:
         self.names.append(name := self.stored_name(own))
         if any(factory is each for each in _EMPTY_FACTORIES):
