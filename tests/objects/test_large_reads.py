@@ -159,6 +159,16 @@ def test_a_change_that_leaves_a_value_equal_has_no_trace(member, size, code):
     assert one.call("look", "") == [repr(make())]
 
 
+def test_a_read_of_a_tree_whose_nodes_know_their_parent(member):
+    tree = {"children": []}
+    tree["children"].append({"parent": tree})
+    one = member(lambda: Tables(lambda: tree, "_table"), 4)
+    assert one.root.read(["len(x.copy())", "x['children'].sort(key=id)"], "") == ["1", "None"]
+    assert not one.machine.state.untraced
+    assert one.root.read(["x['children'].pop()['parent']['children']"], "") == ["[]"]
+    assert one.call("look", "['children'].__len__()") == ["1"]
+
+
 def test_a_part_that_two_keys_lead_to_has_no_trace(member):
     one = member(lambda: Tables(lambda: dict.fromkeys(_pairs(), []), "_table"), 4)  # noqa: RUF024
     one.root.read(["x['1'].append(1)"], "")

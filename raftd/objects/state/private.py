@@ -442,24 +442,34 @@ def copy_containers(
         declared: Copy tuples and declared classes too. Other objects are always shared.
         instead: Values to copy in the place of some containers, by the ids of those.
     """
+    return _copy_containers(value, declared, instead or {}, {})
+
+
+def _copy_containers(
+    value: Any, declared: bool, instead: Mapping[int, Any], done: dict[int, tuple[Any, Any]]
+) -> Any:
     if type(value) in _PLAIN:
         return value
     if declared and type(value) in classes.BY_TYPE:
-        value = instead.get(id(value), value) if instead else value
+        value = instead.get(id(value), value)
         return duplicate(value, "", lambda instance: instance, ordered=False)
     if declared and type(value) is tuple:
-        return tuple([copy_containers(item, declared=True, instead=instead) for item in value])
+        return tuple([_copy_containers(item, declared, instead, done) for item in value])
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
-    if instead and id(value) in instead:
+    if id(value) in instead:
         return copy_containers(instead[id(value)], declared=declared)
+    if id(value) in done:
+        return done[id(value)][1]
     result: Any = copy.copy(value)
+    if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
+        done[id(value)] = value, result
     if isinstance(value, dict):
         for key, item in value.items():
-            result[key] = copy_containers(item, declared=declared, instead=instead)
+            result[key] = _copy_containers(item, declared, instead, done)
     elif isinstance(value, list):
-        result[:] = [copy_containers(item, declared=declared, instead=instead) for item in value]
+        result[:] = [_copy_containers(item, declared, instead, done) for item in value]
     elif declared and isinstance(value, deque):
         result.clear()
-        result.extend(copy_containers(item, declared=True, instead=instead) for item in value)
+        result.extend(_copy_containers(item, declared, instead, done) for item in value)
     return result

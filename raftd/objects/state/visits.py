@@ -155,12 +155,17 @@ def is_large(value: Any) -> bool:
 def are_equal(one: Any, other: Any) -> bool:
     """Compare a value with a copy. Unlike ``==``, order, types and all fields count."""
     try:
-        return one is other or _are_equal(one, other)
+        try:
+            return _are_equal(one, other)
+        except RecursionError:  # It contains itself.
+            return _have_equal_fingerprints(one, other)
     except Exception:  # Such as the comparison of two arrays.
         return False
 
 
 def _are_equal(one: Any, other: Any) -> bool:
+    if one is other:
+        return True
     kind = type(one)
     if kind is not type(other):
         return False
@@ -172,15 +177,19 @@ def _are_equal(one: Any, other: Any) -> bool:
         if are_equal(form.write(one), form.write(other)):
             return True
         # Its copy also has copies of the other objects in it, which may lack ``==``.
-        mine, theirs = (Fingerprint(each, lambda _: True).parts for each in (one, other))
-        return bool(mine == theirs)
+        return _have_equal_fingerprints(one, other)
     return bool(one == other)
+
+
+def _have_equal_fingerprints(one: Any, other: Any) -> bool:
+    mine, theirs = (Fingerprint(each, lambda _: True).parts for each in (one, other))
+    return bool(mine == theirs)
 
 
 def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:
     # A copy shares the items that cannot change, so the first comparison often decides.
     return len(one) == len(other) and (
-        all(map(operator.is_, one, other)) or all(map(are_equal, one, other))
+        all(map(operator.is_, one, other)) or all(map(_are_equal, one, other))
     )
 
 
