@@ -169,6 +169,12 @@ def test_a_read_of_a_tree_whose_nodes_know_their_parent(member):
     assert one.call("look", "['children'].__len__()") == ["1"]
 
 
+def test_a_change_that_a_read_takes_back_is_gone_for_the_next(member):
+    root = member(lambda: Tables(lambda: list(range(_SIZE)), "_table"), 4).root
+    root.read(["x.reverse()", "x.reverse()"], "")
+    assert root.read(["heapq.heappop(x)"], "") == ["0"]
+
+
 def test_a_part_that_two_keys_lead_to_has_no_trace(member):
     one = member(lambda: Tables(lambda: dict.fromkeys(_pairs(), []), "_table"), 4)  # noqa: RUF024
     one.root.read(["x['1'].append(1)"], "")

@@ -104,8 +104,10 @@ class Visit:
         """Return whether the read may have changed the value."""
         for stand_in in self._lent.values():
             stand_in._take_back()
-        for stand_in in self._lent.values():
+        for path, stand_in in self._lent.items():
             stand_in._visit = None
+            if self._is_saved(path):  # The read may have changed the container directly since.
+                self._aids.stand_ins.pop(path, None)
         return not all(
             are_equal(before, _part_at(self.value, path))
             for path, (_, before) in self._saved.items()
