@@ -50,7 +50,11 @@ def _pairs():
 _KINDS = {
     "dict": (_pairs, _ON_DICTS),
     "defaultdict": (lambda: collections.defaultdict(list, _pairs()), _ON_DICTS),
-    "OrderedDict": (lambda: collections.OrderedDict(_pairs()), _ON_DICTS),
+    # Pydantic ignores ``move_to_end`` in a plain OrderedDict, so its order is no reference.
+    "OrderedDict": (
+        lambda: collections.OrderedDict(_pairs()),
+        _ON_DICTS.replace("dump(x)", "sorted(dump(x).items())"),
+    ),
     "Counter": (lambda: collections.Counter(_pairs().keys()), _ON_DICTS + "; x.most_common(2)"),
     "list": (lambda: list(_pairs().values()), _ON_SEQUENCES),
     "set": (lambda: set(range(_SIZE)), _ON_SETS),
