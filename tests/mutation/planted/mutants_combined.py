@@ -37,7 +37,7 @@ plant(
 plant(
     "combined-copy-is-a-witness",
     "a state that was copied from a wrong member helps to outvote the sound one",
-    "sound",
+    "sound repair",
     ("raftd.consensus.majority:independent", "{member, *agreeing[member]}", "{member}"),
     needs={"profile": "wrong-members"},
 )

@@ -134,7 +134,9 @@ class Containment:
         if not sender.wrong_since() or receiver.wrong_since():
             return
         self.answers(sender, "with a snapshot")
-        others = self._contradicting(sender.id) - {receiver.id}
+        # As of now: one that has failed since the last look commits no write.
+        running = self._run.responsive(self._contradicting(sender.id) - {receiver.id})
+        others = {other for other in running if self._linked((sender.id, other))}
         quorums = self._world.checker.conf.quorums()
         if others and receiver.applied and has_majority(quorums, {sender.id, *others}):
             told = f"node {sender.id} differs from {sorted(others)}, but overwrites {receiver.id}"
