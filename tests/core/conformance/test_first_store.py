@@ -405,10 +405,11 @@ def test_a_learner_is_told_the_configuration_by_a_leader_that_has_compacted_its_
 
 
 @pytest.mark.usefixtures("earlier_release")
-def test_a_newcomer_that_the_finalize_needs_takes_a_snapshot_from_before_it():
+@pytest.mark.parametrize("end", [ConfChange(change_type=FinalizeMembershipChange), ConfChangeV2()])
+def test_a_newcomer_that_the_finalize_needs_takes_a_snapshot_from_before_it(end):
     program = with_a_learner_in_a_joint_change([1, 2])
     program.start(2, program.nodes[2].store, compact(program, 2))
-    program.leader.propose_finalize()
+    program.leader.propose_conf_change(b"", end)
     program.run(5)
     compact(program, 1)
     program.run(5)
