@@ -238,3 +238,23 @@ def test_a_change_finalizes_a_begin_only_in_the_expected_configuration(cluster):
     assert run.world.checker.conf.joint
     assert answer.error.code == Code.PRECONDITION
     done(run, 1, kind=Change.CHANGE, expect_config=index, **target)
+
+
+def test_a_finalize_that_only_a_minority_has_does_not_make_an_abort_too_late(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(500.0)
+    for node_id in 2, 4, 5:
+        run.kill(node_id)
+    run.cut |= apart([1], [3])
+    node = run.world.nodes[1]
+    run.world.perform(1, lambda _: node.engine.call(node.raw.propose_finalize))
+    assert run.wait(10_000.0, lambda: not run.world.leader())
+    heal(run)
+    run.wait(500.0)
+    error = change(run, 3, 30.0, kind=Change.ABORT).error
+    assert error.code == Code.CAMPAIGN_LOST
+    assert "node 1" in error.message
+    run.kill(1)
+    run.revive(2)
+    done(run, 3, seconds=30.0, kind=Change.ABORT)

@@ -179,7 +179,7 @@ class MembershipService(HandlerGroup):
 
         The client has asked to abort the change, and without a leader there is no other way. If
         this node has not applied the Begin, the voters that it knows are the old ones.
-        ``failure`` is the error of the previous attempt; the last one is raised.
+        ``failure`` is the error of the previous attempt; the last campaign's is raised.
         """
         node = self._node
         state = self._view.members.to_conf_state()
@@ -189,6 +189,7 @@ class MembershipService(HandlerGroup):
         request = Request(id=1, no_forward=True)
         request.member_change.CopyFrom(change)
         request.member_change.campaign = True
+        refusals: dict[int, str] = {}
         for peer_id in [node.id, *others] if eligible else others:
             left = end - self._node.loop.time()
             if left <= 0:
@@ -202,19 +203,28 @@ class MembershipService(HandlerGroup):
                     if response.HasField("error"):
                         raise error_from_message(response.error)
                     reply = response.member_change
-            except Error as error:
-                failure = error_of(error)
-            except AdminError as error:
+            except (Error, AdminError) as raised:
+                error = raised if isinstance(raised, AdminError) else error_of(raised)
                 if error.outcome is Outcome.UNKNOWN:
                     raise  # It may have been elected, so the request begins anew.
-                # A member without a leader cannot tell that there is nothing to abort.
-                if error.code != Code.NOT_JOINT:
+                # A member without a leader cannot tell that it is too late, or that there is
+                # nothing to abort.
+                if error.code == Code.CONF_PENDING and not node.cluster.leader:
+                    refusals[peer_id] = error.message
+                elif error.code != Code.NOT_JOINT:
                     failure = error
             else:
                 reply.warnings.append(
                     f"there was no leader: node {peer_id} campaigned by the old majority alone"
                 )
                 return reply
+        if refusals:
+            notes = "".join(f"; by the log of node {k}, {why}" for k, why in refusals.items())
+            raise AdminError(
+                failure.code,
+                failure.message + notes,
+                hint="`raftctl member status` names the nodes to repair",
+            )
         raise failure
 
     async def _campaign(self, caller: Caller, request: Request) -> Message:
