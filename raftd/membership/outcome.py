@@ -4,7 +4,7 @@ It goes by what this member applies, because a leader that leaves is often cut o
 answer.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final
 
@@ -171,7 +171,7 @@ class Outcomes:
         """
         node, after = self._node, reply.after
         if node.cluster.status is not MemberStatus.REMOVED:
-            raise superseded(now)
+            raise superseded(now, reply.before.voters_outgoing or reply.before.voters)
         if node.id in (*after.voters, *after.learners, *after.learners_next):
             raise AdminError(
                 Code.NOT_MEMBER,
@@ -253,8 +253,20 @@ class Outcomes:
             reply.quorum_after.CopyFrom(again.quorum_after)
 
 
-def superseded(now: ConfState) -> AdminError:
-    """Return the error for a change that another request has ended."""
+def superseded(now: ConfState, former: Collection[int] = ()) -> AdminError:
+    """Return the error for a change that another request has ended.
+
+    A member may apply several changes at once. Unless the voters are the ``former`` ones again, it
+    cannot tell an abort from a change that was completed and then followed by another.
+    """
+    if former and {*former} != {*now.voters}:
+        return AdminError(
+            Code.CANCELLED,
+            "another request has ended the change or followed it: the voters are "
+            f"{ids_in_words(now.voters)} since entry {now.config_index}",
+            hint="see `raftctl member status`",
+            outcome=Outcome.UNKNOWN,
+        )
     return AdminError(
         Code.CANCELLED,
         f"the change was ended by another request: the voters are {ids_in_words(now.voters)} since "

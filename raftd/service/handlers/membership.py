@@ -105,10 +105,15 @@ class MembershipService(HandlerGroup):
                 return await attempt(caller, request, end)
             except AdminError as error:
                 if lost and error.code == Code.NOT_JOINT:
-                    if change.kind == _Kind.ABORT and plan and prepares:
-                        return await membership.outcomes.aborted(plan, before, end)
-                    if before.voters_outgoing:
-                        return await membership.outcomes.ended(change, before, end)
+                    try:
+                        if change.kind == _Kind.ABORT and plan and prepares:
+                            return await membership.outcomes.aborted(plan, before, end)
+                        if before.voters_outgoing:
+                            return await membership.outcomes.ended(change, before, end)
+                    except AdminError as other_end:
+                        # The first attempt may have succeeded, before a later change.
+                        other_end.outcome = Outcome.UNKNOWN
+                        raise
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
                     if lost:
