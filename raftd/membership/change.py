@@ -179,7 +179,7 @@ class Membership:
         known = member_ids(before)
         if _is_begun(request, before):
             for node_id, address in (await self._check_addresses(request, known)).items():
-                await self._replicate_address(node_id, address, deadline)
+                await self._replicate_address(request, node_id, address, deadline)
             return self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, before))
             )
@@ -199,13 +199,13 @@ class Membership:
         reply.addrs.update(addresses | moved)
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
-            await self._replicate_address(node_id, address, deadline)
+            await self._replicate_address(request, node_id, address, deadline)
         # After the last wait, during which an abort may have come.
         if self.planned.may_revive(request):
             raise AdminError(
                 Code.CANCELLED,
-                "the leader's answer was lost, and the change may have been aborted since, so it "
-                "was not begun again",
+                "the leader's answer was lost, and the change may have been aborted or followed by "
+                "another one since, so it was not begun again",
                 hint="see `raftctl member status`, and repeat the command if you want the change",
             )
         plan = _plan_of(request)
@@ -376,10 +376,19 @@ class Membership:
         except OSError as error:
             if not request.unsafe:
                 raise _no_answer_error(request.id, request.addr, error) from None
-        index = await self._replicate_address(request.id, request.addr, deadline)
+        index = await self._replicate_address(request, request.id, request.addr, deadline)
         return MemberChangeReply(index=index)
 
-    async def _replicate_address(self, node_id: int, address: str, deadline: float) -> int:
+    async def _replicate_address(
+        self, request: MemberChangeRequest, node_id: int, address: str, deadline: float
+    ) -> int:
+        if self.planned.may_undo_address(request) and self._book.replicated.get(node_id) != address:
+            raise AdminError(
+                Code.CANCELLED,
+                f"the leader's answer was lost, and the address of node {node_id} may have been "
+                "changed since, so it was left as it is",
+                hint="see `raftctl member list`, and repeat the command if you want this address",
+            )
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
         applied = await self._node.proposals.control(command, _seconds_left(deadline))

@@ -145,14 +145,19 @@ class PlannedChange:
         return MemberChangeRequest.FromString(plan.request)
 
     def may_revive(self, request: MemberChangeRequest) -> bool:
-        """Return whether recording a repeated request could undo an abort.
+        """Return whether recording a repeated request could undo an abort or a later change.
 
         For the one request that the leader checks at a time: any other holder is an abort.
         """
         if not request.repeats_after:
             return False
-        aborted_since = request.repeats_after < self._applier.aborted_at
-        return bool(self._holders) or (aborted_since and not self.is_recorded(request))
+        changed_at = max(self._applier.aborted_at, self._node.raft.prs.config_index)
+        overtaken = request.repeats_after < changed_at and not self.is_recorded(request)
+        return bool(self._holders) or overtaken
+
+    def may_undo_address(self, request: MemberChangeRequest) -> bool:
+        """Return whether an address of a repeated request could replace a later one."""
+        return 0 < request.repeats_after < self._applier.address_set_at
 
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""
