@@ -166,7 +166,7 @@ def test_a_founder_that_has_received_no_entry_does_not_call_its_store_empty():
             node.start()
         for node in cluster.nodes.values():
             wait_for("the meeting", lambda node=node: "all first members" in node.last_lines(100))
-        late.kill()
+        late.terminate()  # It records the meeting after it has logged it.
         cluster.links.rule(between([3], [1, 2]), CUT)
         raftctl("campaign", node=cluster[1])
         with cluster.client(1, timeout=60) as client:
@@ -204,7 +204,7 @@ def founder_without_entries():
             node.start()
         for node in cluster.nodes.values():
             wait_for("the meeting", lambda node=node: "all first members" in node.last_lines(100))
-        late.kill()
+        late.terminate()  # It records the meeting after it has logged it.
         raftctl("campaign", node=cluster[1])
         with cluster.client(1, timeout=60) as client:
             client.kv.put("k", "earlier")
