@@ -274,4 +274,5 @@ async def open_member(
         subject(service)
     server = AdminServer(config, service, log)
     member.attach(server)
+    service.note_start()
     return member, server

@@ -30,8 +30,8 @@ log = Group(
     "log",
     """Show and follow the replicated log.
 
-    Every node has the same entries in the same order. These commands read the log of one node and
-    need no leader.
+    Every node has the same entries in the same order. These commands read the log of one node. They
+    need no leader once that node has data.
     """,
 )
 
@@ -124,7 +124,7 @@ def tail(
     if last == 0 and not from_index:
         first = session.call(admin.log_stat()).applied + 1
         if follow and first <= 2:  # The node has no data, so all earlier entries are still to come.
-            first = session.call(admin.read_index()).index + 1
+            first = _end_of_log(session)
     count = 0 if first else last
     if not follow:
         end = 0 if last or from_index else first
@@ -137,6 +137,12 @@ def tail(
         # Continues after the last entry when the node restarts, or through another socket.
         for entry in client.log_read(first, last=count, types=types, follow=True, applied=True):
             out.record(entry_fields(entry), entry_text(out, entry, decode))
+
+
+def _end_of_log(session: Session) -> int:
+    """Return the index after the last applied entry; this waits until the node has data."""
+    with session.client() as client, client.log_pages(last=1, follow=True, applied=True) as pages:
+        return next(pages).next
 
 
 @command("digest", log)

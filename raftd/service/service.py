@@ -68,6 +68,7 @@ class Service(Relaying):
         self.availability = Availability(member, log)
         # In an embedded node only those of built-in state machines; see `lacks_data`.
         self.stale_reads_need_data = False
+        self.precedes_cluster = False  # See `note_start`.
         self.rounds = Rounds(member.loop)
         self.capacity = Capacity("max_clients", lambda: member.config.max_clients, OverLimit(log))
         self.malformed = Malformed(log)
@@ -80,6 +81,12 @@ class Service(Relaying):
         }
         self._tasks: set[asyncio.Future[None]] = set()
         self._machines = ("", member.identity.state_machine)
+
+    def note_start(self) -> None:
+        """Note whether the cluster can elect its first leader only from now on."""
+        member = self.member
+        alone = {*member.consensus.raft.prs.ids()} == {self._view.id}
+        self.precedes_cluster = member.store.is_new and (alone or bool(self._view.unmet))
 
     def close(self) -> None:
         """Cancel all requests that can be cancelled."""

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from google.protobuf.message import Message
@@ -35,10 +35,12 @@ class WatchService(HandlerGroup):
     def handlers(self) -> dict[str, Handler]:
         return {"watch": self._watch}
 
-    async def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
+    def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
         if self._service.lacks_data(request):
-            # On an empty store, a watch "from now" would get all earlier writes as changes.
-            await self._service.linearize(request)
+            return after_first_entries(self._service, request, self._changes)
+        return self._changes(request)
+
+    async def _changes(self, request: Request) -> AsyncIterator[Message]:
         applier = self._member.applier
         machine, position = applier.named(request.state_machine).machine, -1
         pacer, watch = ProgressPacer(self._member), request.watch.data
@@ -117,6 +119,44 @@ def removed_error(member: Member) -> AdminError | None:
         f"node {member.consensus.id} was removed from the cluster, and gets no more changes",
         hint="continue at a member of the cluster",
     )
+
+
+async def after_first_entries(
+    service: Service, request: Request, begin: Callable[[Request], AsyncIterator[Message]]
+) -> AsyncIterator[Message]:
+    """Yield a stream that begins "now", once this node has its cluster's data.
+
+    On an empty store it would get all earlier writes as changes. But a new cluster has none, and
+    its first writes have waited for the same election: there the stream begins before the wait.
+    """
+    replies, first = begin(request), None
+    if service.precedes_cluster:
+        try:
+            first = await anext(replies)
+        except AdminError:  # A refusal may depend on the data.
+            replies = begin(request)
+    await wait_for_data(service, request)
+    if first is not None:
+        yield first
+    async for reply in replies:
+        yield reply
+        del reply  # It may be large, and the client slow.
+
+
+async def wait_for_data(service: Service, request: Request) -> None:
+    """Wait like a linearizable read, but until the request's deadline, or without a limit."""
+    try:
+        # The whole deadline: with time left, the client would ask again and miss the reason.
+        async with asyncio.timeout(request.deadline_ms / 1000 or None):
+            while True:
+                try:
+                    await service.linearize(Request())
+                    return
+                except AdminError as error:
+                    if error.code not in (Code.NO_LEADER, Code.NO_QUORUM, Code.TIMEOUT):
+                        raise
+    except TimeoutError:
+        raise service.member.consensus.cluster.no_leader_error() from None
 
 
 async def caught_up(service: Service, request: Request) -> bool:

@@ -264,9 +264,8 @@ def test_log_tail_of_new_entries(node: FakeNode, ctl: Ctl) -> None:
 
 
 def test_log_tail_of_new_entries_at_a_node_without_data(node: FakeNode, ctl: Ctl) -> None:
-    serve_log(node)
     node.answer("log_stat", Response(log_stat=LogStatReply(applied=1)))
-    node.answer("read_index", Response(read_index={"index": 6}))
+    node.answer("log_read", Response(log_read=LogReadReply(entries=ENTRIES[-1:], next=7)))
     ctl("log", "tail", "-f", "-n", "0")
     assert node.requests[-1].log_read.from_index == 7
 

@@ -14,10 +14,12 @@ from raftd.service.service import HandlerGroup, Service
 from raftd.service.watch import (
     ProgressPacer,
     WatchService,
+    after_first_entries,
     caught_up,
     compacted_error,
     removed_error,
     require_sound,
+    wait_for_data,
 )
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.hosted import HostedMachine
@@ -68,15 +70,19 @@ class LogService(HandlerGroup):
             await asyncio.sleep(0)
         return stat
 
-    async def _log_read(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
+    def _log_read(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
         read = request.log_read
         unknown = frozenset(read.types) - {"normal", "noop", "control", "conf"}
         if unknown:
             raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is not a type of entry")
-        # Without data, the log would seem to be empty, and a tail would begin at its first entry.
-        depends_on_end = not read.follow or read.last
-        if depends_on_end and not (read.uncommitted or self._view.has_data):
-            await self._service.linearize(request)
+        if read.follow and read.last and not (read.uncommitted or self._view.has_data):
+            return after_first_entries(self._service, request, self._pages)
+        return self._pages(request)
+
+    async def _pages(self, request: Request) -> AsyncIterator[Message]:
+        read = request.log_read
+        if not (read.follow or read.uncommitted or self._view.has_data):
+            await wait_for_data(self._service, request)  # The log would seem to be empty.
         entries = _source(self._member, request)
 
         def end() -> int:

@@ -1,0 +1,62 @@
+"""Requests that reach a new cluster before its first election."""
+
+import asyncio
+import os
+import subprocess
+import sys
+
+import pytest
+
+import raftd
+from raftctl.ports import free_port
+from raftwire import AdminError, Code
+from tests.harness.processes import Cluster, environment, wait_for
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_watch_gets_the_first_write(short_dir, size):
+    peers = {node_id: f"127.0.0.1:{free_port()}" for node_id in range(1, size + 1)}
+    nodes = [
+        raftd.Node(each, data_dir=short_dir / str(each), peers=peers, state_machine="kv")
+        for each in peers
+    ]
+
+    async def first_change(node):
+        async for event in node.kv.watch("k"):
+            return event.kv.value
+        return None
+
+    async def main():
+        watches = []
+        try:
+            for node in nodes:
+                await node.start()
+                watches.append(asyncio.create_task(first_change(node)))
+            for value in ("first", "second"):
+                await nodes[0].kv.put("k", value, timeout=50)
+            return await asyncio.gather(*watches)
+        finally:
+            for node in nodes:
+                await node.close()
+
+    assert asyncio.run(main()) == [b"first"] * size
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("last", ["0", "1"])
+def test_a_tail_waits_for_the_other_founders(last):
+    with Cluster(2) as cluster:
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        command = [sys.executable, "-m", "raftctl", "-s", os.fspath(cluster[1].socket), "--timeout"]
+        command += ["1s", "log", "tail", "-f", "-n", last]
+        with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as tail:
+            try:
+                with cluster[1].client(10) as client, pytest.raises(AdminError) as raised:
+                    list(client.log_read())
+                assert raised.value.code == Code.NO_QUORUM
+                assert tail.poll() is None
+                cluster.start()
+                assert b"first entry of a new leader" in tail.stdout.readline()
+            finally:
+                tail.kill()
