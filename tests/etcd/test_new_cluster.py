@@ -10,6 +10,7 @@ import pytest
 import raftd
 from raftctl.ports import free_port
 from raftwire import AdminError, Code
+from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, wait_for
 
 
@@ -60,3 +61,11 @@ def test_a_tail_waits_for_the_other_founders(last):
                 assert b"first entry of a new leader" in tail.stdout.readline()
             finally:
                 tail.kill()
+
+
+@pytest.mark.long
+def test_a_snapshot_waits_for_the_first_election():
+    with Cluster(1, "--election-timeout", "2s") as cluster:
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        assert raftctl("snapshot", "create", node=cluster[1])["snapshot"]["index"] > 1

@@ -8,6 +8,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
+from raftd.consensus.health import why_not_serving
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
 from raftd.service.watch import require_sound
@@ -56,6 +57,10 @@ class DataService(HandlerGroup):
         )
 
     async def _snapshot_create(self, caller: Caller, request: Request) -> Message:
+        if not self._view.has_data and why_not_serving(self._view.facts()) is None:
+            # With a majority, the first election is waited for.
+            seconds = min(seconds_of(request), _CONFIRM_ELECTIONS * self._node.election_timeout)
+            await self._node.until(lambda: self._view.has_data, self._node.loop.time() + seconds)
         self._require_data("make the snapshot")
         started = self._node.loop.time()
         try:
