@@ -406,7 +406,13 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         waits.attach(client_waits)
         try:
             if (starter := stream.starter()) is not None:
-                self._start_again(failed, starter, waits)
+                try:
+                    self._start_again(failed, starter, waits)
+                except AdminError as error:
+                    # The node has no data yet. The watch waits there for as long as it may last.
+                    waits_for_data = error.code in (Code.NO_LEADER, Code.NO_QUORUM)
+                    if not waits_for_data or stream.call.timeout is not None:
+                        raise
             yield from self._items(stream, waits)
         except AdminError:
             if client_waits.ended or not waits.ended:

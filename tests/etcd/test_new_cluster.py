@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -69,3 +70,18 @@ def test_a_snapshot_waits_for_the_first_election():
         cluster[1].start()
         wait_for("node 1", cluster[1].status)
         assert raftctl("snapshot", "create", node=cluster[1])["snapshot"]["index"] > 1
+
+
+@pytest.mark.long
+def test_a_blocking_watch_waits_for_the_other_founders():
+    with Cluster(2, "--state-machine", "kv") as cluster, ThreadPoolExecutor() as pool:
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        with cluster[1].client(1) as watcher, cluster[1].client(10) as client:
+            first = pool.submit(lambda: next(iter(watcher.kv.watch("k"))))
+            with pytest.raises(AdminError):
+                list(client.log_read())  # This takes longer than the watcher's timeout.
+            assert not first.done()
+            cluster.start()
+            client.kv.put("k", "first")
+            assert first.result(30).kv.value == b"first"
