@@ -73,6 +73,7 @@ class FullNode(EngineNode):
     Attributes:
         mistakes: How many more puts it applies wrongly.
         has_lost: Whether it has lost synced writes, and not made up for them.
+        began_at: The index of the state that it has last loaded or copied.
     """
 
     handler_groups = (*EngineNode.handler_groups, DataService, SoundnessService)
@@ -83,7 +84,7 @@ class FullNode(EngineNode):
         if world.first_version:
             self.first_settings = ClusterSettings(cluster_version=world.first_version)
         self.boots_at = 0.0
-        self.mistakes = 0
+        self.mistakes = self.began_at = 0
         self.has_lost = False
         self._is_writing = False
         self._ends = []
@@ -103,6 +104,7 @@ class FullNode(EngineNode):
             super().start()
         finally:
             world.settings = common
+        self.began_at = self.applied
 
     def default_machine(self):
         return _FallibleKv(self)
@@ -308,6 +310,7 @@ class FullWorld(World):
         self.run.at(0.0, CALL, partial(self.run.containment.sends_state, sender, receiver))
 
     def state_copied(self, node):
+        node.began_at = node.applier.index
         self.run.containment.state_copied(node)
 
 

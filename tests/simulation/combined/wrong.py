@@ -112,11 +112,17 @@ class Containment:
         self._since = since
         for node_id in filter(wrong.get, wrong):
             witnesses = self._contradicting(node_id) - self._copied.keys()
-            if len(witnesses) > 1 and has_majority(conf.quorums(), witnesses):
+            if any(self._is_majority_at(world.nodes[one].applied, witnesses) for one in witnesses):
                 world.checker.count("contained", node_id not in self.due)
                 self.due.add(node_id)
             if node_id in self.due and world.nodes[node_id].why_not_serving() is None:
                 self.answers(world.nodes[node_id], "a probe")
+
+    def _is_majority_at(self, index, witnesses):
+        """Return whether a majority has a digest at ``index``. None is kept across a start."""
+        nodes = self._world.nodes
+        able = {one for one in witnesses if nodes[one].began_at <= index <= nodes[one].applied}
+        return len(able) > 1 and has_majority(self._world.checker.conf.quorums(), able)
 
     def _contradicting(self, node_id):
         """Return the sound voters that a wrong member could compare with for five seconds."""
