@@ -74,7 +74,7 @@ class TurnLoop:
 
     def __init__(self, now: float) -> None:
         self.now = now
-        self.ready: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
+        self.ready: list[Timer] = []
         self.timers: list[Timer] = []
         self.failure: BaseException | None = None
 
@@ -82,9 +82,11 @@ class TurnLoop:
         """Return the time of the node's clock in seconds."""
         return self.now
 
-    def call_soon(self, callback: Callable[..., None], *args: Any, context: object = None) -> None:
-        """Call in the next turn."""
-        self.ready.append((callback, args))
+    def call_soon(self, callback: Callable[..., None], *args: Any, context: object = None) -> Timer:
+        """Call in the next turn, unless the result is cancelled."""
+        timer = Timer(self.now, callback, *args)
+        self.ready.append(timer)
+        return timer
 
     call_soon_threadsafe = call_soon
 
@@ -140,9 +142,7 @@ class TurnLoop:
         ready, self.ready = self.ready, []
         with self.running():
             # As in asyncio, ready callbacks run before timers.
-            for callback, args in ready:
-                callback(*args)
-            for timer in sorted(due, key=lambda timer: timer.when):
+            for timer in (*ready, *sorted(due, key=lambda timer: timer.when)):
                 if not timer.cancelled:
                     timer.callback(*timer.args)
 
