@@ -204,11 +204,13 @@ class EtcdCall(Caller):
     Attributes:
         deadline_ms: Of each request to the node; 0: the node's default.
         requires_leader: It fails if this node has had no leader for longer than an election.
+        arrived_at: The revision at which it began to wait for the start of a new cluster; 0: none.
         gone: It has ended; nothing more is sent.
     """
 
     deadline_ms = 0
     requires_leader = False
+    arrived_at = 0
     _then: Callable[..., object] | None = None  # Continues the call with the node's answer.
     _request: Request | None = None  # The one that the node is serving; None for a read.
     _asked_at = 0.0

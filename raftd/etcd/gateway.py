@@ -152,6 +152,8 @@ class _Exchange(Pending):
         self._call = call = EtcdCall(backend, user, account, self)
         if "grpc-metadata-hasleader" in request.headers:
             call.requires_leader = request.headers["grpc-metadata-hasleader"] == "true"
+        if not is_open and backend.service.precedes_cluster:
+            call.arrived_at = backend.machine.revision
         begin = self._begin if is_open else partial(self._begin_when_open, request)
         call.start(begin, request.body, costly=len(request.body) > _SHORT_BYTES)
 

@@ -71,7 +71,8 @@ class WatchStream:
         call.backend.supervise(call)
 
     def receive(self, request: pb.WatchRequest) -> None:
-        if not self._held and self._backend.member.consensus.cluster.has_data:
+        has_data = self._backend.member.consensus.cluster.has_data
+        if not self._held and (has_data or self._backend.service.precedes_cluster):
             self._answer(request)
             return
         # On an empty store, a watch "from now" would get all earlier writes as events.
@@ -120,8 +121,10 @@ class WatchStream:
         self._call.responder.send(response)
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
+        # Clients resume a watch "from now" at the revision of its first response.
+        now = self._call.arrived_at or self._backend.machine.revision
         try:
-            reader = self._reader_for(request)
+            reader = self._reader_for(request, now)
         except (AdminError, CommandRefused, EtcdError) as error:
             reason = _cancel_reason(error)
             self._send(
@@ -136,17 +139,17 @@ class WatchStream:
                 self._next_id += 1
             watch_id, self._next_id = self._next_id, self._next_id + 1
         watch = self._watches[watch_id] = _Watch(watch_id, request, reader)
-        self._send(pb.WatchResponse(watch_id=watch_id, created=True))
+        self._send(pb.WatchResponse(watch_id=watch_id, created=True), now)
         self._call.audit_watch(kv.KvWatch(key=request.key, range_end=request.range_end))
         watch.task = self._call.spawn(self._run, watch)
 
-    def _reader_for(self, request: pb.WatchCreateRequest) -> ChangeReader:
+    def _reader_for(self, request: pb.WatchCreateRequest, now: int) -> ChangeReader:
         start = request.start_revision
         wanted = kv.KvWatch(
             key=request.key or b"\x00",  # From the first key on, unlike in other requests.
             range_end=request.range_end,
             prev_kv=request.prev_kv,
-            start_revision=max(start, 1) if start else self._backend.machine.revision + 1,
+            start_revision=max(start, 1) if start else now + 1,
         )
         reader = follow(self._call, wanted)
         first, end = reader.span

@@ -1,6 +1,7 @@
 """Requests that reach a new cluster before its first election."""
 
 import asyncio
+import json
 import os
 import subprocess
 import sys
@@ -11,6 +12,8 @@ import pytest
 import raftd
 from raftctl.ports import free_port
 from raftwire import AdminError, Code
+from tests.etcd.grpc_client import GrpcClient
+from tests.etcd.servers import PlainCluster, b64
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, wait_for
 
@@ -85,3 +88,34 @@ def test_a_blocking_watch_waits_for_the_other_founders():
             cluster.start()
             client.kv.put("k", "first")
             assert first.result(30).kv.value == b"first"
+
+
+def test_a_watch_in_json_gets_the_first_write():
+    with PlainCluster(1, "--election-timeout", "60s") as cluster, ThreadPoolExecutor() as pool:
+        port = cluster.ports[1]
+        cluster[1].start()
+        wait_for("node 1", lambda: '"serving"' in cluster[1].last_lines(100))
+        with port.connect() as connection, cluster[1].client(50) as client:
+            body = json.dumps({"create_request": {"key": b64("k")}})
+            connection.request("POST", "/v3/watch", body)
+            port.post("maintenance/status", {})  # By now the node has read the earlier request.
+            put = pool.submit(client.kv.put, "k", "first")
+            raftctl("campaign", node=cluster[1])
+            put.result()
+            client.kv.put("k", "second")
+            lines = map(json.loads, iter(connection.getresponse().readline, b""))
+            assert next(lines)["result"]["header"]["revision"] == "1"
+            assert next(lines)["result"]["events"][0]["kv"]["value"] == b64("first")
+
+
+@pytest.mark.long
+def test_a_watch_in_grpc_begins_before_the_first_election():
+    with PlainCluster(1, "--election-timeout", "60s") as cluster:
+        cluster[1].start()
+        wait_for("node 1", lambda: '"serving"' in cluster[1].last_lines(100))
+        with GrpcClient(cluster.ports[1].address) as client, client.stream("watch", 20) as watch:
+            watch.send(create_request={"key": b"k"})
+            assert watch.next().header.revision == 1
+            raftctl("campaign", node=cluster[1])
+            client.call("kv/put", key=b"k", value=b"first")
+            assert [event.kv.value for event in watch.next().events] == [b"first"]
