@@ -140,7 +140,7 @@ def tail(
 
 
 def _end_of_log(session: Session) -> int:
-    """Return the index after the last applied entry; this waits until the node has data."""
+    """Return the index after the last applied entry; a newcomer first waits for its data."""
     with session.client() as client, client.log_pages(last=1, follow=True, applied=True) as pages:
         return next(pages).next
 

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Final
 
 from google.protobuf.message import Message
@@ -35,12 +35,11 @@ class WatchService(HandlerGroup):
     def handlers(self) -> dict[str, Handler]:
         return {"watch": self._watch}
 
-    def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
-        if self._service.lacks_data(request):
-            return after_first_entries(self._service, request, self._changes)
-        return self._changes(request)
-
-    async def _changes(self, request: Request) -> AsyncIterator[Message]:
+    async def _watch(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
+        # On an empty store, a watch "from now" would get all earlier writes as changes. But a new
+        # cluster has none, and a watch that waited for its election would miss the first ones.
+        if self._service.lacks_data(request) and not self._service.precedes_cluster:
+            await wait_for_data(self._service, request)
         applier = self._member.applier
         machine, position = applier.named(request.state_machine).machine, -1
         pacer, watch = ProgressPacer(self._member), request.watch.data
@@ -119,28 +118,6 @@ def removed_error(member: Member) -> AdminError | None:
         f"node {member.consensus.id} was removed from the cluster, and gets no more changes",
         hint="continue at a member of the cluster",
     )
-
-
-async def after_first_entries(
-    service: Service, request: Request, begin: Callable[[Request], AsyncIterator[Message]]
-) -> AsyncIterator[Message]:
-    """Yield a stream that begins "now", once this node has its cluster's data.
-
-    On an empty store it would get all earlier writes as changes. But a new cluster has none, and
-    its first writes have waited for the same election: there the stream begins before the wait.
-    """
-    replies, first = begin(request), None
-    if service.precedes_cluster:
-        try:
-            first = await anext(replies)
-        except AdminError:  # A refusal may depend on the data.
-            replies = begin(request)
-    await wait_for_data(service, request)
-    if first is not None:
-        yield first
-    async for reply in replies:
-        yield reply
-        del reply  # It may be large, and the client slow.
 
 
 async def wait_for_data(service: Service, request: Request) -> None:

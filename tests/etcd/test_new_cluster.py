@@ -119,3 +119,18 @@ def test_a_watch_in_grpc_begins_before_the_first_election():
             raftctl("campaign", node=cluster[1])
             client.call("kv/put", key=b"k", value=b"first")
             assert [event.kv.value for event in watch.next().events] == [b"first"]
+
+
+def test_a_blocking_watch_has_its_position_before_the_first_election():
+    with Cluster(1, "--state-machine", "kv", "--election-timeout", "60s") as cluster:
+        cluster[1].start()
+        wait_for("node 1", cluster[1].status)
+        with cluster[1].client(2) as watcher, cluster[1].client(50) as client:
+            changes = watcher.kv.watch("k")
+            raftctl("campaign", node=cluster[1])
+            client.kv.put("k", "first")
+            with ThreadPoolExecutor() as pool:
+                first = pool.submit(next, changes)
+                while not first.done():
+                    client.kv.put("k", "later")
+            assert first.result().kv.value == b"first"

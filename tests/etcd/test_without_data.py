@@ -214,7 +214,13 @@ def test_a_founder_that_has_not_met_the_others(machine):
     with PlainCluster(2, "--state-machine", machine) as cluster:
         cluster[1].start()
         wait_for("node 1", cluster[1].status)
-        assert_no_data(*at_port(cluster.ports[1]), (in_frames, cluster[1].socket, FRAMES))
+        # A new cluster has no earlier changes, so streams begin at once.
+        streams = {name for name in FRAMES if FRAMES[name].get("log_read", {}).get("follow")}
+        streams |= {"watch", "watch revision"}
+        others = FRAMES.keys() - streams
+        assert_no_data(*at_port(cluster.ports[1]), (in_frames, cluster[1].socket, others))
+        if machine == "kv":
+            assert_all_answered((in_frames, cluster[1].socket, streams))
 
 
 @pytest.mark.long

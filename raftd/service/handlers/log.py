@@ -14,7 +14,6 @@ from raftd.service.service import HandlerGroup, Service
 from raftd.service.watch import (
     ProgressPacer,
     WatchService,
-    after_first_entries,
     caught_up,
     compacted_error,
     removed_error,
@@ -70,19 +69,16 @@ class LogService(HandlerGroup):
             await asyncio.sleep(0)
         return stat
 
-    def _log_read(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
+    async def _log_read(self, caller: Caller, request: Request) -> AsyncIterator[Message]:
         read = request.log_read
         unknown = frozenset(read.types) - {"normal", "noop", "control", "conf"}
         if unknown:
             raise AdminError(Code.INVALID_REQUEST, f"{min(unknown)!r} is not a type of entry")
-        if read.follow and read.last and not (read.uncommitted or self._view.has_data):
-            return after_first_entries(self._service, request, self._pages)
-        return self._pages(request)
-
-    async def _pages(self, request: Request) -> AsyncIterator[Message]:
-        read = request.log_read
-        if not (read.follow or read.uncommitted or self._view.has_data):
-            await wait_for_data(self._service, request)  # The log would seem to be empty.
+        # Without data the log would seem to be empty, and a tail would begin at its first entry,
+        # which is right only in a new cluster.
+        waits = not read.follow or (read.last and not self._service.precedes_cluster)
+        if waits and not (read.uncommitted or self._view.has_data):
+            await wait_for_data(self._service, request)
         entries = _source(self._member, request)
 
         def end() -> int:
