@@ -36,6 +36,7 @@ from raft.eraftpb import (
 )
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
+from raftd.consensus.reads import is_own_request
 from raftd.storage.growth import Growth, load_growth, save_growth
 from raftd.storage.identity import IdentityError
 from raftd.storage.incomplete import SIDE_INCOMPLETE, load_incomplete, mark_incomplete
@@ -73,6 +74,7 @@ class LostEntries:
         self.settled_term = _NO_TERM
         """Messages of this term need no `admits`: the log is complete, and is that leader's."""
         self._continued_term = _NO_TERM  # Its leader's appends have reached the commit index.
+        self._committed_at_start = self._raft.raft_log.committed
         self._lost_term = 0  # The last term of which entries may be missing.
         # A log that reaches this place has all that may be missing; None if this log is complete.
         self._enough: _Place | None = None
@@ -283,6 +285,8 @@ class LostEntries:
             # A deposed leader may send this too, so it proves nothing. But the core would
             # acknowledge it without comparing.
             return False
+        if message.msg_type == MsgReadIndexResp and self._misses_committed(message):
+            raise self._diverged(message.from_, places[0], "no more than entry")
         if message.msg_type == MsgAppend and places[-1].number >= self._raft.raft_log.committed:
             self._continued_term = message.term
         if self._enough is not None and message.msg_type == MsgAppend:
@@ -312,11 +316,21 @@ class LostEntries:
                 return None if own.context == entry.context else _Place(entry.term, entry.index)
         return None
 
-    def _diverged(self, leader: int, place: _Place) -> LogsDiverged:
+    def _misses_committed(self, answer: Message) -> bool:
+        """Return whether a read's index is below what was committed before it was requested.
+
+        A leader whose log is compacted sends no entry to compare. An answer to an earlier process
+        proves nothing.
+        """
+        return answer.index < self._committed_at_start and any(
+            is_own_request(self._context, entry.data) for entry in answer.entries
+        )
+
+    def _diverged(self, leader: int, place: _Place, what: str = "entry") -> LogsDiverged:
         committed = self._place(self._raft.raft_log.committed)
         return LogsDiverged(
             in_lines(
-                f"leader {leader} has committed entry {place.number} in term {place.term}, which"
+                f"leader {leader} has committed {what} {place.number} in term {place.term}, which"
                 f" contradicts this node's log, committed up to entry {committed.number} of term"
                 f" {committed.term}: other members have lost acknowledged writes, and this node"
                 " may have the only copy",

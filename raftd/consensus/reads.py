@@ -25,6 +25,13 @@ _CONTEXT: Final = Struct(">QQQ")
 """Node, incarnation and number of the request."""
 
 
+def is_own_request(context: NodeContext, request: bytes) -> bool:
+    """Return whether this process has made the ReadIndex request with this context."""
+    if len(request) != _CONTEXT.size:
+        return False
+    return _CONTEXT.unpack(request)[:2] == (context.id, context.incarnation)
+
+
 class _Round(NamedTuple):
     """A ReadIndex request that waits for its answer."""
 

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.daemon.soundness.incident import Incident, logged
+from tests.daemon.soundness.incident import Incident, logged, serves
 from tests.harness.ctl import raftctl, run_ctl
 from tests.harness.processes import wait_for
 
@@ -99,3 +99,14 @@ def test_salvage_warns_of_outvoted_data():
             ran = run_ctl("offline", "salvage", "--data-dir", str(source), "--to", str(target))
             assert ran.code == 0
             assert ("MAY BE WRONG" in ran.out) == (node_id == 3)
+
+
+def test_a_member_with_more_entries_than_old_copies_have_answers_no_read():
+    with Incident(suspects=()) as cluster:
+        write_after_a_cold_copy(cluster, 40)
+        go_back_to_the_copies(cluster, 1)
+        cluster.go_on_without_the_log(2, 3)  # So no append repeats an entry of node 1.
+        cluster[1].start()
+        wait_for("a read or a stop", lambda: not cluster[1].running or serves(cluster[1]))
+        assert not cluster[1].running
+        assert "this node may have the only copy" in cluster[1].last_lines()
