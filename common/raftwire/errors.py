@@ -203,6 +203,12 @@ _RECOVER: Final = (
 SORT_OUT: Final = in_lines(_COMPARE, REPLACE, _RECOVER)
 """Finds the data to continue with, and makes a cluster of it."""
 
+ONLY_COPY: Final = (
+    "if most members were started from old copies of their data, an outvoted node may hold the "
+    "only copy of acknowledged writes: follow raftctl-repair(1)"
+)
+"""Comes before any advice to repair: a member cannot tell other entries from other results."""
+
 SALVAGE: Final = (
     "if damaged data is the last copy, save its readable part: `raftctl offline salvage --data-dir "
     "DIR --to NEW_DIR`"
@@ -374,7 +380,7 @@ class Code(StrEnum):
         "OUTVOTED",
         ExitCode.CORRUPT,
         None,
-        "ask another member; on this one, find the cause and run `raftctl repair`",
+        f"ask another member; {ONLY_COPY}; otherwise find the cause, and run `raftctl repair`",
     )
     # Protocol and identity.
     CLUSTER_MISMATCH = _refused(

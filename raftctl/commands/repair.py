@@ -12,7 +12,7 @@ from raftctl.output import format_ids, format_ms
 from raftctl.progress_bar import Bars
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.errors import Code
+from raftwire.errors import ONLY_COPY, Code
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import RepairReply
@@ -74,6 +74,7 @@ def _steps(plan: RepairReply) -> list[str]:
         return [*steps, "its state has been replaced: wait until it has caught up"]
     return [
         *steps,
+        ONLY_COPY,
         f"1. save its state as {plan.backup}",
         f"2. take the state of node {plan.source}, which nodes {format_ids(plan.majority)} have",
         "3. apply the log from there, compare, and serve again",

@@ -7,7 +7,7 @@ from raftctl.errors import CtlError
 from raftctl.output import Styled, format_ids
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.errors import Code
+from raftwire.errors import ONLY_COPY, Code
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import VerifyReply
 
@@ -35,6 +35,10 @@ def verify(session: Session) -> None:
             + (f"start node {absent}, which may decide it; otherwise " if unanswered else "")
             + "save a backup on each member, and follow raftctl-repair(1)",
         )
+    repair = (
+        f"find out why it differs; {ONLY_COPY}; otherwise, on node {format_ids(outvoted)}: raftctl"
+        " repair"
+    )
     if serving := [row.id for row in reply.rows if row.may_serve]:
         raise _failed(
             reply,
@@ -42,8 +46,7 @@ def verify(session: Session) -> None:
             f"node {format_ids(outvoted)} is outvoted: its state has differed from that of the"
             f" majority. Node {format_ids(serving)} may still serve that state.",
             f"keep clients away from node {format_ids(serving)}, and upgrade it if it runs 0.3.0 or"
-            f" earlier; find out why it differs; then, on node {format_ids(outvoted)}: raftctl"
-            " repair",
+            f" earlier; {repair}",
         )
     if outvoted:
         raise _failed(
@@ -51,7 +54,7 @@ def verify(session: Session) -> None:
             Code.CORRUPT,
             f"node {format_ids(outvoted)} is outvoted: its state has differed from that of the"
             " majority, so it serves nothing.",
-            f"find out why it differs; then, on node {format_ids(outvoted)}: raftctl repair",
+            repair,
         )
     if unanswered:
         reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from raft import majority
 from raftd.consensus.causes import Cause, Problem, State
 from raftd.consensus.facts import Facts
-from raftwire.errors import in_lines
+from raftwire.errors import ONLY_COPY, in_lines
 
 DISPUTE_ADVICE: Final = (
     "replace and delete nothing yet; start all voters, so that a majority can decide; if `raftctl "
@@ -125,7 +125,7 @@ def outvoted_problem(member: int, index: int) -> Problem:
         member,
         Cause.DATA_DIFFERS,
         f"is outvoted: after entry {index} its data differed from that of the majority",
-        f"find out why it differs; then, on node {member}: raftctl repair",
+        f"find out why it differs; {ONLY_COPY}; otherwise, on node {member}: raftctl repair",
     )
 
 

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 from raft import majority
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.majority import is_majority
+from raftd.consensus.tolerance import outvoted_problem
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.digests import checkpoint_before
 from raftd.storage.cluster_settings import STANDING_VERSION
@@ -264,7 +265,8 @@ class Witnesses:
         node, before, self.standing = self._node, self.standing, standing
         if standing.outvoted_at != before.outvoted_at:
             if standing.outvoted_at:
-                node.log.error("outvoted", applied=standing.outvoted_at, advice="raftctl repair")
+                advice = outvoted_problem(node.id, standing.outvoted_at).advice
+                node.log.error("outvoted", applied=standing.outvoted_at, advice=advice)
             else:
                 node.log.info("repaired", applied=self._applier.index)
             node.set_outvoted(standing.outvoted_at)

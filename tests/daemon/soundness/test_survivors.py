@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from tests.daemon.soundness.incident import Incident, logged, serves
-from tests.harness.ctl import raftctl, run_ctl
+from tests.daemon.soundness.incident import Incident, logged, saved, serves, value_in
+from tests.harness import faulty
+from tests.harness.ctl import on, raftctl, run_ctl
 from tests.harness.processes import wait_for
 
 pytestmark = pytest.mark.long
@@ -110,3 +111,25 @@ def test_a_member_with_more_entries_than_old_copies_have_answers_no_read():
         wait_for("a read or a stop", lambda: not cluster[1].running or serves(cluster[1]))
         assert not cluster[1].running
         assert "this node may have the only copy" in cluster[1].last_lines()
+
+
+@pytest.mark.parametrize("needs_snapshot", [True, False])
+def test_a_member_that_old_copies_outvote_is_said_to_hold_the_only_copy(needs_snapshot):
+    with Incident(suspects=()) as cluster:
+        write_after_a_cold_copy(cluster, 1)
+        go_back_to_the_copies(cluster, 8)
+        if needs_snapshot:
+            cluster.go_on_without_the_log(2, 3)
+        else:  # The next leader repeats no entry of node 1.
+            raftctl("transfer-leader", 5 - cluster.settle(), node=cluster[2])
+        cluster[1].start()
+        faulty.wait_until_outvoted(cluster[1])
+        cluster.catch_up()
+        for node_id, *command in ((1, "health"), (2, "verify"), (1, "repair", "--dry-run")):
+            ran = on(cluster[node_id], *command)
+            assert "only copy of acknowledged writes" in " ".join((ran.out + ran.err).split())
+        # The steps of raftctl-repair(1).
+        right = cluster.folder / "right.raftsnap"
+        raftctl("snapshot", "save", "--force", right, node=cluster[1])
+        assert bool(saved(cluster[1])) == needs_snapshot
+        assert value_in([*saved(cluster[1]), right][0], "only on node 1") == b"right"
