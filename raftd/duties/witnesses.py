@@ -364,9 +364,11 @@ class Witnesses:
             return self._quorum_needs(to)
         if self.confirmed >= index or not self.differing():
             return True
+        receiver = self._witnesses.get(to, _Witness())
+        if not receiver.digests:
+            return self._quorum_needs(to)  # Only its first report tells whether it is new.
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
-        receiver = self._witnesses.get(to)
-        if (receiver is not None and not receiver.applied) or self._quorum_needs(to):
+        if not receiver.applied or self._quorum_needs(to):
             return True
         self._let_opponent_lead()
         return False

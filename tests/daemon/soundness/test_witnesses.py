@@ -480,3 +480,45 @@ def test_a_wrong_voter_and_its_copy_do_not_outvote_a_learner_that_was_down(has_c
         wait_for_dispute(*cluster.nodes.values())
         assert "no majority" in raftctl("verify", node=cluster[2], expect=9)["message"]
         assert not logged(cluster[2], "outvoted")
+
+
+HEARS_LATE = """
+from raftd.duties.witnesses import Witnesses
+
+tried = []
+
+def heard(self, peer_id, report, heard=Witnesses.heard):
+    if peer_id != {0} or {0} in tried:
+        heard(self, peer_id, report)
+
+def may_send(self, index, to, may_send=Witnesses.may_send):
+    tried.append(to)
+    return may_send(self, index, to)
+
+Witnesses.heard, Witnesses.may_send = heard, may_send
+"""
+
+
+def test_a_leader_in_a_dispute_keeps_leading_for_a_new_node_that_has_not_reported():
+    with Incident() as cluster:
+        cluster[1].customize(HEARS_LATE.format(4))
+        cluster.start_in_dispute()
+        raftctl("member", "add-learner", 4, cluster.join(4, 1).address, node=cluster[1])
+        wait_for("node 4 to serve", lambda: serves(cluster[4]))
+        assert not logged(cluster[1], "handing leadership over")
+        with cluster[4].client(DEADLINE) as client:
+            assert client.kv.get("balance").value == b"right"
+
+
+def test_an_opponent_that_has_not_reported_is_not_taken_for_a_new_node():
+    with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
+        cluster.start_in_dispute(absent=())
+        cluster[3].terminate()
+        cluster.go_on_without_the_log(1, 2)
+        cluster[1].customize(HEARS_LATE.format(3))
+        cluster.restart(1)
+        cluster.lead(1)
+        cluster[3].start()
+        wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made"))
+        wait_for_ticks(cluster[1], 30)
+        assert not logged(cluster[1], "snapshot sent")
