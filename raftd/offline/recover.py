@@ -482,8 +482,20 @@ def _explain(
             f"node {report.node_id} agrees with it up to entry {common}{beyond}; keep its data"
             " directory, and add it again with a new id and a new data directory"
         )
+        if not _are_comparable(best, report):
+            yield (
+                f"NOT COMPARED: the reports of nodes {_ids((best.node_id, report.node_id))} have no"
+                " entry in common; if members were started from old copies of their data, node"
+                f" {report.node_id} may have acknowledged writes that node {best.node_id} lacks"
+            )
     gone = sorted({*lost, *others})
     yield f"ids {_ids(gone)} may not return; the new cluster refuses the old nodes"
+
+
+def _are_comparable(one: Report, other: Report) -> bool:
+    """Return whether two reports have more in common than terms, which can be equal by chance."""
+    sampled = {index for index, _ in one.samples}
+    return one.applied == other.applied or any(index in sampled for index, _ in other.samples)
 
 
 def _opponents(best: Report, reports: Sequence[Report]) -> set[int]:

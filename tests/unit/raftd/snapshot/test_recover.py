@@ -370,3 +370,16 @@ def test_a_report_of_an_earlier_release_is_read_and_fits_any_history() -> None:
         del values[added]
     earlier = Report.decode(encode_json(values), "2.json")
     assert plan(report(1, timeline="none", birth="1@2", **FIVE), earlier).node_id == 2
+
+
+def test_a_plan_says_which_logs_it_could_not_compare() -> None:
+    longer = report(1, 200, commit=200, applied=200, samples=[[81, 7], [128, 8], [200, 9]])
+
+    def doubts(**other: Any) -> list[str]:
+        words = plan(longer, report(2, **other), force=True).words
+        return [line for line in words if "COMPARED" in line]
+
+    (doubt,) = doubts(first_index=100, runs=[[100, 3]], samples=[[100, 5]])
+    assert "node 2 may have acknowledged writes that node 1 lacks" in doubt
+    assert not doubts(samples=[[81, 7], [100, 5]])
+    assert not doubts(last=200, commit=200, applied=200)
