@@ -382,7 +382,8 @@ class Membership:
     async def _replicate_address(
         self, request: MemberChangeRequest, node_id: int, address: str, deadline: float
     ) -> int:
-        if self.planned.may_undo_address(request) and self._book.replicated.get(node_id) != address:
+        differs = self._book.replicated.get(node_id) != address
+        if differs and self.planned.may_undo_address(request, node_id):
             raise AdminError(
                 Code.CANCELLED,
                 f"the leader's answer was lost, and the address of node {node_id} may have been "

@@ -155,9 +155,9 @@ class PlannedChange:
         overtaken = request.repeats_after < changed_at and not self.is_recorded(request)
         return bool(self._holders) or overtaken
 
-    def may_undo_address(self, request: MemberChangeRequest) -> bool:
-        """Return whether an address of a repeated request could replace a later one."""
-        return 0 < request.repeats_after < self._applier.address_set_at
+    def may_undo_address(self, request: MemberChangeRequest, node_id: int) -> bool:
+        """Return whether a repeated request's address for a member could replace a later one."""
+        return 0 < request.repeats_after < self._applier.address_set_at.get(node_id, 0)
 
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""

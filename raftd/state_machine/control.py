@@ -78,7 +78,7 @@ def apply_control(
         if node not in state.addresses and not _is_member(state, node):
             return ApplyOutcome.REFUSED, f"node {node} is not a member of the cluster".encode()
         state.set_addresses(batch, {**state.addresses, node: command.set_addr.addr})
-        state.address_set_at = index
+        state.address_set_at[node] = index
         hit("address.applied")
     elif which == "advance_clock":
         step = command.advance_clock

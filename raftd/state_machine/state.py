@@ -67,7 +67,6 @@ class ReplicatedState:
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
         self.aborted_at = 0  # The last entry that has given up a membership change, or may have.
-        self.address_set_at = 0  # The last entry that has moved a member, or may have.
         self.reload()
 
     def _host(self, name: str, machine: StateMachine) -> HostedMachine:
@@ -87,11 +86,11 @@ class ReplicatedState:
         # The last applied entry, and the rolling digest up to it.
         self.index, self.term, self.digest = applied.index, applied.term, applied.digest
         self.digests = DigestHistory(self.index, self.digest)
-        # The store records neither of these.
-        self.aborted_at = max(self.aborted_at, self.index)
-        self.address_set_at = max(self.address_set_at, self.index)
+        self.aborted_at = max(self.aborted_at, self.index)  # The store does not record it.
         # The replicated addresses of the members; replaced, never changed in place.
         self.addresses: Mapping[int, str] = store.load_addresses()
+        # By member, the last entry that has moved it, or may have: the store does not record it.
+        self.address_set_at = dict.fromkeys(self.addresses, self.index)
         self.clock.open(epoch)
         self.settings = store.load_settings()
         self._saved_in: Batch | None = None

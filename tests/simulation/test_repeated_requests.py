@@ -227,3 +227,27 @@ def test_a_request_that_never_arrived_is_carried_out_when_it_is_repeated(cluster
     come_back(run, answer)
     assert answer.error is None
     assert state_of(run) != before
+
+
+def test_a_repeated_request_sets_all_its_addresses(cluster, monkeypatch):
+    run = start(cluster, "set address")
+    run.kill(3)
+    run.wait(4000.0)
+    addresses = {3: "third", 4: "fourth"}
+    request = {"kind": Change.CHANGE, "voters": [1, 2, 3], "addrs": addresses}
+    monkeypatch.setitem(REQUESTS, "move two", request)
+    answer = ask_and_go_away(run, "move two", arrives=False)
+    come_back(run, answer)
+    assert answer.error is None
+    assert state_of(run)[2].items() >= addresses.items()
+
+
+@pytest.mark.long
+def test_the_move_of_another_member_does_not_cancel_a_repeated_address(cluster):
+    run = start(cluster, "set address")
+    answer = ask_and_go_away(run, "set address", arrives=False)
+    run.kill(3)
+    done(run, 1, kind=Change.SET_ADDR, id=3, addr="third", unsafe=True)
+    come_back(run, answer)
+    assert answer.error is None
+    assert state_of(run)[2][4] == "first"
