@@ -392,7 +392,8 @@ class Membership:
             )
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
-        applied = await self._node.proposals.control(command, _seconds_left(deadline))
+        with self.planned.holding():  # Or a Begin could follow it with the former address.
+            applied = await self._node.proposals.control(command, _seconds_left(deadline))
         if applied.outcome != ApplyOutcome.APPLIED:
             raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member any more")
         return applied.index

@@ -300,7 +300,10 @@ class PlannedChange:
             return _Step(voters, lambda _: self._propose(first, addresses))
 
         def begin(_: Facts) -> None:
-            info = MemberInfo(addrs=request.addrs, ends_plan=True)
+            # A member may have moved while the plan waited.
+            known = self._applier.addresses
+            addrs = {k: given for k, given in request.addrs.items() if known.get(k, given) == given}
+            info = MemberInfo(addrs=addrs, ends_plan=True)
             self._propose(target, info, request.successor)
             forces = request.unsafe and not target.hold
             self._forced = target.voters_after(request) if forces else frozenset()

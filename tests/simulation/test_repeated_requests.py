@@ -251,3 +251,16 @@ def test_the_move_of_another_member_does_not_cancel_a_repeated_address(cluster):
     come_back(run, answer)
     assert answer.error is None
     assert state_of(run)[2][4] == "first"
+
+
+@pytest.mark.long
+def test_a_change_that_has_waited_does_not_bring_back_an_old_address(cluster):
+    run = start(cluster, "change")
+    run.fill(4)
+    run.wait(1500.0)
+    done(run, 1, kind=Change.CHANGE, addrs={ASKED: f"host{ASKED}"}, no_wait=True, **GROW)
+    run.kill(ASKED)
+    done(run, 1, kind=Change.SET_ADDR, id=ASKED, addr="later", unsafe=True)
+    run.free_space(4)
+    assert run.wait(30_000.0, lambda: 4 in members(run).voters)
+    assert state_of(run)[2][ASKED] == "later"
