@@ -4,7 +4,7 @@ It goes by what this member applies, because a leader that leaves is often cut o
 answer.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -171,7 +171,7 @@ class Outcomes:
         """
         node, after = self._node, reply.after
         if node.cluster.status is not MemberStatus.REMOVED:
-            raise superseded(now, reply.before.voters_outgoing or reply.before.voters)
+            raise superseded(now, may_be_done=not _looks_aborted(reply, now))
         if node.id in (*after.voters, *after.learners, *after.learners_next):
             raise AdminError(
                 Code.NOT_MEMBER,
@@ -253,13 +253,27 @@ class Outcomes:
             reply.quorum_after.CopyFrom(again.quorum_after)
 
 
-def superseded(now: ConfState, former: Collection[int] = ()) -> AdminError:
+def _looks_aborted(reply: MemberChangeReply, now: ConfState) -> bool:
+    """Return whether the members are those that an abort of the change in ``reply`` leaves.
+
+    These are the former ones, and as learners the newcomers that were to become voters.
+    """
+    before = reply.before
+    voters = {*(before.voters_outgoing or before.voters)}
+    learners = {*(before.learners_outgoing if before.joint else before.learners)}
+    return voters == {*now.voters} and learners <= {*now.learners} <= {
+        *learners,
+        *reply.after.voters,
+    }
+
+
+def superseded(now: ConfState, *, may_be_done: bool = False) -> AdminError:
     """Return the error for a change that another request has ended.
 
-    A member may apply several changes at once. Unless the voters are the ``former`` ones again, it
-    cannot tell an abort from a change that was completed and then followed by another.
+    A member may apply several changes at once, so the change ``may_be_done`` and followed by
+    another.
     """
-    if former and {*former} != {*now.voters}:
+    if may_be_done:
         return AdminError(
             Code.CANCELLED,
             "another request has ended the change or followed it: the voters are "

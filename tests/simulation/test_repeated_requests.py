@@ -264,3 +264,36 @@ def test_a_change_that_has_waited_does_not_bring_back_an_old_address(cluster):
     run.free_space(4)
     assert run.wait(30_000.0, lambda: 4 in members(run).voters)
     assert state_of(run)[2][ASKED] == "later"
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ({"voters": [1, 2, 3], "learners": [ASKED]}, {"kind": Change.ADD_LEARNER, **NEWCOMER}),
+        pytest.param(
+            {"voters": [1, 2, 3], "learners": [4, 5, ASKED], "addrs": {5: "host5"}},
+            {"kind": Change.REMOVE, "id": 4},
+            marks=pytest.mark.long,
+        ),
+    ],
+)
+def test_a_change_of_learners_is_not_denied_after_another_one(cluster, first, second):
+    run = start(cluster, "change")
+    node = run.world.nodes[ASKED]
+    outcomes, waiting = node.membership.outcomes, []
+    complete = outcomes.complete
+
+    async def after_a_pause(request, reply, deadline):
+        waiting.append(reply)
+        await node.engine.until(lambda: len(waiting) > 1, deadline)
+        await complete(request, reply, deadline)
+
+    outcomes.complete = after_a_pause
+    answer = ask(run.world, ASKED, 60.0, member_change=Change(kind=Change.CHANGE, **first))
+    assert run.wait(10_000.0, lambda: waiting and members(run).learners == first["learners"])
+    run.wait(500.0)
+    done(run, 1, **second)
+    run.wait(500.0)
+    waiting.append(None)
+    assert run.wait(65_000.0, answer.has_come)
+    assert answer.error.outcome is Outcome.UNKNOWN
