@@ -277,6 +277,24 @@ def test_a_deleted_value_is_no_lasting_obstacle():
     deploy(cluster, money(decode="{Unit.EUR: data}[data[1]]"))
 
 
+@pytest.mark.parametrize("kind", ["Enum", "Flag"])
+def test_a_member_that_was_killed_cannot_drop_a_member_that_its_log_stores(kind):
+    source = (
+        "import enum, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+        f"Unit = raftd.storable(enum.{kind}('Unit', 'EUR DEM'))"
+    )
+    cluster = Cluster(source)
+    first, *_, last = cluster.nodes
+    saved = last.checkpoint()
+    cluster.call(first, "set", "a", first.program.module.Unit.DEM)
+    last.start(Program(source.replace(" DEM", "")), saved)
+    cluster.catch_up(last)
+    assert "Unit.DEM, which this program lacks" in last.failure
+    last.start(Program(source), saved)
+    cluster.catch_up(last)
+    assert last.root["a"].name == "DEM"
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

@@ -10,14 +10,15 @@ from raftd.objects.apply.recording import own_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import TAG, decode, parse, text_of
+from raftd.objects.format.codec import TAG, Need, decode, parse, text_of
+from raftd.objects.format.features import applying
 from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normalize, notes_in
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
-from raftd.state_machine.interface import Reader
+from raftd.state_machine.interface import CannotApply, Reader
 
 _SAMPLES: Final = 10
 """Stored values on which the hooks of a class are tried."""
@@ -31,6 +32,22 @@ def obstacle(
 ) -> str:
     """Return why this program must not serve these tables, and what to do; empty if it may."""
     return next(filter(None, _Admission(state, recorded, tables, reader).obstacles()), "")
+
+
+def require_parts(needs: frozenset[Need]) -> None:
+    """Stop at an argument with a member of an enum, or a version of hooks, that this program lacks.
+
+    `obstacle` sees only the saved state, and after a crash the value may be in the log alone.
+
+    Raises:
+        CannotApply: It lacks one.
+    """
+    for _, name, part in sorted(need for need in needs if len(need) == 3):
+        form, schema = classes.BY_NAME.get(name), applying.schemas.get(name)
+        if form is None or schema is None or schema.family in schemas.RECORDS:
+            continue
+        if part in schema.parts and part not in form.name_set:
+            raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
 
 
 class _Admission:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
+from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.fast_set import apply_sets, table_of_sets
 from raftd.objects.apply.persist import (
@@ -110,6 +111,8 @@ class Executor:
         except ValueError as error:
             text = NOT_A_CALL if isinstance(error, Unreadable) else str(error)
             raise CommandRefused(text, reason="malformed") from None
+        if command.needs:
+            require_parts(command.needs)
         before = self._revision
         if command.name == BATCH:
             results = self._run_batch(context, command, groups, data)
