@@ -295,6 +295,19 @@ def test_a_member_that_was_killed_cannot_drop_a_member_that_its_log_stores(kind)
     assert last.root["a"].name == "DEM"
 
 
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_class_that_is_renamed_and_changed_at_once_is_refused(is_stored):
+    old, new = releases("dataclass: a field is added", "list")
+    new = new.replace("Item", "Task")
+    cluster = Cluster(old)
+    if is_stored:
+        cluster.call(cluster.nodes[0], "make", 1)
+    refusal = pytest.raises(Refused, match=r"Item is gone.*Task is new.*name='Item'")
+    with refusal if is_stored else contextlib.nullcontext():
+        for node in cluster.nodes:
+            node.start(Program(new), node.checkpoint())
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

@@ -91,16 +91,17 @@ class _Admission:
 
     def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
-        for other, new in own.items() if in_use and schema.family != schemas.OBJECT else ():
-            if other not in self._recorded and (new.family, {*new.parts}) == (
-                schema.family,
-                in_use,
-            ):
-                return (
-                    f"the class {name} is gone and {other} is new; if that is a rename, declare it"
-                    f" with raftd.storable(name={name!r}), otherwise run one change on all members"
-                    " before the other"
-                )
+        new = [k for k in own if k not in self._recorded and own[k].family != schemas.OBJECT]
+        if not (in_use and new) or schema.family == schemas.OBJECT:
+            return ""
+        alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]
+        # It may have changed as well, and the first method to use a value would stop all members.
+        if alike or any(self._instances(name)):
+            return (
+                f"the class {name} is gone and {(alike or new)[0]} is new; if that is a rename,"
+                f" declare it with raftd.storable(name={name!r}), otherwise run one change on all"
+                " members before the other"
+            )
         return ""
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
