@@ -56,6 +56,9 @@ ROWS = {
         "Flag: members get other values",
     ],
     "a field has another type": ["dataclass: a type changes", "pydantic model: a type changes"],
+    # These two have tests of their own below.
+    "it loses its hash": [],
+    "`compare=` of a field changes": [],
     "a member of an enum is added": ["Enum: a member is added"],
     "a member of an enum is removed": ["StrEnum: a member is removed"],
     "a member of an `IntEnum`": ["IntEnum: members get other values"],
@@ -306,6 +309,48 @@ def test_a_class_that_is_renamed_and_changed_at_once_is_refused(is_stored):
     with refusal if is_stored else contextlib.nullcontext():
         for node in cluster.nodes:
             node.start(Program(new), node.checkpoint())
+
+
+_PAIRS = """
+import dataclasses, raftd
+@raftd.storable
+@dataclasses.dataclass(frozen={frozen})
+class Pair:
+    a: int
+    b: int = dataclasses.field(default=0, compare={compare})
+class Root(raftd.ReplicatedDict): pass
+"""
+
+
+def holding_a_pair(source, wrap):
+    cluster = Cluster(source)
+    node = cluster.nodes[0]
+    cluster.call(node, "set", "a", wrap([node.program.module.Pair(1, 2)]))
+    return cluster
+
+
+@pytest.mark.parametrize("wrap", [set, dict.fromkeys])
+def test_a_class_keeps_its_hash_while_a_set_or_a_key_holds_it(wrap):
+    frozen, thawed = (_PAIRS.format(frozen=each, compare=True) for each in (True, False))
+    with pytest.raises(Refused, match=r"Pair has no hash.*frozen"):
+        deploy(holding_a_pair(frozen, wrap), thawed)
+    cluster = holding_a_pair(frozen, list)
+    deploy(cluster, thawed)
+    pair = deploy(cluster, frozen).Pair
+    cluster.call(cluster.nodes[0], "set", "a", wrap([pair(1, 2)]))
+    with pytest.raises(Refused, match="Pair has no hash"):
+        deploy(cluster, thawed)
+
+
+@pytest.mark.parametrize("compare", [True, False])
+def test_a_class_with_a_hash_keeps_comparing_the_same_fields(compare):
+    def change(frozen):
+        cluster = holding_a_pair(_PAIRS.format(frozen=frozen, compare=compare), list)
+        deploy(cluster, _PAIRS.format(frozen=frozen, compare=not compare))
+
+    change(frozen=False)
+    with pytest.raises(Refused, match=rf"Pair\.b .* give it compare={compare}"):
+        change(frozen=True)
 
 
 def test_the_schema_of_a_large_enum_is_small(member):

@@ -88,6 +88,18 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
+            elif form is not None and form.kind.__hash__ is None:
+                yield self._lost_hash(name, schema)
+
+    def _lost_hash(self, name: str, schema: Schema) -> str:
+        had_one = any(part.is_hashable and not part.is_retired for part in schema.parts.values())
+        for where, _, is_key in self._instances(name) if had_one else ():
+            if is_key:
+                return (
+                    f"{name} has no hash any longer, and {where} has it in a set or as a key; keep"
+                    " it frozen, or first remove those values"
+                )
+        return ""
 
     def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}

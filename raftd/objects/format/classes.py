@@ -289,6 +289,7 @@ class Record(Form):
                 default,
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
+                is_hashable=self.kind.__hash__ is not None,
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.

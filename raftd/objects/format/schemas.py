@@ -35,6 +35,7 @@ class Part(NamedTuple):
     default: str | None = None  # For new instances; None if it has none, or a random one.
     is_required: bool = False
     is_compared: bool = True
+    is_hashable: bool = False  # Its class has a hash, so sets and keys may hold the instances.
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
@@ -132,6 +133,8 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
         return part
     if len({(each.default, each.is_required) for each in found}) == 1:
         part = part._replace(default=found[0].default, is_required=found[0].is_required)
+    if found:
+        part = part._replace(is_hashable=any(each.is_hashable for each in found))
     return part._replace(is_retired=not found)
 
 
@@ -181,6 +184,11 @@ def _change(name: str, family: str, recorded: Part, own: Part) -> str:
         return (
             f"{name} has the type {own.type} instead of {recorded.type}, and pydantic would convert"
             " it differently on each member; keep the field, and add another one"
+        )
+    if own.is_hashable and own.is_compared != recorded.is_compared:
+        return (
+            f"{name} has compare={own.is_compared}, which changes what sets and keys tell apart;"
+            f" give it compare={recorded.is_compared}, or declare the class under another name"
         )
     if family not in RECORDS:
         if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
