@@ -353,6 +353,22 @@ def test_a_class_with_a_hash_keeps_comparing_the_same_fields(compare):
         change(frozen=True)
 
 
+@pytest.mark.parametrize("spelling", ["'typing.Optional[{}]'", "'{}|None'", "list['{}']"])
+def test_the_type_of_a_field_is_the_same_if_its_class_is_defined_later(spelling):
+    def source(order, part="Part"):
+        models = [
+            f"class Whole(pydantic.BaseModel): part: {spelling.format(part)} = None",
+            "class Part(pydantic.BaseModel): n: int = 0",
+        ]
+        declared = "".join(f"@raftd.storable\n{model}\n" for model in models[::order])
+        return f"import typing, pydantic, raftd\n{declared}class Root(raftd.ReplicatedDict): pass"
+
+    cluster = Cluster(source(1))
+    deploy(cluster, source(-1))
+    with pytest.raises(Refused, match=r"Whole\.part has the type"):
+        deploy(cluster, source(1, "Whole"))
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

@@ -294,7 +294,7 @@ class Record(Form):
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
-                type="" if field is None else _type_name(field.annotation),
+                type="" if field is None else _type_name(_resolved(self.kind, field.annotation)),
             )
         return found
 
@@ -339,6 +339,14 @@ def _converted(kind: Any, name: str, field: Any, default: Any) -> Any:
         adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
         return adapter.validate_python(default)
     return default
+
+
+def _resolved(kind: type, annotation: Any) -> Any:
+    """Return an annotation without the names that pydantic looks up only when it is first used."""
+    holder = types.SimpleNamespace(__annotations__={"field": annotation})
+    with suppress(Exception):  # They are local to a function, or to the module of a base class.
+        return typing.get_type_hints(holder, vars(sys.modules[kind.__module__]), {})["field"]
+    return annotation
 
 
 def _type_name(annotation: Any) -> str:
