@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from raftwire._admin_codec import error_from_response
+from raftwire._trail import Trail
 from raftwire.errors import AdminError, MessageError
 from raftwire.proto.admin_pb2 import Request, Response
 
@@ -88,6 +89,8 @@ class Stream(ABC, Generic[T]):
     #: The stream is complete.
     done = False
     revision = 0
+    #: Of a watch whose position has a meaning in one history only.
+    trail: Trail | None = None
 
     def __init__(self, call: Call[Any]) -> None:
         self.call = call
@@ -99,6 +102,12 @@ class Stream(ABC, Generic[T]):
     def starter(self) -> Aggregate[None] | None:
         """Return a request that fixes the position; None unless the stream begins "now"."""
         return None
+
+    def trail_ahead_of(self, response: Response) -> Trail | None:
+        """Return the trail, if it must be checked before the watch goes on at this member."""
+        trail = self.trail
+        is_ahead = trail and response.HasField("watch") and trail.is_ahead_of(response.watch)
+        return trail if is_ahead else None
 
     def recovers(self, error: AdminError) -> bool:
         """Return whether the stream continues after an error, with another ``call``."""

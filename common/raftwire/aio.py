@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 class _Lagging(Exception):
-    """The reader of a watch on a shared connection was too slow, so the watch is reopened."""
+    """A watch is reopened: its member has lagged, or its reader on a shared connection."""
 
 
 class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
@@ -372,6 +372,9 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                 )
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
+                if (trail := stream.trail_ahead_of(response)) is not None:
+                    trail.check_end(await self._read_index(link, reading.deadline, waits))
+                    raise _Lagging
                 more, answer = response.more, self._result(call, response, link.channel)
                 reading.answered(response.node)
                 delivered = not stream.endless
@@ -384,6 +387,20 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                     raise timed_out(call, reading.timeout or 0.0)
         finally:
             link.unsubscribe(request_id)
+
+    async def _read_index(self, link: AsyncConnection, deadline: float, waits: Waits) -> int:
+        """Return the read index of the member at a stream's connection, once it has applied it."""
+        call, now = admin.read_index(), monotonic()
+        deadline = min(deadline, now + self.timeout + GRACE_S)
+        request_id, failover = link.subscribe(call.request, self.timeout), self._stream_failover()
+        try:
+            response = await _receive(link, call, request_id, deadline, failover, now, waits)
+        finally:
+            link.unsubscribe(request_id)
+        if response is None:
+            raise timed_out(call, deadline - now)
+        index: int = self._result(call, response, link.channel).index
+        return index
 
     async def propose_many(
         self,

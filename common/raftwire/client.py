@@ -16,7 +16,7 @@ from raftwire._transport._base import BaseClient
 from raftwire._transport._connection import Connection
 from raftwire._transport._route import Scope, scope_of
 from raftwire._transport._waits import Waits, cancelled
-from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait
+from raftwire.admin import Aggregate, Call, Pause, Poll, Proposed, Steps, Stream, Wait, read_index
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.methods import AdminMethods, BlockingCaller
 from raftwire.steps import run_steps
@@ -472,6 +472,14 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                 )
                 if response is None:
                     raise timed_out(call, reading.timeout or 0.0)
+                if (trail := stream.trail_ahead_of(response)) is not None:
+                    channel.cancel(request_id)  # Its responses would be dropped meanwhile.
+                    trail.check_end(self._read_index(connection, reading.deadline))
+                    request_id = channel.send(
+                        call.request, reading.timeout, no_forward=self.no_forward
+                    )
+                    connection.flush(monotonic() + self.timeout)
+                    continue
                 more, answer = response.more, self._result(call, response, channel)
                 reading.answered(response.node)
                 delivered = not stream.endless
@@ -484,6 +492,18 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                     raise timed_out(call, reading.timeout or 0.0)
         finally:
             self._discard(connection, waits)
+
+    def _read_index(self, connection: Connection, deadline: float) -> int:
+        """Return the read index of the member at a stream's connection, once it has applied it."""
+        call, now = read_index(), monotonic()
+        deadline = min(deadline, now + self.timeout + GRACE_S)
+        request_id = connection.channel.send(call.request, self.timeout)
+        connection.flush(deadline)
+        response = connection.receive(call, request_id, deadline, self._stream_failover(), now)
+        if response is None:
+            raise timed_out(call, deadline - now)
+        index: int = self._result(call, response, connection.channel).index
+        return index
 
     def propose_many(
         self,

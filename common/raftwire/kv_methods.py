@@ -11,6 +11,7 @@ from typing import Any, SupportsIndex
 from raftwire import admin, kv
 from raftwire._kv_calls import Fenced, check_revision, read, read_pair, result_of, write
 from raftwire._kv_delete import delete_any_size, revoke_any_size
+from raftwire._trail import Trail
 from raftwire.admin import Aggregate, Call, Consistency, Steps, Stream
 from raftwire.errors import LeaseLost, LocalError
 from raftwire.kv import KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvent
@@ -408,7 +409,9 @@ class _Watch(Stream[KvWatchEvent]):
     endless = True
 
     def __init__(self, call: Call[KvWatchEvents]) -> None:
-        super().__init__(call)
+        assert call.convert is not None
+        self.trail = Trail()
+        super().__init__(call.returning(self.trail.noting(call.convert)))
         self._watch = KvWatch.FromString(call.request.watch.data)
 
     def starter(self) -> Aggregate[None] | None:

@@ -8,7 +8,8 @@ from typing import Any
 
 from raftwire import admin, kv
 from raftwire._kv_calls import read
-from raftwire.admin import Aggregate, Stream
+from raftwire._trail import Trail
+from raftwire.admin import Aggregate, Call, Stream
 from raftwire.errors import AdminError, Code
 from raftwire.kv import KeyValue, KvQueryResult, KvWatchEvent, KvWatchEvents
 
@@ -77,20 +78,26 @@ class Leaders(Stream[KeyValue | None]):
 
     def _read_claims(self) -> None:
         self._reading = Contenders(self._name, self._timeout)
-        self.call, self.paged = self._reading.call, True
+        self.trail, self.paged = Trail(), True
+        self._continue_with(self._reading.call)
+
+    def _continue_with(self, call: Call[Any]) -> None:
+        assert self.trail is not None
+        assert call.convert is not None
+        self.call = call.returning(self.trail.noting(call.convert))
 
     def _watch_after(self, revision: int) -> None:
         self.revision, self.paged = max(self.revision, revision), False
         request = kv.watch(self._name + "/", prefix=True, start_revision=self.revision + 1)
         call = admin.watch(request, state_machine="kv", timeout=self._timeout)
-        self.call = call.returning(lambda reply: kv.read_events(reply.data))
+        self._continue_with(call.returning(lambda reply: kv.read_events(reply.data)))
 
     def take(self, reply: KvQueryResult | KvWatchEvents) -> Iterable[KeyValue | None]:
         if isinstance(reply, KvWatchEvents):
             self._watch_after(reply.revision)
             return list(self._apply(reply.events))
         self._reading.take(reply)
-        self.call = self._reading.call
+        self._continue_with(self._reading.call)
         if not self._reading.done:
             return ()
         self._claims = {claim.key: claim for claim in self._reading.result()}
@@ -101,7 +108,7 @@ class Leaders(Stream[KeyValue | None]):
     def recovers(self, error: AdminError) -> bool:
         if self.paged:
             recovered = self._reading.recovers(error)
-            self.call = self._reading.call
+            self._continue_with(self._reading.call)
             return recovered
         if error.code == Code.COMPACTED:  # The present leader matters more than those between.
             self._read_claims()

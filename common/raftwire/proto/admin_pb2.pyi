@@ -308,14 +308,16 @@ class QueryRequest(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., consistency: _Optional[_Union[QueryRequest.Consistency, str]] = ..., max_stale_ms: _Optional[int] = ...) -> None: ...
 
 class QueryReply(_message.Message):
-    __slots__ = ("result", "index", "stale_ms")
+    __slots__ = ("result", "index", "stale_ms", "birth_ms")
     RESULT_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     STALE_MS_FIELD_NUMBER: _ClassVar[int]
+    BIRTH_MS_FIELD_NUMBER: _ClassVar[int]
     result: bytes
     index: int
     stale_ms: int
-    def __init__(self, result: _Optional[bytes] = ..., index: _Optional[int] = ..., stale_ms: _Optional[int] = ...) -> None: ...
+    birth_ms: int
+    def __init__(self, result: _Optional[bytes] = ..., index: _Optional[int] = ..., stale_ms: _Optional[int] = ..., birth_ms: _Optional[int] = ...) -> None: ...
 
 class ReadIndexRequest(_message.Message):
     __slots__ = ()
@@ -447,12 +449,14 @@ class WatchRequest(_message.Message):
     def __init__(self, data: _Optional[bytes] = ...) -> None: ...
 
 class WatchReply(_message.Message):
-    __slots__ = ("data", "index")
+    __slots__ = ("data", "index", "birth_ms")
     DATA_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
+    BIRTH_MS_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     index: int
-    def __init__(self, data: _Optional[bytes] = ..., index: _Optional[int] = ...) -> None: ...
+    birth_ms: int
+    def __init__(self, data: _Optional[bytes] = ..., index: _Optional[int] = ..., birth_ms: _Optional[int] = ...) -> None: ...
 
 class Configuration(_message.Message):
     __slots__ = ("joint", "voters", "learners", "voters_outgoing", "learners_next", "auto_leave", "index", "promotable", "removed", "learners_outgoing", "begin_index", "successor")
