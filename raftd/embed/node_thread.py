@@ -81,10 +81,14 @@ class NodeThread:
         asyncio.set_event_loop(loop)
         loop.set_default_executor(_Resolver(4, "raftd"))
         try:
-            loop.run_until_complete(self._serve())
+            serving = loop.create_task(self._serve())
+            # After the stop, the other tasks are calls of other threads, which now fail.
+            while tasks := asyncio.all_tasks(loop):
+                # asyncio raises these of a task here too. Its caller gets them; the node goes on.
+                with suppress(SystemExit, KeyboardInterrupt):
+                    loop.run_until_complete(asyncio.wait(tasks))
+            serving.result()
         finally:
-            while calls := asyncio.all_tasks(loop):  # Calls of other threads, which now fail.
-                loop.run_until_complete(asyncio.wait(calls))
             with suppress(RuntimeError):  # An ending program may not start the thread for this.
                 loop.run_until_complete(loop.shutdown_default_executor())
             loop.close()

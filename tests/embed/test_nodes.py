@@ -219,6 +219,15 @@ def test_threads_close_a_node_that_another_waits_for(tmp_path: Path) -> None:
             waiting.result()
 
 
+def test_an_exit_in_a_condition_reaches_only_its_caller(tmp_path: Path) -> None:
+    node = raftd.BlockingNode(1, addresses(1), data_dir=tmp_path, state_machine=Sum(), **QUICK)
+    with node:
+        for _ in range(3):
+            with pytest.raises(SystemExit):
+                node.wait_for(lambda _: sys.exit())
+        assert node.propose(b"1") == b"1"
+
+
 def test_the_umask_of_other_threads_never_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
