@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache
+from os import urandom
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -118,9 +119,7 @@ class MemberOptions(TypedDict, total=False):
 
 def new_key() -> str:
     """Return a new idempotency key: 128 random bits in hexadecimal."""
-    from secrets import token_hex
-
-    return token_hex(16)
+    return urandom(16).hex()
 
 
 @cache

@@ -120,7 +120,7 @@ RULES = {
             *CONNECTIONS,
         ),
         # Keys are random, and the package imports its clients for type checkers.
-        save=("secrets.token_hex", "raftwire.client", "raftwire.aio", "raftwire.lock"),
+        save=("os.urandom", "raftwire.client", "raftwire.aio", "raftwire.lock"),
     ),
     "the blocking client has no event loop": Rule(
         ("raftwire",),

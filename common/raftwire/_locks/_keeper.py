@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -131,7 +132,8 @@ class Keeper(BaseKeeper):
 
     def join(self) -> None:
         """Wait for the thread, and so for ``on_lost``, unless that is the caller."""
-        if not self.is_inherited and self._thread is not threading.current_thread():
+        can_run = not (self.is_inherited or sys.is_finalizing())
+        if can_run and self._thread is not threading.current_thread():
             self._thread.join()
 
     def _lose(self, reason: str) -> None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from math import inf
 from time import monotonic
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from raftwire import admin
@@ -38,6 +40,14 @@ _PROBE_AFTER: Final = 200
 _DEADLINE_MAX_S: Final = 10**9
 
 _TLS_RECORD_TYPES: Final = (b"\x15\x03", b"\x16\x03")
+
+
+@cache
+def _compat() -> ModuleType:
+    """Import it at the first write only: a lock may be released after Python has ended imports."""
+    from raftwire import compat
+
+    return compat
 
 
 class Channel:
@@ -145,8 +155,7 @@ class Channel:
                 return False
         if self._is_first_release is False or not call.writes:
             return True
-        from raftwire import compat
-
+        compat = _compat()
         if not (what := compat.misread(call.request, self._default_machine)):
             if self._last_id > _PROBE_AFTER and not self._probing:
                 self._probe()
@@ -236,8 +245,7 @@ class Channel:
             self._is_first_release = False
 
     def _take_status(self, response: Response) -> None:
-        from raftwire import compat
-
+        compat = _compat()
         if response.HasField("status"):
             self._is_first_release = compat.is_first_release(response.status)
             self._default_machine = response.status.state_machine

@@ -382,3 +382,22 @@ def test_a_burst_of_real_signals_at_worst_lets_the_lease_expire(client, rounds, 
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+
+
+SUSPENDED_AT_EXIT = """
+import sys, raftwire
+client = raftwire.Client(sys.argv[1])
+def job():
+    with client.lock("suspended", ttl=3600):
+        yield
+suspended = job()
+next(suspended)
+client._drop_all_idle()  # As when the lock's thread has taken the only connection.
+"""
+
+
+def test_a_generator_that_is_suspended_at_the_exit_releases_its_lock(client, single):
+    command = [sys.executable, "-c", SUSPENDED_AT_EXIT, single]
+    ended = subprocess.run(command, env=environment(), capture_output=True, timeout=DEADLINE)
+    assert (ended.returncode, ended.stderr) == (0, b"")
+    assert client.holder("suspended") is None
