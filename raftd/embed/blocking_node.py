@@ -128,6 +128,8 @@ class BlockingNode(ClientMethods):
         asyncio.get_running_loop().call_later(seconds, self._serve_reloader)
 
     def _forked(self) -> None:
+        if self._thread is not None:
+            self._thread.forked()
         self._thread, self._lifecycle_lock = None, new_rlock()
 
     def close(self) -> None:

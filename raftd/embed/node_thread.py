@@ -3,6 +3,7 @@
 import asyncio
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -31,7 +32,7 @@ class NodeThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping = asyncio.Event()
         self._starting: asyncio.Task[None] | None = None
-        self._has_begun = False
+        self._has_begun = self._is_inherited = False
         self._started, self._ended = Waits(), Waits()
         self._error: BaseException | None = None
 
@@ -65,10 +66,21 @@ class NodeThread:
             self._thread.join()
         return self._error
 
+    def forked(self) -> None:
+        """Suspend the thread for ever in a forked child, which has it if it is gevent's greenlet.
+
+        It would write to the parent's data. Ending it would run its cleanup, which does so too.
+        """
+        self._is_inherited = True
+        if self._loop is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._loop.call_soon_threadsafe(_wait_for_end, Waits())
+                getattr(self._loop, "_ready", deque()).rotate()  # Before all other callbacks.
+
     def _run(self) -> None:
         self._has_begun = True
         try:
-            if self._stop is None:
+            if self._stop is None and not self._is_inherited:
                 self._run_loop()
         except BaseException as error:
             self._error = error

@@ -201,7 +201,8 @@ class SharedNode(ClientMethods):
             return not stopping.wait(seconds)
 
     def _stand_by(self, stopping: threading.Event) -> None:
-        while self._pause(stopping) and not host.is_exiting():
+        # Under gevent a forked child has this thread too, but another event.
+        while self._pause(stopping) and stopping is self._stopping and not host.is_exiting():
             try:
                 if not self._hosting:
                     self._try_to_host()

@@ -258,3 +258,29 @@ def test_the_typed_options_are_those_of_an_embedded_node():
     assert set(raftd.NodeOptions.__annotations__) == names - positional
     with pytest.raises(TypeError, match="did you mean election_timeout"):
         raftd.Node(1, {1: "127.0.0.1:1"}, data_dir="unused", election_timout=1)
+
+
+GEVENT = "from gevent import monkey; monkey.patch_all()\n"
+
+
+def test_under_gevent_a_forked_child_does_not_run_the_node(program, tmp_path, peers):
+    pytest.importorskip("gevent")
+    text = """
+        import asyncio
+        def beat():
+            if os.getpid() != parent:
+                os._exit(1)
+            return asyncio.get_running_loop().call_later(0, beat)
+        parent = os.getpid()
+        with node:
+            shared.set("a", 1)
+            node.wait_for(lambda _: beat())
+            if not (child := os.fork()):
+                for _ in range(50):
+                    time.sleep(0.001)  # Other greenlets run meanwhile.
+                sys.exit(7)
+            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+            shared.set("b", 2)
+    """
+    assert program(text, GEVENT).wait(60) == 0
+    assert stored(tmp_path, peers) == {"a": 1, "b": 2}
