@@ -140,6 +140,10 @@ class Keeper(BaseKeeper):
         self.reason = self.reason or reason
         self._lost.set()
 
+    def _is_to_renew(self) -> bool:
+        # Under gevent the thread is a greenlet, and a forked child has it too.
+        return self.is_wanted() and not self.is_inherited
+
     def _keep(self, holder_thread: int) -> None:
         """Keep the lease until it is released or lost; notify the holder of any other end."""
         # Only the main thread runs signal handlers, so it must be the one that is interrupted.
@@ -148,10 +152,10 @@ class Keeper(BaseKeeper):
         own = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) if is_thread else ()
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, own)
         try:
-            reason = self._client._perform(self.tenure.keep(self.is_wanted), self._keeping)
+            reason = self._client._perform(self.tenure.keep(self._is_to_renew), self._keeping)
         except BaseException as error:
             reason = f"the thread that renews the lease failed with {error!r}"
-        if not self.is_wanted():
+        if not self._is_to_renew():
             return
         with self._reporting:
             if self._keeping.ended:

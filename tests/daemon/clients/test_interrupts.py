@@ -401,3 +401,22 @@ def test_a_generator_that_is_suspended_at_the_exit_releases_its_lock(client, sin
     ended = subprocess.run(command, env=environment(), capture_output=True, timeout=DEADLINE)
     assert (ended.returncode, ended.stderr) == (0, b"")
     assert client.holder("suspended") is None
+
+
+GEVENT_FORK = """
+from gevent import monkey; monkey.patch_all()
+import os, sys, raftwire
+lock = raftwire.Client(sys.argv[1]).lock("forked", ttl=2, on_lost=lambda: print("lost", flush=True))
+lock.acquire()
+if os.fork():
+    os._exit(0)
+with raftwire.Client(sys.argv[1]).lock("forked", timeout=float(sys.argv[2])):
+    print("free", flush=True)
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_a_forked_child_does_not_renew_the_lock_of_its_parent(single):
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_FORK, single, str(DEADLINE)]
+    assert subprocess.run(command, env=environment(), capture_output=True).stdout == b"free\n"
