@@ -65,6 +65,10 @@ class _Witness:
         """Return whether the last reports of two members show different states."""
         return any(other.digests.get(at, digest) != digest for at, digest in self.digests.items())
 
+    def is_original(self) -> bool:
+        """Return whether its state may be its own result, and not a copy that is still in doubt."""
+        return not (self.testifies and (self.sources or not self.applied))
+
     def state_replaced(self, state_id: int) -> None:
         """Forget the comparisons with its former state, except for a dispute."""
         if self.is_wrong or self.outvoted_at:
@@ -359,12 +363,18 @@ class Witnesses:
         """Return whether this node's state at ``index`` may replace that of member ``to``."""
         if self.standing.outvoted_at:
             return False
+        if self.confirmed >= index:
+            return True
+        receiver = self._witnesses.get(to, _Witness())
+        if to in self.standing.disputes and receiver.is_original():
+            # Replacing the other side's original would decide the dispute, and hide it.
+            self._let_opponent_lead()
+            return False
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
             return self._quorum_needs(to)
-        if self.confirmed >= index or not self.differing():
+        if not self.differing():
             return True
-        receiver = self._witnesses.get(to, _Witness())
         if not receiver.digests:
             return self._quorum_needs(to)  # Only its first report tells whether it is new.
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
@@ -389,8 +399,19 @@ class Witnesses:
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.
 
     def _quorum_needs(self, member: int) -> bool:
-        facts = self._node.cluster.facts()
-        lagging = (k for k, lag in facts.lagging.items() if lag.blocks_commits)
+        """Return whether nothing is committed without a member.
+
+        Another one that lags may only have reconnected, and is counted on if the log has its
+        entries. Outside a dispute that ends when commits stall.
+        """
+        facts, first = self._node.cluster.facts(), self._store.first_index()
+        progress = self._node.raft.prs.progress
+        has_waited = facts.stalled_index and not self.differing()
+        lagging = (
+            other
+            for other, lag in facts.lagging.items()
+            if lag.blocks_commits and (has_waited or progress[other].next_idx < first)
+        )
         unable = {member, *facts.missing, *lagging} - {self._node.id}
         return any(
             member in voters and len(voters - unable) < majority(len(voters))

@@ -7,6 +7,7 @@ import os
 
 import pytest
 
+from raftd.consensus.sync import Lag
 from raftd.storage.identity import KnownData
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
@@ -309,3 +310,22 @@ def test_a_snapshot_that_the_quorum_needs_waits_for_no_comparison(cluster):
     run.mend_all(but={2})
     assert nodes[4].applied > nodes[1].applied
     assert run.serves(10_000.0)
+
+
+def test_an_opponent_that_has_only_reconnected_counts_for_the_quorum(cluster):
+    run = cluster()
+    world, nodes = run.world, run.world.nodes
+    run.kill(3)
+    nodes[1].mistakes = 1
+    while not nodes[1].witnesses.differing():
+        run.serves(1000.0)
+    world.operate(1, "compact", 0)
+    world.operate(2, "compact", 0)
+    run.mend(3)
+    run.wait(3000.0)
+    leader = world.leader()
+    # That is how the opponent looks after an election, until its first acknowledgement.
+    lagging = dict.fromkeys({1, 2, 3} - {leader.id}, Lag("is 1 entries behind"))
+    leader.consensus.cluster.sync.lagging = lambda _: lagging
+    run.wait(500.0)
+    assert not nodes[3].witnesses.standing.sources

@@ -429,32 +429,27 @@ Witnesses.heard = heard
 def test_copies_whose_source_is_down_do_not_overwrite_the_opponent(source_has_told):
     with Incident(5, suspects=(1,)) as cluster:
         if not source_has_told:  # As if it had gone down right after each snapshot.
-            for node_id in (2, 4, 5):
+            for node_id in (4, 5):
                 cluster[node_id].customize(HEARS_OF_NO_DISPUTE_BUT_FROM_NODE_3)
         cluster.start_in_dispute(wrong=1, absent=(4, 5))
         cluster.go_on_without_the_log(1, 2, 3)
         cluster[3].terminate()
         cluster[2].kill()
-        # Each of the others in turn is needed for the quorum, and gets a snapshot of node 1.
+        # The others are needed for the quorum, and get a snapshot of node 1.
         for node_id in (4, 5):
             cluster[node_id].start()
         wait_for("the first copies", lambda: serves(cluster[4]) and serves(cluster[5]))
         cluster.go_on_without_the_log(1, 4, 5)
-        cluster[5].terminate()
-        cluster[2].start()
-        wait_for("the third copy", lambda: serves(cluster[2]))
-        cluster.start(5)
-        cluster.go_on_without_the_log(1, 2, 4, 5)
-        for node in cluster.running():
-            node.terminate()
-        for node_id in (2, 4, 5):
-            cluster[node_id].start()
-        leader = cluster[cluster.settle()]
+        cluster[1].terminate()
+        for node_id in (4, 5):
+            cluster.restart(node_id)
         if source_has_told:
             wait_for_dispute(*cluster.running())
         cluster[3].start()
+        wait_for("a leader", lambda: cluster[3].status() and cluster[3].status().leader)
+        leader = cluster[cluster[3].status().leader]
         wait_for_dispute(leader)
-        wait_for("a snapshot for node 3", lambda: logged(leader, "snapshot made"))
+        wait_for("a snapshot for node 3", lambda: "voters in sync" in reasons(leader))
         wait_for_ticks(leader, 30)
         assert not logged(leader, "snapshot sent")
         with cluster[3].client(DEADLINE) as client:
@@ -522,3 +517,29 @@ def test_an_opponent_that_has_not_reported_is_not_taken_for_a_new_node():
         wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made"))
         wait_for_ticks(cluster[1], 30)
         assert not logged(cluster[1], "snapshot sent")
+
+
+@pytest.mark.parametrize("ending", ["third voter", "decision"])
+def test_a_dispute_is_not_decided_by_a_snapshot_that_the_quorum_needs(ending, short_dir):
+    with Incident(suspects=(1,)) as cluster:
+        cluster.start_in_dispute(wrong=1)
+        cluster.go_on_without_the_log(1, 3)
+        cluster[3].terminate()
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        cluster.go_on_without_the_log(1, 2)
+        cluster[2].kill()
+        cluster[3].start()
+        wait_for("the refusal", lambda: "1 of 3 voters in sync" in reasons(cluster[1]))
+        wait_for_ticks(cluster[1], 30)
+        if ending == "third voter":
+            cluster[2].start()
+            cluster.put("later")
+            wait_for_dispute(*cluster.nodes.values())
+            with cluster[3].client(DEADLINE) as client:
+                assert client.kv.get("balance", consistency="stale").value == b"right"
+        else:
+            for node in cluster.running():
+                raftctl("snapshot", "save", "--stale", short_dir / f"node{node.id}", node=node)
+            restore_all(cluster, short_dir / "node3")
+            cluster.check_sound(balance="right")

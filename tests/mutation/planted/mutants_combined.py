@@ -31,7 +31,7 @@ plant(
     "combined-wrong-state-spreads",
     "a leader whose data differs sends its snapshot",
     "spread contained",
-    (f"{_WITNESSES}.may_send", "self.confirmed >= index or not self.", "True or not self."),
+    (f"{_WITNESSES}.may_send", "if self.confirmed >= index:", "if True:"),
     needs={"profile": "wrong-members"},
 )
 plant(
