@@ -16,7 +16,7 @@ from raftwire.admin import Request, Response
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ADMIN_CONNECTIONS_READER_MAX, ADMIN_TASKS_READER_MAX, MIB
 from raftwire.proto.kv_pb2 import KvCommand, KvPut, KvQuery, KvRange, KvWatch
-from tests.harness.processes import DEADLINE, Node, running_cluster, slow_steps, wait_for
+from tests.harness.processes import DEADLINE, Cluster, Node, running_cluster, slow_steps, wait_for
 from tests.harness.users import WATCHERS, as_nobody
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be other users")
@@ -58,8 +58,8 @@ REQUESTS: dict[str, list[Request]] = {
 }
 
 
-@pytest.fixture(scope="module")
-def node() -> Iterator[Node]:
+@contextlib.contextmanager
+def cluster_with_readers() -> Iterator[Cluster]:
     with running_cluster(
         1,
         "--state-machine",
@@ -72,6 +72,19 @@ def node() -> Iterator[Node]:
         str(WATCHERS),
     ) as made:
         made.folder.chmod(0o755)
+        yield made
+
+
+@pytest.fixture
+def unused_node() -> Iterator[Node]:
+    """On the other node, a reader's cancelled requests still count until its budget ends them."""
+    with cluster_with_readers() as made:
+        yield made[1]
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Node]:
+    with cluster_with_readers() as made:
         with made.client(timeout=60) as client:
             puts = (
                 KvCommand(put=KvPut(key=b"key-%06d" % n, value=b"v" * 64)).SerializeToString()
@@ -142,18 +155,18 @@ def test_a_large_change_is_not_kept_many_times_for_a_watch_that_is_not_read(node
             return (resident(node) - before) // ADMIN_CONNECTIONS_READER_MAX
 
     assert as_nobody(ask, groups=(WATCHERS,)) < 2.5 * MIB
-    with node.client() as client:  # What follows has the same limits.
+    with node.client() as client:
         wait_for("the watches to end", lambda: client.status().limits.connections == 1)
 
 
-def test_a_user_with_read_only_access_has_a_limit_of_streams(node: Node) -> None:
+def test_a_user_with_read_only_access_has_a_limit_of_streams(unused_node: Node) -> None:
     from_now = KvWatch(key=b"quiet").SerializeToString()
     asked = b"".join(encode(n, admin.watch(from_now).request) for n in range(1, 400))
 
     def ask() -> int:
         refused = 0
         with socket.socket(socket.AF_UNIX) as sock:
-            sock.connect(str(node.socket))
+            sock.connect(str(unused_node.socket))
             sock.sendall(asked)
             frames = FrameDecoder(MIB)
             sock.settimeout(DEADLINE)
