@@ -5,6 +5,7 @@ periodically if configured.
 """
 
 import os
+from functools import partial
 from pathlib import Path
 
 from raft import SnapshotTemporarilyUnavailable
@@ -102,17 +103,25 @@ class Snapshots:
             return file.message()
         raise SnapshotTemporarilyUnavailable
 
-    async def compared(self, index: int) -> None:
-        """Wait a moment until the state at ``index`` was compared with the other members'."""
+    async def compared(self, file: SnapshotFile | None = None) -> SnapshotFile:
+        """Wait a moment until a snapshot was compared with the other members' states; return it.
+
+        It is a fresh one if ``file`` is None, or is deleted meanwhile. Open it without waiting.
+        """
+        file = file or await self.fresh()
         deadline = self._node.loop.time() + REPORT_SECONDS
-        await self._node.until(lambda: self._witnesses.is_compared(index), deadline)
+        while True:
+            is_compared = partial(self._witnesses.is_compared, file.header.index)
+            await self._node.until(is_compared, deadline)
+            if file.path.exists():
+                return file
+            file = await self.fresh()
 
     async def send_for_repair(self, to: int, at_least: int) -> None:
         """Send an outvoted member the majority's state; AdminError unless it is installed."""
         node = self._node
         # An existing file lets an interrupted transfer continue.
-        file = self.files.latest(at_least) or await self.fresh()
-        await self.compared(file.header.index)
+        file = await self.compared(self.files.latest(at_least))
         if self._witnesses.confirmed < file.header.index or node.cluster.outvoted_at:
             raise AdminError(
                 Code.NO_QUORUM,

@@ -329,3 +329,19 @@ def test_an_opponent_that_has_only_reconnected_counts_for_the_quorum(cluster):
     leader.consensus.cluster.sync.lagging = lambda _: lagging
     run.wait(500.0)
     assert not nodes[3].witnesses.standing.sources
+
+
+def test_a_backup_outlasts_the_pruning_of_its_file(cluster):
+    run = cluster(delay_ms=20.0)
+    node, answers = run.world.nodes[1], []
+    files = node.snapshots.files
+    is_compared, node.witnesses.is_compared = node.witnesses.is_compared, lambda _: False
+    run.ask(1, 5.0, answers.append, snapshot_save={})
+    assert run.wait(1000.0, files.list)
+    assert run.serves(1000.0)
+    newer = run.request(1, 1.0, snapshot_create={}).response.snapshot_create.snapshot
+    files.keep = 1
+    files.prune()
+    node.witnesses.is_compared = is_compared
+    assert run.wait(4000.0, lambda: answers)
+    assert answers[0].response.snapshot_save.snapshot.index >= newer.index

@@ -85,8 +85,7 @@ class DataService(HandlerGroup):
             await self._confirm_current(request)
         else:
             self._require_data("take the backup")
-        file = await self._member.snapshots.fresh()
-        await self._member.snapshots.compared(file.header.index)
+        file = await self._member.snapshots.compared()
         info, restored = info_of(file), self._member.peers.timeline
         info.outvoted = bool(self._view.outvoted_at)
         info.differs_from.extend(self._member.witnesses.differing())
