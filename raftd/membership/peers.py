@@ -130,7 +130,7 @@ class Peers:
         self.send = self.outbound.send
         self.send_frame = self.outbound.send_frame
         self.reachable = self.outbound.reachable
-        self.relays = Relays(self.send_frame, incarnation)
+        self.relays = Relays(self._send_request, incarnation)
         self.changed_at = self.loop.time()  # When the configuration last changed, in loop time.
         self._is_new = store.is_new and config.bootstrap != "new"
         self._check_timer: asyncio.TimerHandle | None = None
@@ -330,6 +330,14 @@ class Peers:
     def send_snapshot(self, message: Message) -> None:
         """Send the snapshot that a Raft message refers to."""
         self._snapshots.send(message)
+
+    def _send_request(self, peer_id: int, frame: PeerFrame) -> bool:
+        """Send a relayed request, unless the peer has no connection on which it could answer.
+
+        A restarted member accepts connections before it has made its own, and drops what it cannot
+        send.
+        """
+        return self.contacts.connection(peer_id) is not None and self.send_frame(peer_id, frame)
 
     def link_up(self, peer_id: int) -> None:
         """Handle a new link, on which a member has accepted this node's identity and data."""
