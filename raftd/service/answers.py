@@ -121,6 +121,7 @@ class Answers:
                 self._log.error("the state machine failed at a query", exc_info=error)
             return self.error(request_id, AdminError(Code.INTERNAL, words))
         reply.index = index
+        reply.birth_ms = self._applier.clock.birth_ms
         if stale_ms:
             reply.stale_ms = stale_ms
         return response.SerializeToString() + self._header()

@@ -61,7 +61,8 @@ class WatchService(HandlerGroup):
             if not page.empty or pacer.due(position):
                 pacer.reported(position)
                 waits_next = isinstance(machine, KvMachine) and not page.more
-                replies = [pb.WatchReply(data=page.data, index=applier.index)]
+                birth_ms = applier.clock.birth_ms
+                replies = [pb.WatchReply(data=page.data, index=applier.index, birth_ms=birth_ms)]
                 large = len(page.data) > _FRAGMENT_BYTES_MAX
                 if large and isinstance(machine, KvMachine) and request.protocol < parts.PROTOCOL:
                     replies = _fragments(replies[0])
@@ -98,7 +99,10 @@ def _fragments(reply: pb.WatchReply) -> list[pb.WatchReply]:
             first, size = at, 0
         size += event_bytes
     fragments.append(KvWatchEvents(revision=page.revision, events=events[first:]))
-    return [pb.WatchReply(data=each.SerializeToString(), index=reply.index) for each in fragments]
+    return [
+        pb.WatchReply(data=each.SerializeToString(), index=reply.index, birth_ms=reply.birth_ms)
+        for each in fragments
+    ]
 
 
 def require_sound(member: Member) -> None:

@@ -52,6 +52,11 @@ class ClusterClock:
         self._changed = False
         self.now_ms, self.advanced_at = marks[-1] if marks else (0, 0)
 
+    @property
+    def birth_ms(self) -> int:
+        """The time of `first_reading`; 0 before it, and while it is provisional in old data."""
+        return self._times[0] if self._indexes and self._indexes[0] else 0
+
     def start(self, index: int, time_ms: int) -> None:
         """Set a clock that was never advanced to ``time_ms``, at entry ``index``."""
         self.advance(index, 0, time_ms)

@@ -56,14 +56,17 @@ def check_all_end(nexts):
         assert raised.value.code == Code.CLUSTER_MISMATCH
 
 
-def test_a_new_cluster_with_the_same_id_ends_them():
+@pytest.mark.parametrize(("old_writes", "new_writes"), [(20, 0), (0, 20)])
+def test_a_new_cluster_with_the_same_id_ends_them(old_writes, new_writes):
     with running_cluster(1, "--state-machine", "kv") as cluster:
         with cluster[1].client(DEADLINE) as client:
-            for _ in range(20):
+            for _ in range(old_writes):
                 client.kv.put("other", "")
         with readers(cluster[1]) as nexts:
             make_anew(cluster)
             with cluster[1].client(DEADLINE) as client:
+                for _ in range(new_writes):
+                    client.kv.put("other", "")
                 claim(client, "new")
             check_all_end(nexts)
 
