@@ -141,7 +141,8 @@ class Operator(Mechanism):
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
         seconds = self.rng.choice(_COMMAND_SECONDS)
-        before = _Before(self._conf(), self._plan(), self.run.now + 900 * seconds)
+        # A relayed request leaves the leader 77 % of its time; the rest is for the answer's way.
+        before = _Before(self._conf(), self._plan(), self.run.now + 760 * seconds)
         then = partial(self._answered, command, self._changes, before)
         self.run.ask(node_id, seconds, then, member_change=command)
         if "handicaps" in self.run.mechanisms and self.rng.random() < 0.15:
