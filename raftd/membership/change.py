@@ -334,9 +334,9 @@ class Membership:
             if seen := self._explain(node_id):
                 raise AdminError(
                     Code.UNKNOWN_MEMBER,
-                    f"the address of node {node_id} is not known, and {seen.text}",
-                    hint=f"for node {node_id}: {seen.advice}; then repeat the command, with the "
-                    "node's address if it has no --join",
+                    f"the address of node {node_id} is not known, and {seen.problem.text}",
+                    hint=f"for node {node_id}: {seen.problem.advice}; then repeat the command, "
+                    "with the node's address if it has no --join",
                 )
         if missing:
             raise AdminError(

@@ -4,6 +4,7 @@ import math
 from collections.abc import Container
 from typing import Final
 
+from raftd.consensus.causes import Cause, Problem, State
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import link_advice
 from raftd.duties.conditions import Conditions
@@ -53,7 +54,7 @@ class Diagnosis:
         if link.state.advice:
             return f"for node {peer_id}: {link.state.advice}"
         if found := self._explain_link(link):
-            return f"for node {peer_id}: {found.advice}"
+            return f"for node {peer_id}: {found.problem.advice}"
         # The others notice the end of a process as soon as this node does, give or take a check.
         since = link.state.since + CHECK_SECONDS
         contact = self._contacts.get(peer_id)
@@ -72,7 +73,7 @@ class Diagnosis:
         seconds = self.node.loop.time() - link.state.since
         why = f"{link.state.error or 'not connected'} for {seconds:.0f} s"
         found = None if link.state.advice else self._explain_link(link)
-        return why if found is None else f"{why}, and {found.text}"
+        return why if found is None else f"{why}, and {found.problem.text}"
 
     def _explain_link(self, link: Link) -> Explanation | None:
         address = link.addresses[0] if link.addresses else ""
@@ -91,7 +92,7 @@ class Diagnosis:
         # A failed handshake names no node, so it is attributed only to one that fails in the same
         # way when it is dialed, or that has never connected.
         if handshake_closed and (found := sightings.of_host(known, address)):
-            return Explanation(sightings.sighting_in_words(*found), _TLS_DIFFERS, started=True)
+            return Explanation(_problem(sightings.sighting_in_words(*found), _TLS_DIFFERS), True)
         found = sightings.of_node(known, peer_id, now - accepted)
         if found is None and peer_id not in self._contacts and peer_id not in self._met:
             found = sightings.of_host(known, address)
@@ -102,4 +103,8 @@ class Diagnosis:
             seen, address, is_member=peer_id in self.node.raft.prs.ids()
         )
         started = not seen.host and seen.age_ms <= sightings.RECENT_MS
-        return Explanation(sightings.sighting_in_words(*found), advice, started)
+        return Explanation(_problem(sightings.sighting_in_words(*found), advice), started)
+
+
+def _problem(seen: str, advice: str) -> Problem:
+    return Problem(Cause.MEMBER_UNREACHABLE, State.DEGRADED, seen, advice)

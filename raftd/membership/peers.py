@@ -440,7 +440,8 @@ class Peers:
             found = self.explain(peer_id, address, handshake_closed=closed)
             if advice_for(error) or found is None:
                 raise
-            raise DiagnosedError(f"{in_words(error)}, and {found.text}", found.advice) from None
+            seen = found.problem
+            raise DiagnosedError(f"{in_words(error)}, and {seen.text}", seen.advice) from None
         dialer.abort()
 
     async def dial_for_snapshot(self, peer_id: int, on_frame: OnFrame) -> Dialer:

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from raft import majority
+from raftd.consensus.causes import Problem
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.transport.dial import advice_for, in_words
@@ -21,8 +22,7 @@ _OTHER_NODE: Final = (Code.WRONG_NODE, Code.SAME_ID)
 class Explanation(NamedTuple):
     """What the members have seen of a node that does not answer; see `sightings`."""
 
-    text: str
-    advice: str
+    problem: Problem
     started: bool  # Whether it is known to have run in the last few seconds.
 
 

@@ -173,7 +173,7 @@ def test_refusals_are_passed_on_from_cluster_version_3_until_they_end(cluster, h
     refusal = HelloReply(code=Code.STATE_MACHINE_MISMATCH.value, message="it runs kv")
     two.inbound.refusals.hello_answered(9, refusal, two.loop.time())
     run.wait(2500.0)
-    assert two.explain(9).text == "node 2 has refused it: it runs kv"
+    assert two.explain(9).problem.text == "node 2 has refused it: it runs kv"
     assert one.explain(9) == (None if holds_version else two.explain(9))
     one.inbound.refusals.hello_answered(9, HelloReply(ok=True), one.loop.time())
     assert one.explain(9) is None
