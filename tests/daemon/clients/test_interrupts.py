@@ -398,7 +398,9 @@ client._drop_all_idle()  # As when the lock's thread has taken the only connecti
 
 def test_a_generator_that_is_suspended_at_the_exit_releases_its_lock(client, single):
     command = [sys.executable, "-c", SUSPENDED_AT_EXIT, single]
-    ended = subprocess.run(command, env=environment(), capture_output=True, timeout=DEADLINE)
+    ended = subprocess.run(
+        command, check=False, env=environment(), capture_output=True, timeout=DEADLINE
+    )
     assert (ended.returncode, ended.stderr) == (0, b"")
     assert client.holder("suspended") is None
 
@@ -419,4 +421,5 @@ with raftwire.Client(sys.argv[1]).lock("forked", timeout=float(sys.argv[2])):
 def test_under_gevent_a_forked_child_does_not_renew_the_lock_of_its_parent(single):
     pytest.importorskip("gevent")
     command = [sys.executable, "-c", GEVENT_FORK, single, str(DEADLINE)]
-    assert subprocess.run(command, env=environment(), capture_output=True).stdout == b"free\n"
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert ended.stdout == b"free\n"
