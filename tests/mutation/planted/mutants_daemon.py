@@ -150,7 +150,7 @@ plant(
     "port-watch-begins-late",
     "a watch misses what changes between its first answer and its registration",
     "I13",
-    ("raftd.etcd.watches:WatchStream._reader_for", "revision + 1", "revision + 2"),
+    ("raftd.etcd.watches:WatchStream._reader_for", "now + 1", "now + 2"),
     needs=_PORT,
 )
 plant(
