@@ -20,17 +20,35 @@ _REPEAT: Final = "see `raftctl member status`, and repeat the command if the cha
 
 
 class Abort:
-    """Serves requests to abort a change."""
+    """Serves requests to abort a change.
+
+    Attributes:
+        count: How many of them this node has taken as the leader.
+    """
 
     def __init__(self, node: RaftLoop, planned: PlannedChange, outcomes: Outcomes) -> None:
         self._node = node
         self._planned = planned
         self._outcomes = outcomes
+        self.count = 0
+
+    def require_none_since(self, count: int) -> None:
+        """Refuse a request for a change that an abort has overtaken; ``count`` is of its arrival.
+
+        Its check can take seconds, and goes on if the client of a relayed request is interrupted.
+        """
+        if self.count != count:
+            raise AdminError(
+                Code.CANCELLED,
+                "an abort arrived while this request was being checked, so it was not recorded",
+                hint="see `raftctl member status`, and repeat the command if you want the change",
+            )
 
     async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Roll back the joint configuration, and cancel the planned change."""
         node, log = self._node, self._node.raft.raft_log
         last_index = log.last_index()
+        self.count += 1
 
         def is_settled() -> bool:
             # Any entry in flight may be the plan, whose caller has already given up waiting.

@@ -147,6 +147,7 @@ class Membership:
         deadline = asyncio.get_running_loop().time() + seconds
         if request.kind == Kind.ABORT:
             return await self.abort.as_leader(request, deadline)
+        aborts = self.abort.count
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         async with self._checking:
             require_leader(self._node)
@@ -155,7 +156,7 @@ class Membership:
                 return await self._set_address(request, now, deadline)
             if request.kind == Kind.FINALIZE:
                 return await self._finalize(request, deadline)
-            return await self._change(request, now, deadline)
+            return await self._change(request, now, deadline, aborts)
 
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.
@@ -174,7 +175,7 @@ class Membership:
         require_leader(self._node)
 
     async def _change(
-        self, request: MemberChangeRequest, before: ConfState, deadline: float
+        self, request: MemberChangeRequest, before: ConfState, deadline: float, aborts: int
     ) -> MemberChangeReply:
         known = member_ids(before)
         if _is_begun(request, before):
@@ -197,10 +198,12 @@ class Membership:
         unreachable = await self._reach.unreachable(probed, addresses | moved)
         reply = self._preview(request, before, target, self._facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
+        self.abort.require_none_since(aborts)
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
             await self._replicate_address(request, node_id, address, deadline)
         # After the last wait, during which an abort may have come.
+        self.abort.require_none_since(aborts)
         if self.planned.may_revive(request):
             raise AdminError(
                 Code.CANCELLED,

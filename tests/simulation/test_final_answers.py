@@ -258,3 +258,33 @@ def test_a_finalize_that_only_a_minority_has_does_not_make_an_abort_too_late(clu
     run.kill(1)
     run.revive(2)
     done(run, 3, seconds=30.0, kind=Change.ABORT)
+
+
+@pytest.mark.parametrize("is_recorded", [pytest.param(False, marks=pytest.mark.long), True])
+def test_an_abort_ends_a_request_that_the_leader_is_still_checking(cluster, is_recorded):
+    run = cluster()
+    run.fill(4)
+    if is_recorded:
+        done(run, 1, no_wait=True, **REPLACE)
+    run.kill(2)
+    run.wait(4000.0)
+    probed = []
+
+    async def silent_host(node_id, address):
+        probed.append(node_id)
+        if node_id == 2:
+            await asyncio.sleep(1.0)
+            raise TimeoutError
+
+    run.world.nodes[1].membership._reach._probe = silent_host
+    # Node 3 passes it on, so it would go on even if its client were interrupted.
+    answer = ask(run.world, 3, 30.0, member_change=Change(**REPLACE))
+    assert run.wait(10_000.0, lambda: 2 in probed)
+    aborted = run.request(3, 10.0, member_change={"kind": "ABORT"})
+    assert aborted.error is None if is_recorded else aborted.error.code == Code.NOT_JOINT
+    run.mend_all()
+    run.free_space(4)
+    assert run.wait(30_000.0, answer.has_come)
+    run.wait(3000.0)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
