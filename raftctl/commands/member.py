@@ -247,7 +247,11 @@ def set_addr(
     address: str = argument("HOST:PORT", ADDRESS),
     unsafe: bool = option("--force, --unsafe", "Proceed even if the member does not answer there."),
 ) -> None:
-    """Change the peer address of a member, on all members."""
+    """Change the peer address of a member, on all members.
+
+    If the member keeps answering at its former address only, the cluster goes back to that within
+    seconds. So stop a member before you set the address that it will move to.
+    """
     reply = _request(session, "set_addr", member=id_, addr=address, unsafe=unsafe)
     session.out.result(reply, f"node {id_} is at {address}")
 

@@ -463,7 +463,8 @@ def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
         f"node {node_id} does not answer at {address} ({in_words(error)}); "
         "its address was not changed",
         hint=advice_for(error)
-        or "check the address; if the node moves there later: `raftctl member set-addr --force`",
+        or "check the address; if the node moves there later, stop it first, and then run "
+        "`raftctl member set-addr --force`",
         retryable=False,
     )
 

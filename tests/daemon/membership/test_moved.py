@@ -9,8 +9,9 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, Code
+from raftwire.admin import member_change
 from tests.daemon.membership.reshaping import ctl, join, member_status, role
-from tests.harness.processes import Cluster, Node, running_cluster, wait_for
+from tests.harness.processes import DEADLINE, Cluster, Node, running_cluster, wait_for
 
 
 def addresses(cluster: Cluster) -> set[tuple[int, str]]:
@@ -176,3 +177,21 @@ def test_a_node_waits_until_its_own_name_can_be_resolved() -> None:
         assert status is not None
         assert "raftd-1.invalid does not resolve" in status.health.reasons[0].text
         assert node.terminate() == 0
+
+
+@pytest.mark.long
+def test_an_address_that_is_set_ahead_of_a_move_as_advised_stays() -> None:
+    with running_cluster() as cluster:
+        leader, mover = cluster[cluster.leader()], cluster[cluster.follower()]
+        later = f"127.0.0.1:{free_port()}"
+        with leader.client(DEADLINE) as client:
+            with pytest.raises(AdminError) as refused:
+                client.call(member_change("set_addr", member=mover.id, addr=later))
+            assert "stop it first" in refused.value.hint
+            mover.terminate()
+            client.call(member_change("set_addr", member=mover.id, addr=later, unsafe=True))
+        assert (mover.id, later) in addresses(cluster)
+        mover.arguments = ["--listen", later]
+        cluster.start()
+        cluster.catch_up()
+        assert (mover.id, later) in addresses(cluster)
