@@ -79,6 +79,8 @@ class Receiver:
         """Receive and install the offered file, and report the outcome to the sender."""
         try:
             manifest = _parse_offer(session, (await session.next("offer")).offer)
+            if not session.repairs:
+                await self._displace_repair()
             code, reason = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
             if not reason:
                 file = self._files.find(manifest.id)
@@ -132,6 +134,13 @@ class Receiver:
         except StoreError as error:
             self._node.fail(error)
 
+    async def _displace_repair(self) -> None:
+        """End a repair's wait for entries: a leader that sends a snapshot no longer has them."""
+        waiting, node = self._session, self._node
+        if waiting is not None and waiting.repairs and waiting.installing:
+            waiting.displaced = True
+            await node.until(lambda: self._session is not waiting, node.loop.time() + ALIVE_SECONDS)
+
     def _admit(self, session: "SnapshotSession", manifest: SnapshotManifest) -> str:
         """Make ``session`` the active transfer; return the reason if it is refused.
 
@@ -146,7 +155,7 @@ class Receiver:
         if previous is not None:
             if previous.installing:
                 return "another snapshot is being installed"
-            if (
+            if (session.repairs and not previous.repairs) or (
                 previous.peer_id != session.peer_id
                 and previous.message.term >= session.message.term
             ):
@@ -236,7 +245,7 @@ class Receiver:
                 return f"node {session.peer_id} is outvoted"
             copy = Copy(staged, session.sources, self._witnesses)
             if session.repairs:
-                return await self._repair.switch_to(copy, file)
+                return await self._repair.switch_to(copy, file, lambda: session.displaced)
             return await self._switch_to(copy, session)
 
     async def _switch_to(self, staged: Copy, session: "SnapshotSession") -> str:
@@ -272,6 +281,7 @@ class SnapshotSession(Session):
         self.sources = [ANY_MEMBER]  # The members that its state goes back to.
         self.repairs = False  # This node has asked for it; see `raftd.snapshot.repair`.
         self.installing = False  # True once the whole file has arrived.
+        self.displaced = False  # It is for a repair, and a leader's snapshot waits.
         self._discarding = False
         self._offset = 0
         self._frames: asyncio.Queue[PeerFrame] = asyncio.Queue()

@@ -251,11 +251,13 @@ class Repair:
         continued = max(self._store.first_index() - 1, self._node.raft.prs.config_index)
         return max(continued, standing.outvoted_at, standing.copied_at + 1)
 
-    async def switch_to(self, copy: Copy, file: SnapshotFile) -> str:
+    async def switch_to(self, copy: Copy, file: SnapshotFile, gives_way: Callable[[], bool]) -> str:
         """Replace the state by the awaited snapshot; return the reason if that is not possible."""
         node = self._node
         await self._while_applying(
-            lambda: not node.is_leader and node.cluster.applied >= file.header.index
+            lambda: (
+                gives_way() or (not node.is_leader and node.cluster.applied >= file.header.index)
+            )
         )
         if obstacle := copy.obstacle(node, self._store):
             return obstacle

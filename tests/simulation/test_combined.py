@@ -345,3 +345,23 @@ def test_a_backup_outlasts_the_pruning_of_its_file(cluster):
     node.witnesses.is_compared = is_compared
     assert run.wait(4000.0, lambda: answers)
     assert answers[0].response.snapshot_save.snapshot.index >= newer.index
+
+
+def test_a_repair_gives_way_to_the_snapshot_by_which_the_member_catches_up(cluster):
+    run = cluster()
+    world, nodes, answers = run.world, run.world.nodes, []
+    nodes[3].mistakes = 1
+    while not nodes[3].witnesses.standing.outvoted_at:
+        run.serves(1000.0)
+    run.cut |= apart([1], [3])
+    assert run.serves(1000.0)
+    world.operate(1, "compact", 0)
+    nodes[3].witnesses.majority = lambda: [2]  # As if the link had broken just after the plan.
+    run.ask(3, 30.0, answers.append, repair={})
+    run.wait(500.0)
+    run.cut.clear()
+    assert run.wait(4000.0, lambda: nodes[3].applied >= nodes[1].applied)
+    del nodes[3].witnesses.majority
+    assert run.wait(20_000.0, lambda: answers)
+    assert answers[0].error is None
+    assert not nodes[3].wrong_since()
