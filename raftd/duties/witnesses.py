@@ -67,7 +67,9 @@ class _Witness:
 
     def is_original(self) -> bool:
         """Return whether its state may be its own result, and not a copy that is still in doubt."""
-        return not (self.testifies and (self.sources or not self.applied))
+        is_new = self.testifies and not self.applied
+        # An earlier release has kept no record, so the state that it has left may be either.
+        return not is_new and self.sources in ((), (ANY_MEMBER,))
 
     def state_replaced(self, state_id: int) -> None:
         """Forget the comparisons with its former state, except for a dispute."""

@@ -543,3 +543,39 @@ def test_a_dispute_is_not_decided_by_a_snapshot_that_the_quorum_needs(ending, sh
                 raftctl("snapshot", "save", "--stale", short_dir / f"node{node.id}", node=node)
             restore_all(cluster, short_dir / "node3")
             cluster.check_sound(balance="right")
+
+
+def upgrade_into_a_dispute(cluster, absent):
+    """Upgrade all but one voter after a compaction, and let node 1 lead and go wrong.
+
+    None of them knows then whether 0.3.0 has made its state from the log, or has copied it.
+    """
+    cluster.start()
+    cluster.go_on_without_the_log(*cluster.nodes)
+    cluster[absent].terminate()
+    cluster[absent].release = TODAY
+    faulty.prepare(cluster[1])
+    upgraded = cluster.running()
+    for node in upgraded:
+        node.restart_as(TODAY)
+    cluster.start(*(node.id for node in upgraded))
+    cluster.lead(1)
+    cluster.spoil(1, on=3)
+    wait_for_dispute(*upgraded)
+
+
+def test_a_state_from_before_an_upgrade_is_not_taken_for_a_copy():
+    with Incident(releases=[FOURTH] * 3, suspects=()) as cluster:
+        upgrade_into_a_dispute(cluster, absent=2)
+        cluster.go_on_without_the_log(1, 3)
+        cluster[3].terminate()
+        cluster[2].start()
+        wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        cluster.go_on_without_the_log(1, 2)
+        cluster[2].kill()
+        made = logged(cluster[1], "snapshot made")
+        cluster[3].start()
+        wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made") > made)
+        wait_for_ticks(cluster[1], 30)
+        with cluster[3].client(DEADLINE) as client:
+            assert client.kv.get("balance", consistency="stale").value == b"right"
