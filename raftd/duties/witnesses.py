@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from raft import majority
+from raft import ProgressState, majority
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.majority import is_majority
 from raftd.consensus.tolerance import outvoted_problem
@@ -41,7 +41,7 @@ class _Handover(NamedTuple):
 
     disputes: Mapping[int, int]
     term: int
-    retry_at: float
+    at: float  # Loop time.
 
 
 @dataclass(slots=True)
@@ -370,7 +370,7 @@ class Witnesses:
         receiver = self._witnesses.get(to, _Witness())
         if to in self.standing.disputes and receiver.is_original():
             # Replacing the other side's original would decide the dispute, and hide it.
-            self._let_opponent_lead()
+            self._let_opponent_lead(again=self._quorum_needs(to) and not self._sends_snapshot())
             return False
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
@@ -385,18 +385,25 @@ class Witnesses:
         self._let_opponent_lead()
         return False
 
-    def _let_opponent_lead(self) -> None:
-        """Hand over, once in a dispute: the other side may have the log that a witness needs."""
+    def _sends_snapshot(self) -> bool:
+        members = self._node.raft.prs.progress.values()
+        return any(one.state is ProgressState.Snapshot for one in members)
+
+    def _let_opponent_lead(self, *, again: bool = False) -> None:
+        """Hand over, once in a dispute: the other side may have the log that a witness needs.
+
+        With ``again`` also after that, because this leader cannot restore the quorum.
+        """
         node, disputes, last = self._node, self.standing.disputes, self._handover
         now, term = node.loop.time(), node.raft.term
-        # While the term of the last attempt lasts, nobody has taken over.
-        if disputes == last.disputes and (term != last.term or now < last.retry_at):
+        has_failed = term == last.term  # While the term of an attempt lasts, nobody has taken over.
+        pause = (_HANDOVER_ELECTIONS if has_failed else 1) * node.election_timeout
+        if disputes == last.disputes and not ((has_failed or again) and now >= last.at + pause):
             return
         facts = node.cluster.facts()
         able = disputes.keys() - {*facts.lagging, *facts.refusals}
         if target := node.cluster.best_successor(able):
-            pause = _HANDOVER_ELECTIONS * node.election_timeout
-            self._handover = _Handover(disputes, term, now + pause)
+            self._handover = _Handover(disputes, term, now)
             node.log.warning("handing leadership over", to=target, reason="the data differs")
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.
 

@@ -579,3 +579,26 @@ def test_a_state_from_before_an_upgrade_is_not_taken_for_a_copy():
         wait_for_ticks(cluster[1], 30)
         with cluster[3].client(DEADLINE) as client:
             assert client.kv.get("balance", consistency="stale").value == b"right"
+
+
+def test_a_leader_in_a_dispute_hands_over_again_if_nothing_is_committed_otherwise():
+    with Incident(releases=[FOURTH] * 5, suspects=()) as cluster:
+        upgrade_into_a_dispute(cluster, absent=5)
+        for number in range(5):
+            cluster.put(f"k{number}")
+        cluster.compact(1)
+        cluster[5].start()
+        wait_for("the first transfer", lambda: logged(cluster[1], "handing leadership over"))
+        wait_for("node 5 to serve", lambda: serves(cluster[5]))
+        cluster.lead(1)
+        cluster[3].terminate()
+        cluster[4].terminate()
+        cluster.go_on_without_the_log(1, 2, 5)
+        cluster[3].start()
+        cluster[4].start()
+        wait_for_dispute(cluster[3], cluster[4])
+        cluster[5].kill()
+        cluster.put("later", on=2)  # Nodes 2, 3 and 4 are a sound majority.
+        for node_id in (2, 3, 4):
+            with cluster[node_id].client(DEADLINE) as client:
+                assert client.kv.get("balance", consistency="stale").value == b"right"
