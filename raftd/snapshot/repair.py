@@ -94,8 +94,8 @@ def choose_source(node: RaftLoop, witnesses: Witnesses) -> tuple[list[int], int]
             Code.NO_QUORUM,
             f"node {node.id} is outvoted, but the members that it reaches now are not a majority"
             " with one state; nothing was changed",
-            hint="start the other voters, and see `raftctl verify`; if they are lost, follow"
-            " raftctl-repair(1)",
+            hint="start the other voters, and see `raftctl verify`; if they are lost, or one has"
+            " caught up by a snapshot of another and is no witness, follow raftctl-repair(1)",
             retryable=False,
         )
     lagging = node.cluster.facts().lagging

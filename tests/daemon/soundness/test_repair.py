@@ -272,3 +272,18 @@ def test_the_others_know_of_a_repair_when_it_returns():
                 client.repair()
                 client.transfer_leader(3)
             assert cluster.settle() == 3
+
+
+@pytest.mark.long
+def test_its_refusal_names_the_remedy_if_the_majority_is_one_member_and_its_copy(cluster):
+    cluster[2].kill()
+    cluster.go_on_without_the_log(1, 3)
+    cluster[2].start()
+    cluster.put("later")
+    cluster.catch_up()
+    assert "snapshot" in repair(cluster[3], expect=5)["hint"]
+    # The steps of raftctl-repair(1).
+    raftctl("snapshot", "save", "--force", cluster.folder / "outvoted", node=cluster[3])
+    raftctl("member", "replace", 3, f"4={cluster.join(4, 1).address}", "--yes", node=cluster[1])
+    cluster[3].kill()
+    cluster.check_sound(balance="right")
