@@ -59,6 +59,8 @@ class Sync:
         self._reports: dict[int, _Report] = {}
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
+        # On a leader, for connected members that lack entries: (term, match index), and since when.
+        self._unmoved: dict[int, tuple[tuple[int, int], float]] = {}
 
     @property
     def window(self) -> float:
@@ -72,9 +74,25 @@ class Sync:
         if not samples or now - samples[-1].at >= _SAMPLE_SECONDS:
             last_index = self._raft.raft_log.last_index()
             samples.append(_Sample(now, self._committed(), last_index, self._furthest()))
+            self._unmoved = dict(self._still_unmoved(now, last_index))
         # Reports are evaluated on arrival, so one sample from before the window is enough.
         while len(samples) > 1 and samples[1].at <= now - self.window:
             samples.popleft()
+
+    def _still_unmoved(
+        self, now: float, last_index: int
+    ) -> Iterator[tuple[int, tuple[tuple[int, int], float]]]:
+        for member in self._reports if self._raft.is_leader() else ():
+            position = self._raft.term, self._position(member)
+            before, since = self._unmoved.get(member, (position, now))
+            if position[1] < last_index:
+                yield member, (position, since if position == before else now)
+
+    def is_stuck(self, member: int) -> bool:
+        """Return whether a connected member has acknowledged nothing new for a window."""
+        position, since = self._unmoved.get(member, (None, 0.0))
+        is_there = position == (self._raft.term, self._position(member))
+        return is_there and self._context.loop.time() - since > self.window
 
     def heard(self, peer_id: int, applied: int, stalled_index: int = 0) -> None:
         """Record a member's report of its applied index."""
@@ -92,6 +110,7 @@ class Sync:
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
         self._reports.pop(peer_id, None)
+        self._unmoved.pop(peer_id, None)
 
     def snapshot_failed(self, member: int, reason: str, advice: str = "") -> None:
         """Record why ``member``, which may be this node, has not installed a snapshot."""

@@ -410,18 +410,14 @@ class Witnesses:
     def _quorum_needs(self, member: int) -> bool:
         """Return whether nothing is committed without a member.
 
-        Another one that lags may only have reconnected, and is counted on if the log has its
-        entries. Outside a dispute that ends when commits stall.
+        Another one that lags may only have reconnected. It is counted on if the log has its
+        entries, and it takes them.
         """
         facts, first = self._node.cluster.facts(), self._store.first_index()
-        progress = self._node.raft.prs.progress
-        has_waited = facts.stalled_index and not self.differing()
-        lagging = (
-            other
-            for other, lag in facts.lagging.items()
-            if lag.blocks_commits and (has_waited or progress[other].next_idx < first)
-        )
-        unable = {member, *facts.missing, *lagging} - {self._node.id}
+        progress, sync = self._node.raft.prs.progress, self._node.cluster.sync
+        without_log = (other for other in facts.lagging if progress[other].next_idx < first)
+        stuck = filter(sync.is_stuck, progress)
+        unable = {member, *facts.missing, *without_log, *stuck} - {self._node.id}
         return any(
             member in voters and len(voters - unable) < majority(len(voters))
             for voters in facts.voter_sets

@@ -602,3 +602,28 @@ def test_a_leader_in_a_dispute_hands_over_again_if_nothing_is_committed_otherwis
         for node_id in (2, 3, 4):
             with cluster[node_id].client(DEADLINE) as client:
                 assert client.kv.get("balance", consistency="stale").value == b"right"
+
+
+DISK_HANGS = """
+import os, time
+from raftd.consensus import flush
+
+def hang(self, *arguments, _flush=flush.Flusher._flush):
+    while os.path.exists({0!r}):
+        time.sleep(0.05)
+    return _flush(self, *arguments)
+
+flush.Flusher._flush, flush.INLINE_SECONDS_MAX = hang, -1
+"""
+
+
+def test_an_opponent_whose_disk_hangs_does_not_keep_a_snapshot_from_the_third_voter(short_dir):
+    with Incident() as cluster:
+        cluster[3].customize(DISK_HANGS.format(str(short_dir / "hangs")))
+        cluster.start_in_dispute()
+        cluster.go_on_without_the_log(1, 3)
+        (short_dir / "hangs").touch()
+        cluster[2].start()
+        cluster.put("later")
+        with cluster[2].client(DEADLINE) as client:
+            assert client.kv.get("balance").value == b"right"
