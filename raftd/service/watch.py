@@ -26,6 +26,8 @@ _UNREPORTED_MAX: Final = 500
 _UNREPORTED_SECONDS: Final = 1.0
 """How far, and for how long, a reader may advance without a progress report."""
 
+_OVERLOAD_PAUSE_SECONDS: Final = 1.0
+
 _FRAGMENT_BYTES_MAX: Final = limits.PEER_FRAME_BYTES_MAX
 """Changes in one reply to a client that cannot join parts; a frame has space for the rest."""
 _EVENT_OVERHEAD_BYTES: Final = 5
@@ -134,7 +136,9 @@ async def wait_for_data(service: Service, request: Request) -> None:
                     await service.linearize(Request())
                     return
                 except AdminError as error:
-                    if error.code not in (Code.NO_LEADER, Code.NO_QUORUM, Code.TIMEOUT):
+                    if error.code == Code.OVERLOADED:  # Often by the reads of other watches.
+                        await asyncio.sleep(_OVERLOAD_PAUSE_SECONDS)
+                    elif error.code not in (Code.NO_LEADER, Code.NO_QUORUM, Code.TIMEOUT):
                         raise
     except TimeoutError:
         raise service.member.consensus.cluster.no_leader_error() from None

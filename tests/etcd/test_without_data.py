@@ -271,3 +271,13 @@ def test_an_embedded_newcomer(short_dir):
             with pytest.raises(AdminError) as raised:
                 node.kv.get("k", consistency="stale", timeout=SECONDS)
             assert raised.value.code in ELSEWHERE
+
+
+@pytest.mark.long
+def test_more_watches_than_max_pending_wait_at_a_newcomer():
+    with running_raftd(1, "--state-machine", "kv", "--max-pending", "1") as cluster:
+        path = cluster.join(2, 1).socket
+        # In parallel, so that all but one find the limit reached.
+        with ThreadPoolExecutor() as pool:
+            asked = [pool.submit(in_frames, path, "watch", SECONDS) for _ in range(3)]
+        assert {each.result() for each in asked} <= ELSEWHERE
