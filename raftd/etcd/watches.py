@@ -10,9 +10,10 @@ from raftd.etcd.commands import copy_pair
 from raftd.etcd.errors import EtcdError, invalid
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service.changes import ChangeReader
-from raftd.service.watch import ProgressPacer, caught_up
+from raftd.service.watch import ProgressPacer, wait_for_data
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
 from raftd.state_machine.kv.records import DELETE
+from raftwire.admin import Request
 from raftwire.errors import AdminError
 from raftwire.limits import ADMIN_TASKS_MAX, ADMIN_TASKS_READER_MAX, MIB
 from raftwire.proto import kv_pb2 as kv
@@ -86,8 +87,7 @@ class WatchStream:
 
     async def _release(self) -> None:
         # Without a time limit: at the error of a read, etcd's client gives its watches up.
-        while not await caught_up(self._backend.service, self._call.request()):
-            pass
+        await wait_for_data(self._backend.service, Request())
         held, self._held, self._held_bytes = self._held, [], 0
         for request in held:
             self._answer(request)

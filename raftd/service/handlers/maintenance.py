@@ -58,7 +58,8 @@ class DataService(HandlerGroup):
 
     async def _snapshot_create(self, caller: Caller, request: Request) -> Message:
         if not self._view.has_data and why_not_serving(self._view.facts()) is None:
-            # With a majority, the first election is waited for.
+            # With a majority, the first election is waited for. Not by `wait_for_data`: unlike a
+            # watch, a snapshot may begin before this node has caught up.
             seconds = min(seconds_of(request), _CONFIRM_ELECTIONS * self._node.election_timeout)
             await self._node.until(lambda: self._view.has_data, self._node.loop.time() + seconds)
         self._require_data("make the snapshot")
