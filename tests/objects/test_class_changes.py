@@ -369,6 +369,22 @@ def test_the_type_of_a_field_is_the_same_if_its_class_is_defined_later(spelling)
         deploy(cluster, source(1, "Whole"))
 
 
+def test_the_type_of_a_field_is_the_same_if_only_type_checkers_import_its_class():
+    def source(annotation, imported="del Part"):
+        return (
+            "import typing, pydantic, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+            "@raftd.storable(name='Piece')\nclass Part(pydantic.BaseModel): n: int = 0\n"
+            f"{imported}\n@raftd.storable\n"
+            f"class Whole(pydantic.BaseModel): part: {annotation!r} = None"
+        )
+
+    cluster = Cluster(source("typing.Optional[Part]"))
+    deploy(cluster, source("Part | None"))
+    deploy(cluster, source("Part | None", imported=""))
+    with pytest.raises(Refused, match=r"Whole\.part has the type"):
+        deploy(cluster, source("list[Part]"))
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

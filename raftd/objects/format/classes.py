@@ -344,8 +344,11 @@ def _converted(kind: Any, name: str, field: Any, default: Any) -> Any:
 def _resolved(kind: type, annotation: Any) -> Any:
     """Return an annotation without the names that pydantic looks up only when it is first used."""
     holder = types.SimpleNamespace(__annotations__={"field": annotation})
-    with suppress(Exception):  # They are local to a function, or to the module of a base class.
-        return typing.get_type_hints(holder, vars(sys.modules[kind.__module__]), {})["field"]
+    # A declared class may be local to a function, or be imported only for type checkers.
+    declared = {each.__name__: each for each in list(BY_TYPE)}
+    with suppress(Exception):
+        names = declared | vars(sys.modules[kind.__module__])
+        return typing.get_type_hints(holder, names, {})["field"]
     return annotation
 
 
