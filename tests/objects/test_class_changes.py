@@ -342,6 +342,17 @@ def test_a_class_keeps_its_hash_while_a_set_or_a_key_holds_it(wrap):
         deploy(cluster, thawed)
 
 
+def test_a_class_with_hooks_keeps_its_hash_while_a_set_holds_it():
+    source = (
+        "import raftd\nclass Root(raftd.ReplicatedDict): pass\nclass Pair:\n"
+        "    def __init__(self, *both): self.both = both\n{}\n"
+        "raftd.storable(Pair, encode=lambda pair: pair.both, decode=lambda both: Pair(*both))"
+    )
+    equality = "    def __eq__(self, other): return self.both == other.both"
+    with pytest.raises(Refused, match="Pair has no hash"):
+        deploy(holding_a_pair(source.format(""), set), source.format(equality))
+
+
 @pytest.mark.parametrize("compare", [True, False])
 def test_a_class_with_a_hash_keeps_comparing_the_same_fields(compare):
     def change(frozen):

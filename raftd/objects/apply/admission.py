@@ -88,7 +88,7 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
-            elif form is not None and form.kind.__hash__ is None:
+            if form is not None and form.kind.__hash__ is None:
                 yield self._lost_hash(name, schema)
 
     def _lost_hash(self, name: str, schema: Schema) -> str:
@@ -97,7 +97,7 @@ class _Admission:
             if is_key:
                 return (
                     f"{name} has no hash any longer, and {where} has it in a set or as a key; keep"
-                    " it frozen, or first remove those values"
+                    " it frozen or give it a __hash__, or first remove those values"
                 )
         return ""
 

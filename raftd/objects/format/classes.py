@@ -97,7 +97,7 @@ class Form:
 
     def parts(self, text: _Text) -> dict[str, Part]:
         """Describe the fields or members; ``text`` returns the JSON of a value, if it has any."""
-        return dict.fromkeys(self.names, Part())
+        raise NotImplementedError
 
 
 class Hooks(Form):
@@ -122,6 +122,9 @@ class Hooks(Form):
 
     def _announced(self) -> list[str]:
         return self.names[1:]
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        return dict.fromkeys(self.names, Part(is_hashable=self.kind.__hash__ is not None))
 
 
 def version_name(version: int) -> str:
