@@ -20,7 +20,8 @@ import pytest
 
 import raftd
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.calls import outcome
+from raftd.objects.format.batch import batch_command
+from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from raftd.objects.format.codec import encode, without_notes
 from raftd.objects.state.lazy import LAZY_ITEMS_LEAST
 from raftd.state_machine.hosted import ApplyOutcome
@@ -56,7 +57,8 @@ ROWS = {
         "Flag: members get other values",
     ],
     "a field has another type": ["dataclass: a type changes", "pydantic model: a type changes"],
-    # These two have tests of their own below.
+    # These three have tests of their own below.
+    "it gains a hash": [],
     "it loses its hash": [],
     "`compare=` of a field changes": [],
     "a member of an enum is added": ["Enum: a member is added"],
@@ -340,6 +342,65 @@ def test_a_class_keeps_its_hash_while_a_set_or_a_key_holds_it(wrap):
     cluster.call(cluster.nodes[0], "set", "a", wrap([pair(1, 2)]))
     with pytest.raises(Refused, match="Pair has no hash"):
         deploy(cluster, thawed)
+
+
+_HASHING_CALLS = [
+    lambda pair: ("pairs.add", pair),
+    lambda pair: ("pairs.update", [(1, pair)]),
+    lambda pair: ("rows.set", "a", {pair}),
+    lambda pair: ("rows.set", "a", [{pair: 1}]),
+]
+
+
+def pairs_in_sets(frozen):
+    root = "raftd.Replicated):\n    def __init__(self):"
+    root += " self.pairs, self.rows = raftd.ReplicatedSet(), raftd.ReplicatedDict()"
+    return _PAIRS.format(frozen=frozen, compare=True).replace("raftd.ReplicatedDict): pass", root)
+
+
+@pytest.mark.parametrize("call", _HASHING_CALLS)
+@pytest.mark.parametrize("was_frozen", [False, True])
+def test_a_call_that_hashes_a_value_needs_the_hash_on_all_members(call, was_frozen):
+    cluster = Cluster(pairs_in_sets(was_frozen))
+    deploy(cluster, pairs_in_sets(not was_frozen), cluster.nodes[:1])
+    node = cluster.nodes[1 if was_frozen else 0]
+    pair = node.program.module.Pair(1)
+    cluster.call(node, "rows.set", "b", [pair, {1: pair}])
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.call(node, *call(pair))
+    # A client with the hash calls a node without it.
+    name, *args = call(pair)
+    command = ObjectCall(MethodSpec(outcome, name, ""), "", args, {}).command(utf8=True)
+    other = cluster.nodes[0 if was_frozen else 1]
+    other.program.enter()
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.propose(other, command)
+    cluster.call(cluster.nodes[0], *call(deploy(cluster, pairs_in_sets(True)).Pair(1)))
+    assert len(cluster.running()) == 3
+
+
+@pytest.mark.parametrize("call", _HASHING_CALLS)
+def test_a_member_that_was_killed_cannot_drop_a_hash_that_its_log_needs(call):
+    cluster = Cluster(pairs_in_sets(True))
+    first, *_, last = cluster.nodes
+    saved = last.checkpoint()
+    cluster.call(first, *call(first.program.module.Pair(1)))
+    last.start(Program(pairs_in_sets(False)), saved)
+    cluster.catch_up(last)
+    assert "hash of Pair, which this program lacks" in last.failure
+
+
+def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
+    cluster = Cluster(pairs_in_sets(False))
+    pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)
+    calls = [
+        ObjectCall(MethodSpec(outcome, "set", ""), "rows", ("a", pair), {}),
+        ObjectCall(MethodSpec(outcome, "add", ""), "pairs", (), {"item": pair}),
+    ]
+    cluster.propose(cluster.nodes[0], batch_command(calls[:1], (), 1))
+    cluster.nodes[0].program.enter()
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.propose(cluster.nodes[0], batch_command(calls, (), 1))
 
 
 def test_a_class_with_hooks_keeps_its_hash_while_a_set_holds_it():

@@ -8,6 +8,7 @@ from functools import cached_property, lru_cache
 from typing import NamedTuple
 
 from raftd.objects.apply import recording
+from raftd.objects.apply.admission import is_hashed
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
@@ -19,7 +20,7 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, is_tagged, own_schema
 from raftd.objects.format.features import (
     ROWS_VERSION,
     SCHEMAS_VERSION,
@@ -69,8 +70,15 @@ class Abilities:
         if self._parsed is None or self._parsed.data is not data:
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
-            with using_schemas(self._state.schemas):
-                command = parse_command(data)
+            try:
+                with using_schemas(self._state.schemas):
+                    command = parse_command(data)
+            except ValueError:
+                # A client may have another version of a class, and so may the other members.
+                for name, form in list(classes.BY_NAME.items()):
+                    if form.kind.__hash__ is None and is_hashed(self._state, data, name):
+                        raise Unreadable(f"a hash of {name}, for a set or a key") from None
+                raise
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
         return self._parsed
@@ -78,6 +86,8 @@ class Abilities:
     def lacks(self, data: bytes, features: frozenset[str]) -> str:
         """Return what a member with these features lacks for a command; empty if nothing."""
         try:
+            if is_tagged(data) and (name := self._differing_hash(data, features)):
+                return f"the same hash of {name} as another member"
             _, command, calls = self._parse(data)
         except RecursionError:
             return "the stack for arguments that are nested so deeply"
@@ -96,6 +106,18 @@ class Abilities:
         for need in sorted(command.needs):
             if lacking := _lacking(need, announced):
                 return lacking
+        return ""
+
+    def _differing_hash(self, data: bytes, features: frozenset[str]) -> str:
+        """Return a class that a command hashes, and that has gained or lost its hash somewhere."""
+        state = self._state
+        for name, theirs in recording.announced(features).items():
+            form, recorded = classes.BY_NAME.get(name), state.schemas.get(name)
+            if form is None or recorded is None:
+                continue
+            has_hash = recorded.is_hashable or own_schema(form).is_hashable
+            if theirs.is_hashable != has_hash and is_hashed(state, data, name):
+                return name
         return ""
 
     def unrecorded(self, data: bytes) -> str:

@@ -3,18 +3,20 @@
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from raftd.objects.apply.recording import own_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.calls import join
+from raftd.objects.format.batch import groups_in
+from raftd.objects.format.calls import Command, join
 from raftd.objects.format.codec import TAG, Need, decode, parse, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normalize, notes_in
 from raftd.objects.format.schemas import Schema
-from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
+from raftd.objects.format.tables import DICT, SET, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
@@ -48,6 +50,34 @@ def require_parts(needs: frozenset[Need]) -> None:
             continue
         if part in schema.parts and part not in form.name_set:
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
+
+
+def require_hashes(state: State, command: bytes) -> None:
+    """Stop at an argument in a set or a key, if its class has a hash in the log but not here.
+
+    Raises:
+        CannotApply: It has one.
+    """
+    for name, schema in state.schemas.items():
+        form = classes.BY_NAME.get(name)
+        is_lost = form is not None and form.kind.__hash__ is None and schema.is_hashable
+        if is_lost and is_hashed(state, command, name):
+            raise CannotApply(f"an argument needs the hash of {name}, which this program lacks")
+
+
+def is_hashed(state: State, command: bytes, name: str) -> bool:
+    """Return whether a command has an instance in a set or a key, or gives it to a `ReplicatedSet`.
+
+    It reads plain JSON, because a member without the hash cannot decode such arguments.
+    """
+    with suppress(ValueError, TypeError, LookupError, AttributeError):  # It is malformed.
+        for group in groups_in(Command(*parse(command)[:4])):
+            path = group.name.rpartition(".")[0]
+            marker = state.row(path) if path else state.objects[""]._raftd_marker
+            found = _walk([group.arguments, group.kwargs], name, marker == SET)
+            if any(is_key for _, is_key in found):
+                return True
+    return False
 
 
 class _Admission:
@@ -92,8 +122,7 @@ class _Admission:
                 yield self._lost_hash(name, schema)
 
     def _lost_hash(self, name: str, schema: Schema) -> str:
-        had_one = any(part.is_hashable and not part.is_retired for part in schema.parts.values())
-        for where, _, is_key in self._instances(name) if had_one else ():
+        for where, _, is_key in self._instances(name) if schema.is_hashable else ():
             if is_key:
                 return (
                     f"{name} has no hash any longer, and {where} has it in a set or as a key; keep"

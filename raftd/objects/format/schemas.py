@@ -64,6 +64,10 @@ class Schema:
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
+    @cached_property
+    def is_hashable(self) -> bool:
+        return any(part.is_hashable and not part.is_retired for part in self.parts.values())
+
     def text(self) -> str:
         return self._text
 
@@ -133,8 +137,8 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
         return part
     if len({(each.default, each.is_required) for each in found}) == 1:
         part = part._replace(default=found[0].default, is_required=found[0].is_required)
-    if found:
-        part = part._replace(is_hashable=any(each.is_hashable for each in found))
+    if len({each.is_hashable for each in found}) == 1:
+        part = part._replace(is_hashable=found[0].is_hashable)
     return part._replace(is_retired=not found)
 
 
