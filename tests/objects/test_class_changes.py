@@ -390,6 +390,17 @@ def test_a_member_that_was_killed_cannot_drop_a_hash_that_its_log_needs(call):
     assert "hash of Pair, which this program lacks" in last.failure
 
 
+@pytest.mark.parametrize("initial", ["{Pair(1): 5}", "raftd.ReplicatedSet([Pair(1)])"])
+def test_an_initial_value_needs_a_hash_that_all_members_have(initial):
+    cluster = Cluster(pairs_in_sets(False))
+    both = f"{pairs_in_sets(True).rstrip()}; self.first = {initial}"
+    with pytest.raises(Refused, match=r"Pair gains a hash.*first.*before"):
+        deploy(cluster, both)
+    deploy(cluster, f"{pairs_in_sets(True).rstrip()}; self.plain = [Pair(1)]")
+    pair = deploy(cluster, both).Pair
+    assert list(cluster.nodes[0].root.first) == [pair(1)]
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)
