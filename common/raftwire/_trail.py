@@ -6,12 +6,15 @@ Such a cluster usually has the id of the old one, and it gives out the same revi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from raftwire.errors import AdminError, Code
 from raftwire.proto.admin_pb2 import QueryReply, WatchReply
 
 T = TypeVar("T")
+
+_NOT_BEGUN: Final = 1
+"""The ``birth_ms`` of a cluster whose clock has not begun; 0 is that of a node that cannot tell."""
 
 
 class Trail:
@@ -27,8 +30,9 @@ class Trail:
 
     def note(self, reply: QueryReply | WatchReply) -> QueryReply | WatchReply:
         """Return a reply; raise CLUSTER_MISMATCH if it is of another history."""
-        self._birth_ms = self._birth_ms or reply.birth_ms
-        if reply.birth_ms not in (0, self._birth_ms):
+        if self._birth_ms <= _NOT_BEGUN:
+            self._birth_ms = reply.birth_ms
+        elif reply.birth_ms not in (0, self._birth_ms):
             raise _made_anew("its data has another origin")
         self._index = max(self._index, reply.index)
         return reply

@@ -54,8 +54,10 @@ class ClusterClock:
 
     @property
     def birth_ms(self) -> int:
-        """The time of `first_reading`; 0 before it, and while it is provisional in old data."""
-        return self._times[0] if self._indexes and self._indexes[0] else 0
+        """The time of `first_reading`; 1 before it, and 0 while it is provisional in old data."""
+        if not self._indexes:
+            return 1
+        return self._times[0] if self._indexes[0] else 0
 
     def start(self, index: int, time_ms: int) -> None:
         """Set a clock that was never advanced to ``time_ms``, at entry ``index``."""

@@ -72,6 +72,38 @@ def test_a_new_cluster_with_the_same_id_ends_them(old_writes, new_writes):
 
 
 @pytest.mark.long
+def test_a_new_cluster_whose_clock_has_not_begun_ends_them():
+    with running_cluster(1, "--state-machine", "kv") as cluster, readers(cluster[1]) as nexts:
+        # As when a waiting client writes before the new leader has heard from every member.
+        cluster[1].arguments += ["--max-cluster-version", "1"]
+        make_anew(cluster)
+        with cluster[1].client(DEADLINE) as client:
+            for _ in range(20):
+                claim(client, "new")
+        check_all_end(nexts)
+
+
+@pytest.mark.long
+def test_they_outlast_the_beginning_of_the_clock():
+    options = "--state-machine", "kv", "--max-cluster-version", "1"
+    with running_cluster(1, *options) as cluster, readers(cluster[1]) as nexts:
+        cluster[1].kill()
+        cluster[1].arguments += ["--history-age", "8s"]  # The clock then advances sooner.
+        cluster.start()
+        with cluster[1].client(DEADLINE) as client:
+
+            def has_begun():
+                client.kv.put("other", "")
+                client.kv.get("other")
+                return client.last.query.birth_ms > 1
+
+            wait_for("the clock to begin", has_begun)
+            held = client.holder("job")
+            client.kv.put(held.key, "later", lease=held.lease)
+        assert [read() for read in nexts] == [b"later"] * 4
+
+
+@pytest.mark.long
 def test_they_outlast_a_restore_that_has_all_their_changes(short_dir):
     with running_cluster(1, "--state-machine", "kv") as cluster, readers(cluster[1]) as nexts:
         node, saved = cluster[1], short_dir / "saved"
