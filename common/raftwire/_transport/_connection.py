@@ -6,9 +6,10 @@ import socket
 from collections import deque
 from contextlib import suppress
 from math import inf
-from os import getpid
+from os import getpid, register_at_fork
 from time import monotonic
 from typing import Any, Final
+from weakref import ref
 
 from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_taken
 from raftwire._transport._channel import Channel
@@ -34,6 +35,20 @@ _WRITE_SLICE_S: Final = 0.02
 _WAIT_MAX_S: Final = 3600.0
 """Sockets take no infinite timeout."""
 
+_connections: Final[set[ref[Connection]]] = set()
+"""Not a WeakSet: its callback is in Python, and would swallow an interrupt."""
+
+
+def _close_inherited() -> None:
+    """Under gevent a child has the greenlets that wait in ``recv`` for the parent's responses."""
+    for reference in _connections.copy():
+        if (connection := reference()) is not None:
+            with suppress(OSError):
+                connection.close()
+
+
+register_at_fork(after_in_child=_close_inherited)
+
 
 class Connection:
     """A socket and its channel. One thread uses it at a time; any may `interrupt` it."""
@@ -44,6 +59,7 @@ class Connection:
         self.inbox: deque[Response] = deque()
         self._sock: socket.socket | None = None
         self._timeout: float | None = None  # Of the socket; setting it takes a system call.
+        _connections.add(ref(self, _connections.discard))
 
     def open(self, deadline: float, waits: Waits, *, unproven: bool) -> None:
         """Connect, or raise an AdminError."""

@@ -423,3 +423,33 @@ def test_under_gevent_a_forked_child_does_not_renew_the_lock_of_its_parent(singl
     command = [sys.executable, "-c", GEVENT_FORK, single, str(DEADLINE)]
     ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
     assert ended.stdout == b"free\n"
+
+
+GEVENT_WATCH = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, sys, time, raftwire
+from itertools import islice
+client = raftwire.Client(sys.argv[1])
+watch = client.kv.watch("watched", timeout=float(sys.argv[2]))
+seen = []
+reader = gevent.spawn(lambda: [seen.append(event.kv.value) for event in islice(watch, 2)])
+client.kv.put("watched", "first")
+while not seen:
+    time.sleep(0.001)
+if not os.fork():
+    client.kv.put("watched", "second")
+    reader.join()
+    os._exit(0)
+monkey.get_original("os", "waitpid")(-1, 0)  # The parent's reader cannot run meanwhile.
+client.kv.put("watched", "third")
+reader.join()
+print(*map(bytes.decode, seen))
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_a_forked_child_takes_no_change_from_the_watch_of_its_parent(single):
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_WATCH, single, str(DEADLINE)]
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
