@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from os import getpid
 from typing import Protocol, TypeVar
 
@@ -155,7 +156,9 @@ class Keeper(BaseKeeper):
             reason = self._client._perform(self.tenure.keep(self._is_to_renew), self._keeping)
         except BaseException as error:
             reason = f"the thread that renews the lease failed with {error!r}"
-        if not self._is_to_renew():
+        if self.is_inherited:
+            Waits().sleep(inf)  # A thread that ends in gevent's child prints a KeyError.
+        if not self.is_wanted():
             return
         with self._reporting:
             if self._keeping.ended:

@@ -422,7 +422,7 @@ def test_under_gevent_a_forked_child_does_not_renew_the_lock_of_its_parent(singl
     pytest.importorskip("gevent")
     command = [sys.executable, "-c", GEVENT_FORK, single, str(DEADLINE)]
     ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert ended.stdout == b"free\n"
+    assert (ended.stdout, ended.stderr) == (b"free\n", b"")
 
 
 GEVENT_WATCH = """
