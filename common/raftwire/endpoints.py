@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from raftwire.errors import LocalError
@@ -45,6 +46,7 @@ def is_url(endpoint: str) -> bool:
     return "://" in endpoint and not endpoint.startswith("/") and type(endpoint) is not InProcess
 
 
+@lru_cache(maxsize=256)  # It imports, which fails when a lock is released at the exit.
 def parse_url(text: str) -> Url:
     """Read ``https://HOST:PORT`` or ``http://HOST:PORT``, or raise a LocalError that says why."""
     from raftwire.values import parse_address, split_address

@@ -65,10 +65,8 @@ class Channel:
         self._route = route
         self._tls: Session | None = None
         if self.url is not None and self.url.secure:
-            from raftwire._transport import _tls
-
             assert certificates is not None
-            self._tls = _tls.Session(certificates, endpoint, self.url.host)
+            self._tls = certificates.new_session(endpoint, self.url.host)
         self._decoder = FrameDecoder(ADMIN_RESPONSE_BYTES_MAX)
         self._joiner = Joiner()
         self._last_id = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from collections import deque
 from contextlib import suppress
 from math import inf
@@ -219,6 +220,8 @@ def _is_wait_over(error: OSError) -> bool:
 
 def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
     """Resolve a name in a thread, because the resolver takes no timeout."""
+    if sys.is_finalizing():  # No thread would run.
+        return resolve(url)
     from threading import Thread
 
     done = Wakeup()

@@ -57,6 +57,10 @@ class Certificates:
                 self._context, self._stamp = context, stamp
         return self._context
 
+    def new_session(self, endpoint: str, host: str) -> Session:
+        """Return the TLS state of a new connection."""
+        return Session(self, endpoint, host)
+
     def _file_stamps(self) -> list[tuple[int, int, int]]:
         stamp = []
         for path in filter(None, (self._cacert, self._cert, self._key)):

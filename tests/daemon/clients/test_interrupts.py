@@ -16,7 +16,8 @@ import pytest
 from raftwire import AdminError, AsyncClient, Client
 from raftwire._locks._keeper import Keeper
 from raftwire._transport._waits import new_rlock
-from tests.harness.processes import DEADLINE, environment, wait_for
+from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
+from tests.harness.remote import client_files, secure
 
 TTL = 3600
 
@@ -386,7 +387,7 @@ def test_a_burst_of_real_signals_at_worst_lets_the_lease_expire(client, rounds, 
 
 SUSPENDED_AT_EXIT = """
 import sys, raftwire
-client = raftwire.Client(sys.argv[1])
+client = raftwire.Client(sys.argv[1], **dict(each.split("=") for each in sys.argv[2:]))
 def job():
     with client.lock("suspended", ttl=3600):
         yield
@@ -403,6 +404,23 @@ def test_a_generator_that_is_suspended_at_the_exit_releases_its_lock(client, sin
     )
     assert (ended.returncode, ended.stderr) == (0, b"")
     assert client.holder("suspended") is None
+
+
+@pytest.mark.long
+def test_a_lock_is_released_at_the_exit_over_tls_and_with_a_host_name():
+    with Cluster(1) as cluster:
+        folder, ports = secure(cluster, hosts="127.0.0.1,localhost")
+        cluster.start()
+        files = [f"{name}={path}" for name, path in client_files(folder).items()]
+        for host in ("127.0.0.1", "localhost"):
+            url = f"https://{host}:{ports[1]}"
+            command = [sys.executable, "-c", SUSPENDED_AT_EXIT, url, *files]
+            ended = subprocess.run(
+                command, check=False, env=environment(), capture_output=True, timeout=DEADLINE
+            )
+            assert (ended.returncode, ended.stderr) == (0, b"")
+            with cluster.client(timeout=DEADLINE) as client:
+                assert client.holder("suspended") is None
 
 
 GEVENT_FORK = """
