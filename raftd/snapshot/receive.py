@@ -68,6 +68,10 @@ class Receiver:
         """Whether a snapshot is being received or installed."""
         return self._session is not None
 
+    def is_catching_up(self) -> bool:
+        """Return whether a leader's snapshot is being received or installed."""
+        return self._session is not None and not self._session.repairs
+
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
         """Start the task that serves a new snapshot connection."""
         task = asyncio.create_task(self._run(session))

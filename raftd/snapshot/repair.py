@@ -121,6 +121,8 @@ class Repair:
         self._task: asyncio.Task[RepairPlan] | None = None
         self.awaits = 0  # The member whose snapshot is awaited; 0: none.
         self.log_needed_from = 0  # The first entry that must be kept meanwhile; 0: none.
+        self.is_catching_up: Callable[[], bool] = lambda: False
+        """Returns whether a leader's snapshot is being received or installed."""
 
     # --- the former state ---------------------------------------------------------------------
 
@@ -202,6 +204,7 @@ class Repair:
     async def _run(self, plan: RepairPlan, ask: AskForState) -> RepairPlan:
         node, witnesses = self._node, self._witnesses
         if plan.source:
+            await self._after_catching_up()
             await self.save_if_different()
             await self._take_state(plan.source, ask)
         await self._while_applying(lambda: not witnesses.standing.repaired_at, witnesses.ask)
@@ -237,9 +240,16 @@ class Repair:
                         error.retryable = False
                         raise
                 await asyncio.sleep(self._node.election_timeout)
+                await self._after_catching_up()
                 _, source = choose_source(self._node, self._witnesses)
         finally:
             self.awaits = self.log_needed_from = 0
+
+    async def _after_catching_up(self) -> None:
+        """Wait for the end of a leader's snapshot: meanwhile this node accepts no other."""
+        node = self._node
+        while self.is_catching_up():
+            await node.until(lambda: not self.is_catching_up(), node.loop.time() + REPORT_SECONDS)
 
     def _lowest_useful_index(self) -> int:
         """Return the index below which a snapshot cannot repair this node.

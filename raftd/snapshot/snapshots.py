@@ -56,6 +56,7 @@ class Snapshots:
         self._receiver = Receiver(
             node, replica, files, witnesses, self.repair, threads, self._maker.installed
         )
+        self.repair.is_catching_up = self._receiver.is_catching_up
         self._unverified = self._receiver.unverified
         self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
         files.is_own = self._is_own

@@ -1,5 +1,6 @@
 """``raftctl repair`` gives an outvoted member the majority's state, and keeps its former one."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -287,3 +288,20 @@ def test_its_refusal_names_the_remedy_if_the_majority_is_one_member_and_its_copy
     raftctl("member", "replace", 3, f"4={cluster.join(4, 1).address}", "--yes", node=cluster[1])
     cluster[3].kill()
     cluster.check_sound(balance="right")
+
+
+@pytest.mark.long
+def test_it_waits_for_the_snapshot_by_which_the_member_catches_up():
+    with Incident(3, "--snapshot-rate", "128KiB") as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        cluster[3].terminate()  # As if to remove the cause.
+        for number in range(6):  # The transfer outlasts all attempts of a repair.
+            cluster.put(f"large{number}", os.urandom(100_000))
+        cluster.go_on_without_the_log(1, 2)
+        cluster[3].start()
+        wait_for("the transfer", lambda: any((cluster[3].data_dir / "snapshots").glob("*.part")))
+        backup = repair(cluster[3])["backup"]
+        cluster.check_sound(balance="right")
+        assert value_in(backup) == faulty.WRONG
