@@ -69,8 +69,11 @@ class Receiver:
         return self._session is not None
 
     def is_catching_up(self) -> bool:
-        """Return whether a leader's snapshot is being received or installed."""
-        return self._session is not None and not self._session.repairs
+        """Return whether a leader's snapshot is being installed, or the present one's received."""
+        session = self._session
+        if session is None or session.repairs:
+            return False
+        return session.installing or session.message.term >= self._node.raft.term
 
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
         """Start the task that serves a new snapshot connection."""
@@ -149,7 +152,7 @@ class Receiver:
         """Make ``session`` the active transfer; return the reason if it is refused.
 
         An offer from a newer leader, or a new connection from the same one, replaces a running
-        download, whose sender may be gone.
+        download, whose sender may be gone. One for a repair replaces any but the present leader's.
         """
         if session.peer_id in self._witnesses.outvoted():
             return f"node {session.peer_id} is outvoted"
@@ -159,10 +162,12 @@ class Receiver:
         if previous is not None:
             if previous.installing:
                 return "another snapshot is being installed"
-            if (session.repairs and not previous.repairs) or (
-                previous.peer_id != session.peer_id
-                and previous.message.term >= session.message.term
-            ):
+            if session.repairs:
+                replaces = not self.is_catching_up()
+            else:
+                is_newer = session.message.term > previous.message.term
+                replaces = is_newer or session.peer_id == previous.peer_id
+            if not replaces:
                 return "another snapshot is being received"
             previous.lost()
             previous.wire.hang_up()

@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -305,3 +306,26 @@ def test_it_waits_for_the_snapshot_by_which_the_member_catches_up():
         backup = repair(cluster[3])["backup"]
         cluster.check_sound(balance="right")
         assert value_in(backup) == faulty.WRONG
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sender", ["leader", "source"])
+def test_a_transfer_whose_sender_hangs_does_not_hold_it_up(sender):
+    with Incident(5, "--snapshot-rate", "128KiB") as cluster:
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        if sender == "leader":
+            cluster[3].terminate()
+        for number in range(2):
+            cluster.put(f"large{number}", os.urandom(100_000))
+        if sender == "leader":
+            cluster.go_on_without_the_log(1)  # The next leader has the entries.
+            cluster.restart(3)
+        with ThreadPoolExecutor() as pool, cluster[3].client(DEADLINE) as client:
+            running = pool.submit(client.repair, timeout=DEADLINE)
+            folder = cluster[3].data_dir / "snapshots"
+            wait_for("the transfer", lambda: any(folder.glob("*.part")))
+            cluster[1 if sender == "leader" else 2].signal(signal.SIGSTOP)
+            assert running.result().node == 3
+            assert client.kv.get("balance").value == b"right"
