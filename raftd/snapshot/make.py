@@ -83,6 +83,7 @@ class SnapshotMaker:
         self._files = files
         self._threads = threads
         self._task: asyncio.Task[SnapshotFile] | None = None
+        self._abandoned: asyncio.Task[SnapshotFile] | None = None
         self._index = 0
         self._make_after = 0.0
         # The index and the total bytes written at the last snapshot.
@@ -140,8 +141,8 @@ class SnapshotMaker:
             return newest
         try:
             # A snapshot in progress may have started at an earlier index.
-            file = await asyncio.shield(self.make())
-            return file if file.header.index >= wanted else await asyncio.shield(self.make())
+            file = await self._made()
+            return file if file.header.index >= wanted else await self._made()
         except OSError as error:
             raise AdminError(
                 Code.QUOTA,
@@ -150,6 +151,19 @@ class SnapshotMaker:
                 # A client would otherwise repeat it in silence, and fill the disk each time.
                 retryable=False,
             ) from None
+
+    async def _made(self) -> SnapshotFile:
+        """Wait for `make`, which goes on if the caller is cancelled."""
+        task = self.make()
+        await asyncio.wait([task])
+        if task is self._abandoned:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"a repair has replaced the state of node {self._node.id} during the snapshot",
+                hint="the former state is in the folder `saved` of its data directory; repeat the"
+                " command for the new one",
+            )
+        return task.result()
 
     async def _make(self) -> SnapshotFile:
         started = self._node.loop.time()
@@ -219,6 +233,11 @@ class SnapshotMaker:
             return self._index
         newest = self._files.latest()
         return self._applier.index if newest is None else newest.header.index
+
+    def abandon(self) -> None:
+        """Cancel the snapshot in progress because a repair replaces its state."""
+        self._abandoned = self._task
+        self.close()
 
     def close(self) -> None:
         """Cancel the snapshot in progress."""

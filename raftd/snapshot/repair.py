@@ -274,7 +274,7 @@ class Repair:
         if not self._witnesses.standing.outvoted_at:
             return "this node is not outvoted"
         # No file of the former state may outlive it: it could be sent to another member.
-        self._maker.close()
+        self._maker.abandon()
         for other in self._files.list():
             if other.id != file.id:
                 self._files.remove(other)

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -329,3 +330,46 @@ def test_a_transfer_whose_sender_hangs_does_not_hold_it_up(sender):
             cluster[1 if sender == "leader" else 2].signal(signal.SIGSTOP)
             assert running.result().node == 3
             assert client.kv.get("balance").value == b"right"
+
+
+SNAPSHOTS_WAIT = """
+import asyncio, pathlib
+from raftd.snapshot.make import SnapshotMaker
+
+async def fresh(self, fresh=SnapshotMaker.fresh):
+    self._node.log.warning("snapshot wanted")
+    return await fresh(self)
+
+async def make(self, make=SnapshotMaker._make):
+    while pathlib.Path({0!r}).exists():
+        await asyncio.sleep(0.05)
+    return await make(self)
+
+SnapshotMaker.fresh, SnapshotMaker._make = fresh, make
+"""
+
+
+@contextmanager
+def slow_snapshots(folder):
+    """Node 3 is outvoted. A node finishes no snapshot while ``folder`` has a file of its id."""
+    with ThreadPoolExecutor() as pool, Incident() as cluster:
+        for node in cluster.nodes.values():
+            node.customize(SNAPSHOTS_WAIT.format(str(folder / str(node.id))))
+        cluster.start()
+        cluster.lead(1)
+        cluster.outvote(3)
+        yield cluster, pool
+
+
+@pytest.mark.long
+def test_a_backup_of_the_state_that_it_replaces_gets_an_answer(short_dir):
+    with slow_snapshots(short_dir) as (cluster, pool), cluster[3].client(DEADLINE) as client:
+        (short_dir / "2").touch()
+        running = pool.submit(client.repair)
+        wait_for("the saved state", lambda: logged(cluster[3], "state saved"))
+        (short_dir / "3").touch()
+        backup = pool.submit(client.snapshot_save, len, force=True)
+        wait_for("the backup to begin", lambda: logged(cluster[3], "snapshot wanted") == 2)
+        (short_dir / "2").unlink()
+        assert running.result(DEADLINE).node == 3
+        assert "`saved`" in backup.exception(DEADLINE).hint
