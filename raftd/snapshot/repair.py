@@ -119,6 +119,7 @@ class Repair:
         self._witnesses = witnesses
         self._files, self._maker, self._threads = files, maker, threads
         self._task: asyncio.Task[RepairPlan] | None = None
+        self._saving: asyncio.Task[None] | None = None
         self.awaits = 0  # The member whose snapshot is awaited; 0: none.
         self.log_needed_from = 0  # The first entry that must be kept meanwhile; 0: none.
         self.is_catching_up: Callable[[], bool] = lambda: False
@@ -138,7 +139,13 @@ class Repair:
         standing = self._witnesses.standing
         if not (standing.outvoted_at or standing.disputes):
             return
-        path, file = self._backup_path(), await self._maker.fresh()
+        # A repair and a leader's snapshot may both ask, and the file can be moved only once.
+        if self._saving is None or self._saving.done():
+            self._saving = asyncio.create_task(self._save(self._backup_path()), name="save")
+        await asyncio.shield(self._saving)
+
+    async def _save(self, path: Path) -> None:
+        file = await self._maker.fresh()
 
         def move() -> None:
             path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -305,5 +312,6 @@ class Repair:
 
     def close(self) -> None:
         """Stop; the command can be repeated after the next start."""
-        if self._task is not None:
-            self._task.cancel()
+        for task in (self._task, self._saving):
+            if task is not None:
+                task.cancel()

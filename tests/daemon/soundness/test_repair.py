@@ -20,6 +20,7 @@ from tests.daemon.soundness.incident import (
     saved,
     value_in,
     wait_for_dispute,
+    wait_for_ticks,
 )
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl, run_ctl
@@ -373,3 +374,25 @@ def test_a_backup_of_the_state_that_it_replaces_gets_an_answer(short_dir):
         (short_dir / "2").unlink()
         assert running.result(DEADLINE).node == 3
         assert "`saved`" in backup.exception(DEADLINE).hint
+
+
+@pytest.mark.long
+def test_it_shares_the_saving_of_the_state_with_a_snapshot_of_the_leader(short_dir):
+    with slow_snapshots(short_dir) as (cluster, pool):
+        cluster[3].terminate()
+        cluster.go_on_without_the_log(1, 2)
+        (short_dir / "1").touch()
+        (short_dir / "3").touch()
+        cluster.restart(3)
+        with cluster[3].client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the saving to begin", lambda: logged(cluster[3], "snapshot wanted"))
+            (short_dir / "1").unlink()
+            folder = cluster[3].data_dir / "snapshots"
+            wait_for("the leader's snapshot", lambda: any(folder.glob("*.raftsnap")))
+            wait_for_ticks(cluster[3], 5)
+            (short_dir / "3").unlink()
+            backup = running.result(DEADLINE).backup
+        assert "cannot be saved" not in cluster[3].log_path.read_text()
+        cluster.check_sound(balance="right")
+        assert value_in(backup) == faulty.WRONG
