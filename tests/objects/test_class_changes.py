@@ -401,6 +401,25 @@ def test_an_initial_value_needs_a_hash_that_all_members_have(initial):
     assert list(cluster.nodes[0].root.first) == [pair(1)]
 
 
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "class Pair(enum.Enum):\n    A = 1\n    if not {}: __eq__ = lambda a, b: a is b",
+        "@dataclasses.dataclass(frozen={})\nclass Pair:\n    def __init__(self, _): pass",
+    ],
+)
+def test_the_hash_of_an_enum_or_a_class_without_fields_is_recorded(kind):
+    source = "import dataclasses, enum, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+    source += f"@raftd.storable\n{kind}"
+    cluster = Cluster(source.format(False))
+    pair = deploy(cluster, source.format(True), cluster.nodes[:1]).Pair(1)
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.call(cluster.nodes[0], "set", "a", {pair})
+    cluster.call(cluster.nodes[0], "set", "a", {deploy(cluster, source.format(True)).Pair(1)})
+    with pytest.raises(Refused, match="Pair has no hash"):
+        deploy(cluster, source.format(False))
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)

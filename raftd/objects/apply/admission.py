@@ -118,8 +118,7 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
-            # Only the parts record the hash, and a class may have no fields.
-            if schema.parts and own[name].parts and schema.is_hashable != own[name].is_hashable:
+            if schema.is_hashable != own[name].is_hashable:
                 yield self._lost_hash(name) if schema.is_hashable else self._gained_hash(name)
 
     def _lost_hash(self, name: str) -> str:

@@ -124,7 +124,7 @@ class Hooks(Form):
         return self.names[1:]
 
     def parts(self, text: _Text) -> dict[str, Part]:
-        return dict.fromkeys(self.names, Part(is_hashable=self.kind.__hash__ is not None))
+        return dict.fromkeys(self.names, Part())
 
 
 def version_name(version: int) -> str:
@@ -292,7 +292,6 @@ class Record(Form):
                 default,
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
-                is_hashable=self.kind.__hash__ is not None,
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.

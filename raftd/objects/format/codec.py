@@ -281,7 +281,8 @@ def own_schema(form: classes.Form) -> Schema:
         outer, applying.version = applying.version, 0  # Its factories get no recorded defaults.
         try:
             with using(OUTSIDE):
-                form.schema = Schema(form.family, form.parts(text_of))
+                is_hashable = form.kind.__hash__ is not None
+                form.schema = Schema(form.family, form.parts(text_of), is_hashable=is_hashable)
         finally:
             applying.version = outer
     return form.schema

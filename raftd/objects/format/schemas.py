@@ -35,7 +35,6 @@ class Part(NamedTuple):
     default: str | None = None  # For new instances; None if it has none, or a random one.
     is_required: bool = False
     is_compared: bool = True
-    is_hashable: bool = False  # Its class has a hash, so sets and keys may hold the instances.
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
@@ -54,6 +53,7 @@ class Schema:
 
     Attributes:
         number: Counts the changes of a recorded schema, so that a late proposal undoes none.
+        is_hashable: The class has a hash, so sets and keys may hold its instances.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -61,12 +61,9 @@ class Schema:
     family: str
     parts: dict[str, Part]
     number: int = 0
+    is_hashable: bool = False
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
-
-    @cached_property
-    def is_hashable(self) -> bool:
-        return any(part.is_hashable and not part.is_retired for part in self.parts.values())
 
     def text(self) -> str:
         return self._text
@@ -78,7 +75,8 @@ class Schema:
             for part in set(self.parts.values())
         }
         parts = {name: written[part] for name, part in self.parts.items()}
-        return json.dumps([self.family, self.number, parts], separators=(",", ":"))
+        hashing = [True] if self.is_hashable else []
+        return json.dumps([self.family, self.number, parts, *hashing], separators=(",", ":"))
 
     @classmethod
     def parse(cls, text: str, codec: Any = None) -> "Schema":
@@ -87,9 +85,9 @@ class Schema:
 
 
 @lru_cache(1024)
-def _parse(text: str) -> tuple[str, dict[str, Part], int]:
+def _parse(text: str) -> tuple[str, dict[str, Part], int, bool]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
-    family, number, given = json.loads(text)
+    family, number, given, *hashing = json.loads(text)
     usual = Part()
     parts = {name: usual if part == {} else Part(**part) for name, part in given.items()}
     if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
@@ -98,26 +96,29 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int]:
         values = [json.loads(each) for each in (part.first, part.default) if each is not None]
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
-    return family, parts, number
+    return family, parts, number, hashing == [True]
 
 
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
     """Return the next schema to record, given those of all members; None if there is none."""
     members = [each for at, each in enumerate(members) if each not in members[:at]]
-    if recorded is not None and members and all(each.parts == recorded.parts for each in members):
-        return None
+    hashes = {each.is_hashable for each in members}
+    is_hashable = all(hashes) if recorded is None or len(hashes) == 1 else recorded.is_hashable
     if recorded is None:
         # Stored values may have any part that some member has.
         parts = {key: part for member in members for key, part in member.parts.items()}
-        result = Schema(members[0].family, parts, 1)
+        result = Schema(members[0].family, parts, 1, is_hashable)
     else:
+        keeps_hash = is_hashable == recorded.is_hashable
+        if keeps_hash and members and all(each.parts == recorded.parts for each in members):
+            return None
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
             if key not in parts and all(key in member.parts for member in members):
                 parts[key] = part._replace(is_added=True, is_implied=True)
-        if parts == recorded.parts:
+        if keeps_hash and parts == recorded.parts:
             return None
-        result = Schema(recorded.family, parts, recorded.number + 1)
+        result = Schema(recorded.family, parts, recorded.number + 1, is_hashable)
     return None if any(conflict(name, result, member) for member in members) else result
 
 
@@ -137,8 +138,6 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
         return part
     if len({(each.default, each.is_required) for each in found}) == 1:
         part = part._replace(default=found[0].default, is_required=found[0].is_required)
-    if len({each.is_hashable for each in found}) == 1:
-        part = part._replace(is_hashable=found[0].is_hashable)
     return part._replace(is_retired=not found)
 
 
@@ -176,25 +175,25 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     if required := [key for key in new if own.parts[key].is_required]:
         return f"the new field {name}.{required[0]} has no default for older values; give it one"
     changes = (
-        _change(f"{name}.{key}", own.family, recorded.parts[key], part)
+        _change(f"{name}.{key}", own, recorded.parts[key], part)
         for key, part in own.parts.items()
         if recorded.parts.get(key, part) != part
     )
     return next(filter(None, changes), "")
 
 
-def _change(name: str, family: str, recorded: Part, own: Part) -> str:
+def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
     if own.type != recorded.type:
         return (
             f"{name} has the type {own.type} instead of {recorded.type}, and pydantic would convert"
             " it differently on each member; keep the field, and add another one"
         )
-    if own.is_hashable and own.is_compared != recorded.is_compared:
+    if schema.is_hashable and own.is_compared != recorded.is_compared:
         return (
             f"{name} has compare={own.is_compared}, which changes what sets and keys tell apart;"
             f" give it compare={recorded.is_compared}, or declare the class under another name"
         )
-    if family not in RECORDS:
+    if schema.family not in RECORDS:
         if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
             return (
                 f"{name} equals {own.first or 'no value'} instead of {recorded.first or 'none'},"
