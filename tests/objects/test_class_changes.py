@@ -420,6 +420,16 @@ def test_the_hash_of_an_enum_or_a_class_without_fields_is_recorded(kind):
         deploy(cluster, source.format(False))
 
 
+def test_a_default_that_hashes_a_value_needs_the_hash_on_all_members():
+    order = "\n@raftd.storable\n@dataclasses.dataclass\nclass Order:\n    n: int = 0\n"
+    cluster = Cluster(pairs_in_sets(False) + order)
+    new = f"{pairs_in_sets(True)}{order}    pairs: frozenset = frozenset({{Pair(1)}})"
+    first = cluster.nodes[0]
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.call(first, "rows.set", "a", deploy(cluster, new, [first]).Order())
+    cluster.call(first, "rows.set", "a", deploy(cluster, new).Order())
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)

@@ -246,7 +246,9 @@ def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
         if tag == "class":
             if payload[0] == name:
                 yield Stored(name, payload[1], notes_in(data)), is_key
-            yield from _walk(payload[1], name, is_key)
+            yield from _walk(payload[1:], name, is_key)
+        elif tag == "defaults":
+            yield from _walk(json.loads(payload), name, is_key)
         elif tag.lower().endswith(("dict", "counter")):
             for key, value in payload:
                 yield from _walk(key, name, True)
