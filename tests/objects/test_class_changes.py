@@ -430,6 +430,16 @@ def test_a_default_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster.call(first, "rows.set", "a", deploy(cluster, new).Order())
 
 
+def test_an_initial_value_that_is_not_sent_needs_no_hash():
+    frozen = f"{pairs_in_sets(True).rstrip()}; self.first = raftd.ReplicatedSet([Pair(1)])"
+    cluster = Cluster(frozen)
+    cluster.call(cluster.nodes[0], "first.clear")
+    deploy(cluster, pairs_in_sets(False))
+    assert not cluster.nodes[0].machine.state.schemas["Pair"].is_hashable
+    deploy(cluster, frozen)
+    assert [len(node.root.first) for node in cluster.running()] == [0, 0, 0]
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)

@@ -122,7 +122,7 @@ class _Admission:
                 yield self._lost_hash(name) if schema.is_hashable else self._gained_hash(name)
 
     def _lost_hash(self, name: str) -> str:
-        where = self._hashed_in(name)
+        where = next(self._hashed_in(name), "")
         return where and (
             f"{name} has no hash any longer, and {where} has it in a set or as a key; keep it"
             " frozen or give it a __hash__, or first remove those values"
@@ -130,14 +130,15 @@ class _Admission:
 
     def _gained_hash(self, name: str) -> str:
         initial = _Admission(self._state, self._recorded, self._state.initial or {}, self._reader)
-        where = initial._hashed_in(name)
+        unstored = (at for at in initial._hashed_in(name) if row_at(self._tables, at) is None)
+        where = next(unstored, "")
         return where and (
             f"{name} gains a hash, and __init__ puts it into a set or a key of {where}, which"
             " other members could not read; run the first change on all members before the other"
         )
 
-    def _hashed_in(self, name: str) -> str:
-        return next((where for where, _, is_key in self._instances(name) if is_key), "")
+    def _hashed_in(self, name: str) -> Iterator[str]:
+        return (where for where, _, is_key in self._instances(name) if is_key)
 
     def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
