@@ -507,6 +507,26 @@ def test_the_type_of_a_field_is_the_same_if_only_type_checkers_import_its_class(
         deploy(cluster, source("list[Part]"))
 
 
+@pytest.mark.parametrize(
+    ("annotation", "more"),
+    [
+        ("models.Part | None", ""),
+        ("Part | None", "raftd.storable(pydantic.create_model('Part'), name='Other')"),
+    ],
+)
+def test_the_type_of_a_field_is_the_one_that_model_rebuild_has_found(annotation, more):
+    source = (
+        "import types, pydantic, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+        "@raftd.storable\nclass Part(pydantic.BaseModel): n: int = 0\n"
+        "names = dict(Part=Part, models=types.SimpleNamespace(Part=Part))\ndel Part\n"
+        "@raftd.storable\nclass Whole(pydantic.BaseModel): part: {!r} = None\n"
+        "Whole.model_rebuild(_types_namespace=names)\n{}"
+    )
+    cluster = Cluster(source.format("Part | None", ""))
+    deploy(cluster, source.format(annotation, more))
+    assert cluster.nodes[0].machine.state.schemas["Whole"].parts["part"].type == "Part"
+
+
 def test_the_schema_of_a_large_enum_is_small(member):
     language = raftd.storable(enum.Enum("Language", [f"l{n}" for n in range(1000)]))
     announced = member(raftd.ReplicatedSet, 4).machine.features()

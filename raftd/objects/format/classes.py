@@ -296,9 +296,15 @@ class Record(Form):
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
-                type="" if field is None else _type_name(_resolved(self.kind, field.annotation)),
+                type="" if field is None else _type_name(self._annotation(name)),
             )
         return found
+
+    def _annotation(self, name: str) -> Any:
+        # `model_rebuild` replaces the fields that the class had when it was declared.
+        fields = getattr(self.kind, "__pydantic_fields__", {})
+        field = fields.get(self.own_name(name), self._validated[name])
+        return _resolved(self.kind, field.annotation)
 
     def _is_compared(self, name: str) -> bool:
         return True
