@@ -440,6 +440,18 @@ def test_an_initial_value_that_is_not_sent_needs_no_hash():
     assert [len(node.root.first) for node in cluster.running()] == [0, 0, 0]
 
 
+def test_a_malformed_call_is_not_proposed_to_members_that_would_blame_their_hash():
+    cluster = Cluster(pairs_in_sets(True))
+    deploy(cluster, pairs_in_sets(False), cluster.nodes[1:])
+    first = cluster.nodes[0]
+    args = ({first.program.enter().Pair(1)}, b"")
+    command = ObjectCall(MethodSpec(outcome, "set", ""), "rows", args, {}).command(utf8=True)
+    command = command.replace(b'"bytes"', b'"later"')
+    first.machine.cluster_version_needed(command)  # If this raises, the node asks no further.
+    with pytest.raises(Refused, match="hash of Pair"):
+        cluster.propose(first, command)
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)

@@ -8,7 +8,7 @@ from functools import cached_property, lru_cache
 from typing import NamedTuple
 
 from raftd.objects.apply import recording
-from raftd.objects.apply.admission import is_hashed
+from raftd.objects.apply.admission import hashed_classes
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
@@ -75,9 +75,9 @@ class Abilities:
                     command = parse_command(data)
             except ValueError:
                 # A client may have another version of a class, and so may the other members.
-                for name, form in list(classes.BY_NAME.items()):
-                    if form.kind.__hash__ is None and is_hashed(self._state, data, name):
-                        raise Unreadable(f"a hash of {name}, for a set or a key") from None
+                # One that lacks the hash cannot tell whether the call is malformed, and stops.
+                if names := hashed_classes(self._state, data) & classes.BY_NAME.keys():
+                    raise Unreadable(f"a hash of {min(names)}, or the call is malformed") from None
                 raise
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
@@ -116,7 +116,7 @@ class Abilities:
             if form is None or recorded is None:
                 continue
             has_hash = recorded.is_hashable or own_schema(form).is_hashable
-            if theirs.is_hashable != has_hash and is_hashed(state, data, name):
+            if theirs.is_hashable != has_hash and name in hashed_classes(state, data):
                 return name
         return ""
 

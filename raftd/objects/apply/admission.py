@@ -58,26 +58,29 @@ def require_hashes(state: State, command: bytes) -> None:
     Raises:
         CannotApply: It has one.
     """
-    for name, schema in state.schemas.items():
-        form = classes.BY_NAME.get(name)
-        is_lost = form is not None and form.kind.__hash__ is None and schema.is_hashable
-        if is_lost and is_hashed(state, command, name):
-            raise CannotApply(f"an argument needs the hash of {name}, which this program lacks")
+    lost = {
+        name
+        for name, schema in state.schemas.items()
+        if schema.is_hashable and (form := classes.BY_NAME.get(name)) and not form.kind.__hash__
+    }
+    if needed := lost and lost & hashed_classes(state, command):
+        raise CannotApply(f"an argument needs the hash of {min(needed)}, which this program lacks")
 
 
-def is_hashed(state: State, command: bytes, name: str) -> bool:
-    """Return whether a command has an instance in a set or a key, or gives it to a `ReplicatedSet`.
+def hashed_classes(state: State, command: bytes) -> set[str]:
+    """Return the classes that a command has in a set or a key, or gives to a `ReplicatedSet`.
 
     It reads plain JSON, because a member without the hash cannot decode such arguments.
     """
+    names = set()
     with suppress(ValueError, TypeError, LookupError, AttributeError):  # It is malformed.
         for group in groups_in(Command(*parse(command)[:4])):
             path = group.name.rpartition(".")[0]
             marker = state.row(path) if path else state.objects[""]._raftd_marker
-            found = _walk([group.arguments, group.kwargs], name, marker == SET)
-            if any(is_key for _, is_key in found):
-                return True
-    return False
+            for stored, is_key in _walk([group.arguments, group.kwargs], None, marker == SET):
+                if is_key:
+                    names.add(stored.name)
+    return names
 
 
 class _Admission:
@@ -240,13 +243,13 @@ class _Admission:
                     yield from ((where, *each) for each in _walk(data, name, path in sets))
 
 
-def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
-    """Yield the instances of a class in parsed JSON, and whether each is in a set or a key."""
+def _walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:
+    """Yield the instances of one or all classes in JSON, and whether each is in a set or a key."""
     if type(data) is dict and TAG in data:
         tag, *_, payload = data[TAG]
         if tag == "class":
-            if payload[0] == name:
-                yield Stored(name, payload[1], notes_in(data)), is_key
+            if name in (None, payload[0]):
+                yield Stored(payload[0], payload[1], notes_in(data)), is_key
             yield from _walk(payload[1:], name, is_key)
         elif tag == "defaults":
             yield from _walk(json.loads(payload), name, is_key)
