@@ -452,6 +452,18 @@ def test_a_malformed_call_is_not_proposed_to_members_that_would_blame_their_hash
         cluster.propose(first, command)
 
 
+@pytest.mark.parametrize("options", ["", "hash=False"])
+@pytest.mark.parametrize("call", _HASHING_CALLS[::2])
+def test_a_new_field_must_not_break_the_hash_of_a_stored_set(call, options):
+    cluster = Cluster(pairs_in_sets(True))
+    name, *args = call(cluster.nodes[0].program.module.Pair(1))
+    cluster.call(cluster.nodes[0], name, *args)
+    field = f"    tags: list = dataclasses.field(default_factory=list, {options})\nclass Root"
+    refusal = pytest.raises(Refused, match=r"Pair\.tags.*rows.*hash=False")
+    with refusal if name == "rows.set" and not options else contextlib.nullcontext():
+        deploy(cluster, pairs_in_sets(True).replace("class Root", field))
+
+
 def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
     cluster = Cluster(pairs_in_sets(False))
     pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)

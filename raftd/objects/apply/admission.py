@@ -123,6 +123,26 @@ class _Admission:
                 yield self._changed_hooks(form)
             if schema.is_hashable != own[name].is_hashable:
                 yield self._lost_hash(name) if schema.is_hashable else self._gained_hash(name)
+            for key, part in own[name].parts.items() if schema.is_hashable else ():
+                if key not in schema.parts and part.default and part.default[0] in "[{":
+                    yield self._broken_hash(name, key)
+
+    def _broken_hash(self, name: str, key: str) -> str:
+        """Try stored sets and keys with a new field whose default may have no hash."""
+        rows = (
+            (where, text)
+            for where, text, _ in self._rows(name)
+            if any(is_key for _, is_key in _walk(parse(text), name, False))
+        )
+        for where, text in islice(rows, _SAMPLES):
+            try:
+                decode(text)
+            except TypeError as error:
+                return (
+                    f"with the new field {name}.{key}, a set or a key in {where} cannot be read"
+                    f" ({error}); use a tuple or a frozenset, or give the field hash=False"
+                )
+        return ""
 
     def _lost_hash(self, name: str) -> str:
         where = next(self._hashed_in(name), "")
@@ -228,6 +248,11 @@ class _Admission:
 
     def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
         """Yield the stored instances of a class, from rows that contain a text."""
+        for where, text, is_key in self._rows(name, containing):
+            yield from ((where, *each) for each in _walk(parse(text), name, is_key))
+
+    def _rows(self, name: str, containing: str = "") -> Iterator[tuple[str, bytes, bool]]:
+        """Yield the values that may have such instances, and whether each is an item of a set."""
         start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
         sets, more = (
             sets_in(self._tables, self._state.objects[""]._raftd_marker),
@@ -237,10 +262,10 @@ class _Admission:
             marker = row_at(self._tables, path)
             for key, row in () if is_record(path) else table.rows.items():
                 if start in row and more in row:
-                    data = parse(row[STAMP.size :] if marker == DICT else row)
+                    text = row[STAMP.size :] if marker == DICT else row
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
-                    yield from ((where, *each) for each in _walk(data, name, path in sets))
+                    yield where, text, path in sets
 
 
 def _walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:
