@@ -20,7 +20,6 @@ import pytest
 
 import raftd
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.batch import batch_command
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from raftd.objects.format.codec import encode, without_notes
 from raftd.objects.state.lazy import LAZY_ITEMS_LEAST
@@ -57,10 +56,9 @@ ROWS = {
         "Flag: members get other values",
     ],
     "a field has another type": ["dataclass: a type changes", "pydantic model: a type changes"],
-    # These three have tests of their own below.
-    "it gains a hash": [],
-    "it loses its hash": [],
-    "`compare=` of a field changes": [],
+    # These two have tests of their own below.
+    "it gains or loses its hash": [],
+    "`compare=` or `hash=` of a field changes": [],
     "a member of an enum is added": ["Enum: a member is added"],
     "a member of an enum is removed": ["StrEnum: a member is removed"],
     "a member of an `IntEnum`": ["IntEnum: members get other values"],
@@ -331,19 +329,6 @@ def holding_a_pair(source, wrap):
     return cluster
 
 
-@pytest.mark.parametrize("wrap", [set, dict.fromkeys])
-def test_a_class_keeps_its_hash_while_a_set_or_a_key_holds_it(wrap):
-    frozen, thawed = (_PAIRS.format(frozen=each, compare=True) for each in (True, False))
-    with pytest.raises(Refused, match=r"Pair has no hash.*frozen"):
-        deploy(holding_a_pair(frozen, wrap), thawed)
-    cluster = holding_a_pair(frozen, list)
-    deploy(cluster, thawed)
-    pair = deploy(cluster, frozen).Pair
-    cluster.call(cluster.nodes[0], "set", "a", wrap([pair(1, 2)]))
-    with pytest.raises(Refused, match="Pair has no hash"):
-        deploy(cluster, thawed)
-
-
 _HASHING_CALLS = [
     lambda pair: ("pairs.add", pair),
     lambda pair: ("pairs.update", [(1, pair)]),
@@ -358,95 +343,60 @@ def pairs_in_sets(frozen):
     return _PAIRS.format(frozen=frozen, compare=True).replace("raftd.ReplicatedDict): pass", root)
 
 
-@pytest.mark.parametrize("call", _HASHING_CALLS)
-@pytest.mark.parametrize("was_frozen", [False, True])
-def test_a_call_that_hashes_a_value_needs_the_hash_on_all_members(call, was_frozen):
-    cluster = Cluster(pairs_in_sets(was_frozen))
-    deploy(cluster, pairs_in_sets(not was_frozen), cluster.nodes[:1])
-    node = cluster.nodes[1 if was_frozen else 0]
-    pair = node.program.module.Pair(1)
-    cluster.call(node, "rows.set", "b", [pair, {1: pair}])
-    with pytest.raises(Refused, match="hash of Pair"):
-        cluster.call(node, *call(pair))
-    # A client with the hash calls a node without it.
-    name, *args = call(pair)
-    command = ObjectCall(MethodSpec(outcome, name, ""), "", args, {}).command(utf8=True)
-    other = cluster.nodes[0 if was_frozen else 1]
-    other.program.enter()
-    with pytest.raises(Refused, match="hash of Pair"):
-        cluster.propose(other, command)
-    cluster.call(cluster.nodes[0], *call(deploy(cluster, pairs_in_sets(True)).Pair(1)))
-    assert len(cluster.running()) == 3
-
-
-@pytest.mark.parametrize("call", _HASHING_CALLS)
-def test_a_member_that_was_killed_cannot_drop_a_hash_that_its_log_needs(call):
-    cluster = Cluster(pairs_in_sets(True))
-    first, *_, last = cluster.nodes
-    saved = last.checkpoint()
-    cluster.call(first, *call(first.program.module.Pair(1)))
-    last.start(Program(pairs_in_sets(False)), saved)
-    cluster.catch_up(last)
-    assert "hash of Pair, which this program lacks" in last.failure
-
-
-@pytest.mark.parametrize("initial", ["{Pair(1): 5}", "raftd.ReplicatedSet([Pair(1)])"])
-def test_an_initial_value_needs_a_hash_that_all_members_have(initial):
-    cluster = Cluster(pairs_in_sets(False))
-    both = f"{pairs_in_sets(True).rstrip()}; self.first = {initial}"
-    with pytest.raises(Refused, match=r"Pair gains a hash.*first.*before"):
-        deploy(cluster, both)
-    deploy(cluster, f"{pairs_in_sets(True).rstrip()}; self.plain = [Pair(1)]")
-    pair = deploy(cluster, both).Pair
-    assert list(cluster.nodes[0].root.first) == [pair(1)]
-
-
+@pytest.mark.parametrize("had_hash", [False, True])
 @pytest.mark.parametrize(
     "kind",
     [
+        "@dataclasses.dataclass(frozen={})\nclass Pair:\n    a: int = 0",
+        "@dataclasses.dataclass(frozen={})\nclass Pair: pass",
+        "class Pair(pydantic.BaseModel, frozen={}):\n    a: int = 0",
         "class Pair(enum.Enum):\n    A = 1\n    if not {}: __eq__ = lambda a, b: a is b",
-        "@dataclasses.dataclass(frozen={})\nclass Pair:\n    def __init__(self, _): pass",
     ],
 )
-def test_the_hash_of_an_enum_or_a_class_without_fields_is_recorded(kind):
-    source = "import dataclasses, enum, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+def test_a_class_neither_gains_nor_loses_its_hash(kind, had_hash):
+    source = "import dataclasses, enum, pydantic, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
     source += f"@raftd.storable\n{kind}"
-    cluster = Cluster(source.format(False))
-    pair = deploy(cluster, source.format(True), cluster.nodes[:1]).Pair(1)
-    with pytest.raises(Refused, match="hash of Pair"):
-        cluster.call(cluster.nodes[0], "set", "a", {pair})
-    cluster.call(cluster.nodes[0], "set", "a", {deploy(cluster, source.format(True)).Pair(1)})
-    with pytest.raises(Refused, match="Pair has no hash"):
-        deploy(cluster, source.format(False))
+    cluster = Cluster(source.format(had_hash))
+    change = "lost its hash" if had_hash else "gained a hash"
+    with pytest.raises(Refused, match=f"Pair has {change}.*another name"):
+        deploy(cluster, source.format(not had_hash))
 
 
-def test_a_default_that_hashes_a_value_needs_the_hash_on_all_members():
-    order = "\n@raftd.storable\n@dataclasses.dataclass\nclass Order:\n    n: int = 0\n"
-    cluster = Cluster(pairs_in_sets(False) + order)
-    new = f"{pairs_in_sets(True)}{order}    pairs: frozenset = frozenset({{Pair(1)}})"
+def test_a_field_stays_in_the_hash():
+    source = pairs_in_sets(True)
+    with pytest.raises(Refused, match=r"Pair\.b has hash=False.*give it hash=True"):
+        deploy(Cluster(source), source.replace("compare=True", "hash=False"))
+
+
+def with_list_field(source):
+    field = "    tags: list = dataclasses.field(default_factory=list)\nclass Root"
+    return source.replace("class Root", field)
+
+
+@pytest.mark.parametrize("call", _HASHING_CALLS[2:])
+def test_a_member_whose_hash_fails_stops_instead_of_skipping_the_call(call):
+    source = pairs_in_sets(True)
+    cluster = Cluster(source)
+    first, *_, last = cluster.nodes
+    saved = last.checkpoint()
+    deploy(cluster, with_list_field(source), [last])
+    cluster.call(first, *call(first.program.enter().Pair(1)))
+    assert "a hash of Pair that works" in last.failure
+    last.start(Program(source), saved)
+    cluster.catch_up(last)
+    assert len(last.root.rows["a"]) == 1
+
+
+@pytest.mark.parametrize("call", _HASHING_CALLS[2:])
+def test_a_node_proposes_no_call_that_it_cannot_hash(call):
+    source = pairs_in_sets(True)
+    cluster = Cluster(source)
     first = cluster.nodes[0]
-    with pytest.raises(Refused, match="hash of Pair"):
-        cluster.call(first, "rows.set", "a", deploy(cluster, new, [first]).Order())
-    cluster.call(first, "rows.set", "a", deploy(cluster, new).Order())
-
-
-def test_an_initial_value_that_is_not_sent_needs_no_hash():
-    frozen = f"{pairs_in_sets(True).rstrip()}; self.first = raftd.ReplicatedSet([Pair(1)])"
-    cluster = Cluster(frozen)
-    cluster.call(cluster.nodes[0], "first.clear")
-    deploy(cluster, pairs_in_sets(False))
-    assert not cluster.nodes[0].machine.state.schemas["Pair"].is_hashable
-    deploy(cluster, frozen)
-    assert [len(node.root.first) for node in cluster.running()] == [0, 0, 0]
-
-
-def test_a_malformed_call_is_not_proposed_to_members_that_would_blame_their_hash():
-    cluster = Cluster(pairs_in_sets(True))
-    deploy(cluster, pairs_in_sets(False), cluster.nodes[1:])
-    first = cluster.nodes[0]
-    args = ({first.program.enter().Pair(1)}, b"")
-    command = ObjectCall(MethodSpec(outcome, "set", ""), "rows", args, {}).command(utf8=True)
-    command = command.replace(b'"bytes"', b'"later"')
+    name, *args = call(first.program.enter().Pair(1))  # As a client with the earlier class would.
+    path, _, method = name.rpartition(".")
+    command = ObjectCall(MethodSpec(outcome, method, ""), path, args, {}).command(utf8=True)
+    deploy(cluster, with_list_field(source))
+    first.program.enter()
     first.machine.cluster_version_needed(command)  # If this raises, the node asks no further.
     with pytest.raises(Refused, match="hash of Pair"):
         cluster.propose(first, command)
@@ -464,27 +414,14 @@ def test_a_new_field_must_not_break_the_hash_of_a_stored_set(call, options):
         deploy(cluster, pairs_in_sets(True).replace("class Root", field))
 
 
-def test_a_batch_that_hashes_a_value_needs_the_hash_on_all_members():
-    cluster = Cluster(pairs_in_sets(False))
-    pair = deploy(cluster, pairs_in_sets(True), cluster.nodes[:1]).Pair(1)
-    calls = [
-        ObjectCall(MethodSpec(outcome, "set", ""), "rows", ("a", pair), {}),
-        ObjectCall(MethodSpec(outcome, "add", ""), "pairs", (), {"item": pair}),
-    ]
-    cluster.propose(cluster.nodes[0], batch_command(calls[:1], (), 1))
-    cluster.nodes[0].program.enter()
-    with pytest.raises(Refused, match="hash of Pair"):
-        cluster.propose(cluster.nodes[0], batch_command(calls, (), 1))
-
-
-def test_a_class_with_hooks_keeps_its_hash_while_a_set_holds_it():
+def test_a_class_with_hooks_keeps_its_hash():
     source = (
         "import raftd\nclass Root(raftd.ReplicatedDict): pass\nclass Pair:\n"
         "    def __init__(self, *both): self.both = both\n{}\n"
         "raftd.storable(Pair, encode=lambda pair: pair.both, decode=lambda both: Pair(*both))"
     )
     equality = "    def __eq__(self, other): return self.both == other.both"
-    with pytest.raises(Refused, match="Pair has no hash"):
+    with pytest.raises(Refused, match="Pair has lost its hash"):
         deploy(holding_a_pair(source.format(""), set), source.format(equality))
 
 

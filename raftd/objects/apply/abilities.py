@@ -8,7 +8,6 @@ from functools import cached_property, lru_cache
 from typing import NamedTuple
 
 from raftd.objects.apply import recording
-from raftd.objects.apply.admission import hashed_classes
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
@@ -20,7 +19,7 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, is_tagged, own_schema
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable
 from raftd.objects.format.features import (
     ROWS_VERSION,
     SCHEMAS_VERSION,
@@ -70,15 +69,8 @@ class Abilities:
         if self._parsed is None or self._parsed.data is not data:
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
-            try:
-                with using_schemas(self._state.schemas):
-                    command = parse_command(data)
-            except ValueError:
-                # A client may have another version of a class, and so may the other members.
-                # One that lacks the hash cannot tell whether the call is malformed, and stops.
-                if names := hashed_classes(self._state, data) & classes.BY_NAME.keys():
-                    raise Unreadable(f"a hash of {min(names)}, or the call is malformed") from None
-                raise
+            with using_schemas(self._state.schemas):
+                command = parse_command(data)
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
         return self._parsed
@@ -86,8 +78,6 @@ class Abilities:
     def lacks(self, data: bytes, features: frozenset[str]) -> str:
         """Return what a member with these features lacks for a command; empty if nothing."""
         try:
-            if is_tagged(data) and (name := self._differing_hash(data, features)):
-                return f"the same hash of {name} as another member"
             _, command, calls = self._parse(data)
         except RecursionError:
             return "the stack for arguments that are nested so deeply"
@@ -106,18 +96,6 @@ class Abilities:
         for need in sorted(command.needs):
             if lacking := _lacking(need, announced):
                 return lacking
-        return ""
-
-    def _differing_hash(self, data: bytes, features: frozenset[str]) -> str:
-        """Return a class that a command hashes, and that has gained or lost its hash somewhere."""
-        state = self._state
-        for name, theirs in recording.announced(features).items():
-            form, recorded = classes.BY_NAME.get(name), state.schemas.get(name)
-            if form is None or recorded is None:
-                continue
-            has_hash = recorded.is_hashable or own_schema(form).is_hashable
-            if theirs.is_hashable != has_hash and name in hashed_classes(state, data):
-                return name
         return ""
 
     def unrecorded(self, data: bytes) -> str:

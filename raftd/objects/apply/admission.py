@@ -3,20 +3,18 @@
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from raftd.objects.apply.recording import own_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.batch import groups_in
-from raftd.objects.format.calls import Command, join
+from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, parse, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normalize, notes_in
 from raftd.objects.format.schemas import Schema
-from raftd.objects.format.tables import DICT, SET, STAMP, Table, row_at, sets_in
+from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
@@ -50,37 +48,6 @@ def require_parts(needs: frozenset[Need]) -> None:
             continue
         if part in schema.parts and part not in form.name_set:
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
-
-
-def require_hashes(state: State, command: bytes) -> None:
-    """Stop at an argument in a set or a key, if its class has a hash in the log but not here.
-
-    Raises:
-        CannotApply: It has one.
-    """
-    lost = {
-        name
-        for name, schema in state.schemas.items()
-        if schema.is_hashable and (form := classes.BY_NAME.get(name)) and not form.kind.__hash__
-    }
-    if needed := lost and lost & hashed_classes(state, command):
-        raise CannotApply(f"an argument needs the hash of {min(needed)}, which this program lacks")
-
-
-def hashed_classes(state: State, command: bytes) -> set[str]:
-    """Return the classes that a command has in a set or a key, or gives to a `ReplicatedSet`.
-
-    It reads plain JSON, because a member without the hash cannot decode such arguments.
-    """
-    names = set()
-    with suppress(ValueError, TypeError, LookupError, AttributeError):  # It is malformed.
-        for group in groups_in(Command(*parse(command)[:4])):
-            path = group.name.rpartition(".")[0]
-            marker = state.row(path) if path else state.objects[""]._raftd_marker
-            for stored, is_key in _walk([group.arguments, group.kwargs], None, marker == SET):
-                if is_key:
-                    names.add(stored.name)
-    return names
 
 
 class _Admission:
@@ -121,8 +88,6 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
-            if schema.is_hashable != own[name].is_hashable:
-                yield self._lost_hash(name) if schema.is_hashable else self._gained_hash(name)
             for key, part in own[name].parts.items() if schema.is_hashable else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
@@ -143,25 +108,6 @@ class _Admission:
                     f" ({error}); use a tuple or a frozenset, or give the field hash=False"
                 )
         return ""
-
-    def _lost_hash(self, name: str) -> str:
-        where = next(self._hashed_in(name), "")
-        return where and (
-            f"{name} has no hash any longer, and {where} has it in a set or as a key; keep it"
-            " frozen or give it a __hash__, or first remove those values"
-        )
-
-    def _gained_hash(self, name: str) -> str:
-        initial = _Admission(self._state, self._recorded, self._state.initial or {}, self._reader)
-        unstored = (at for at in initial._hashed_in(name) if row_at(self._tables, at) is None)
-        where = next(unstored, "")
-        return where and (
-            f"{name} gains a hash, and __init__ puts it into a set or a key of {where}, which"
-            " other members could not read; run the first change on all members before the other"
-        )
-
-    def _hashed_in(self, name: str) -> Iterator[str]:
-        return (where for where, _, is_key in self._instances(name) if is_key)
 
     def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
@@ -268,12 +214,12 @@ class _Admission:
                     yield where, text, path in sets
 
 
-def _walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:
-    """Yield the instances of one or all classes in JSON, and whether each is in a set or a key."""
+def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
+    """Yield the instances of a class in parsed JSON, and whether each is in a set or a key."""
     if type(data) is dict and TAG in data:
         tag, *_, payload = data[TAG]
         if tag == "class":
-            if name in (None, payload[0]):
+            if payload[0] == name:
                 yield Stored(payload[0], payload[1], notes_in(data)), is_key
             yield from _walk(payload[1:], name, is_key)
         elif tag == "defaults":

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from raftd.objects.apply.admission import require_hashes, require_parts
+from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.fast_set import apply_sets, table_of_sets
 from raftd.objects.apply.persist import (
@@ -36,7 +36,7 @@ from raftd.objects.format.calls import (
     success,
     with_checksum,
 )
-from raftd.objects.format.codec import Unreadable, is_tagged, without_defaults
+from raftd.objects.format.codec import Unreadable, without_defaults
 from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.state.publish import commit, show
 from raftd.objects.state.runner import run_call
@@ -105,12 +105,13 @@ class Executor:
             raise
 
     def _apply(self, context: ApplyContext, data: bytes) -> AppliedCommand:
-        if is_tagged(data):
-            require_hashes(self._state, data)
         try:
             command = parse_command(data)
             groups = groups_in(command)
         except ValueError as error:
+            if isinstance(error, Unreadable) and applying.features.records_schemas:
+                # The node that proposed it could read it.
+                raise CannotApply(f"an argument needs {error}, which this program lacks") from None
             text = NOT_A_CALL if isinstance(error, Unreadable) else str(error)
             raise CommandRefused(text, reason="malformed") from None
         if command.needs:

@@ -292,6 +292,7 @@ class Record(Form):
                 default,
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
+                is_hashed=self._is_hashed(name),
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
@@ -307,6 +308,9 @@ class Record(Form):
         return _resolved(self.kind, field.annotation)
 
     def _is_compared(self, name: str) -> bool:
+        return True
+
+    def _is_hashed(self, name: str) -> bool:
         return True
 
     def _is_copied(self, name: str) -> bool:
@@ -440,6 +444,9 @@ class _Dataclass(Record):
     def _is_compared(self, name: str) -> bool:
         field = self.kind.__dataclass_fields__[self.own_name(name)]
         return bool(field.compare) or not self.kind.__dataclass_params__.eq
+
+    def _is_hashed(self, name: str) -> bool:
+        return self.kind.__dataclass_fields__[self.own_name(name)].hash is not False
 
     def _is_copied(self, name: str) -> bool:
         return bool(self.kind.__dataclass_fields__[self.own_name(name)].init)

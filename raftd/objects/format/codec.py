@@ -84,7 +84,7 @@ class Unstorable(TypeError):
 
 
 class Unreadable(ValueError):
-    """The ``decode`` of a class, as this member has it, fails on a value of a command."""
+    """This member's ``decode`` or hash of a class fails on a value of a command."""
 
 
 class ItemView:
@@ -600,17 +600,17 @@ class _Decoder:
         value: Any
         if tag == "typed defaultdict":
             made = self._containers.get(factory[0]) or _TYPED_FACTORIES[factory[0]]
-            value = defaultdict(made, _items(payload))
+            value = defaultdict(made, self._hashed(_items, payload))
         elif factory:
-            return defaultdict(_FACTORIES[factory[0]], _items(payload))
+            return defaultdict(_FACTORIES[factory[0]], self._hashed(_items, payload))
         elif tag in _DICTS:
-            return _DICTS[tag](_items(payload))
+            return _DICTS[tag](self._hashed(_items, payload))
         elif tag == "class":
             value = self._instance(payload, found)
         elif tag == "defaults":
             value = str(payload)
         elif tag in self._containers:
-            value = self._containers[tag](payload)
+            value = self._hashed(self._containers[tag], payload)
         else:
             value = standard_types.BY_TAG[tag].read(payload)
         if self._needs is not None:
@@ -619,6 +619,18 @@ class _Decoder:
             if isinstance(zone, standard_types.RecordedZone):
                 self._needs.add(("zone", zone.key))
         return value
+
+    def _hashed(self, container: Callable[[Any], Any], items: Any) -> Any:
+        """Fill a set or a dict. A hash is the program's code, and may work on other members."""
+        try:
+            return container(items)
+        except classes.HOST_FAULTS:
+            raise
+        except Exception as error:
+            needs = self._needs or ()
+            if names := sorted(name for name in [*classes.BY_NAME] if ("class", name) in needs):
+                raise Unreadable(f"a hash of {' or '.join(names)} that works ({error})") from None
+            raise
 
     def _instance(self, payload: list[Any], found: dict[str, Any]) -> Any:
         name, data, *rest = payload

@@ -35,6 +35,7 @@ class Part(NamedTuple):
     default: str | None = None  # For new instances; None if it has none, or a random one.
     is_required: bool = False
     is_compared: bool = True
+    is_hashed: bool = True  # False with ``hash=False``.
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
@@ -102,23 +103,20 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, bool]:
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
     """Return the next schema to record, given those of all members; None if there is none."""
     members = [each for at, each in enumerate(members) if each not in members[:at]]
-    hashes = {each.is_hashable for each in members}
-    is_hashable = all(hashes) if recorded is None or len(hashes) == 1 else recorded.is_hashable
+    if recorded is not None and members and all(each.parts == recorded.parts for each in members):
+        return None
     if recorded is None:
         # Stored values may have any part that some member has.
         parts = {key: part for member in members for key, part in member.parts.items()}
-        result = Schema(members[0].family, parts, 1, is_hashable)
+        result = Schema(members[0].family, parts, 1, members[0].is_hashable)
     else:
-        keeps_hash = is_hashable == recorded.is_hashable
-        if keeps_hash and members and all(each.parts == recorded.parts for each in members):
-            return None
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
             if key not in parts and all(key in member.parts for member in members):
                 parts[key] = part._replace(is_added=True, is_implied=True)
-        if keeps_hash and parts == recorded.parts:
+        if parts == recorded.parts:
             return None
-        result = Schema(recorded.family, parts, recorded.number + 1, is_hashable)
+        result = Schema(recorded.family, parts, recorded.number + 1, recorded.is_hashable)
     return None if any(conflict(name, result, member) for member in members) else result
 
 
@@ -147,6 +145,13 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         return (
             f"{name} is stored as a {recorded.family}, and is a {own.family} here; keep the class,"
             " declare the new one under another name, and convert the values in a method"
+        )
+    if own.is_hashable != recorded.is_hashable:
+        change = "gained a hash" if own.is_hashable else "lost its hash"
+        return (
+            f"{name} has {change}, as by a change of frozen= or __eq__, so a set or a key would"
+            " work on some members only; undo that, or declare the new class under another name,"
+            " and convert the values in a method"
         )
     if own.parts == recorded.parts:
         return ""
@@ -192,6 +197,11 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
         return (
             f"{name} has compare={own.is_compared}, which changes what sets and keys tell apart;"
             f" give it compare={recorded.is_compared}, or declare the class under another name"
+        )
+    if schema.is_hashable and own.is_hashed != recorded.is_hashed:
+        return (
+            f"{name} has hash={own.is_hashed}, so a set or a key might work on some members only;"
+            f" give it hash={recorded.is_hashed}, or declare the class under another name"
         )
     if schema.family not in RECORDS:
         if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
