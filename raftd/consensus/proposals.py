@@ -234,6 +234,15 @@ class Proposals(AdmittedRequests):
         """Propose a command of the daemon itself; the outcome is not reported."""
         self.propose_control(CallbackClient(), 0, command.SerializeToString(), seconds, local=local)
 
+    def withdraw(self, matches: Callable[[ControlCommand], object], error: AdminError) -> None:
+        """Fail the matching commands of the daemon itself that no leader has received yet."""
+        kept, withdrawn = list[Proposal](), list[Proposal]()
+        for each in self.waiting.take_held():
+            found = each.context[0] == CONTROL and matches(ControlCommand.FromString(each.data))
+            (withdrawn if found else kept).append(each)
+        self.waiting.give_back(kept)
+        self._fail(withdrawn, error)
+
     def receive_forward(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
         if entries := forward.entries[:]:

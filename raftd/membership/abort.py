@@ -38,17 +38,15 @@ class Abort:
         Its check can take seconds, and goes on if the client of a relayed request is interrupted.
         """
         if self.count != count:
-            raise AdminError(
-                Code.CANCELLED,
-                "an abort arrived while this request was being checked, so it was not recorded",
-                hint="see `raftctl member status`, and repeat the command if you want the change",
-            )
+            raise _overtaken()
 
     async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Roll back the joint configuration, and cancel the planned change."""
         node, log = self._node, self._node.raft.raft_log
         last_index = log.last_index()
         self.count += 1
+        # A checked request waits for its entry during a handover, or while a batch grows.
+        node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
 
         def is_settled() -> bool:
             # Any entry in flight may be the plan, whose caller has already given up waiting.
@@ -136,3 +134,11 @@ class Abort:
             hint=_REPEAT,
             outcome=Outcome.UNKNOWN,
         )
+
+
+def _overtaken() -> AdminError:
+    return AdminError(
+        Code.CANCELLED,
+        "an abort arrived while this request was being checked, so it was not recorded",
+        hint="see `raftctl member status`, and repeat the command if you want the change",
+    )

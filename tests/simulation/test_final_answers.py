@@ -288,3 +288,19 @@ def test_an_abort_ends_a_request_that_the_leader_is_still_checking(cluster, is_r
     run.wait(3000.0)
     assert run.world.checker.conf.voters == {1, 2, 3}
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+def test_an_abort_ends_a_change_whose_record_waits_for_a_handover(cluster):
+    run = cluster()
+    leader = run.world.nodes[1]
+    run.freeze(2)
+    ask(run.world, 1, 10.0, transfer_leader={"id": 2})
+    assert run.wait(100.0, lambda: leader.raft.lead_transferee)
+    answer = ask(run.world, 1, 30.0, member_change=Change(**REPLACE))
+    assert run.wait(100.0, lambda: leader.engine.proposals.held)
+    assert run.request(1, 10.0, member_change={"kind": "ABORT"}).error.code == Code.NOT_JOINT
+    assert run.wait(5000.0, lambda: not leader.raft.lead_transferee)
+    thaw_without_the_answer(run)
+    assert run.wait(35_000.0, answer.has_come)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
