@@ -6,7 +6,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped
 from raft.eraftpb import ConfState, member_ids
@@ -20,7 +20,12 @@ from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
-from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
+from raftd.membership.preconditions import (
+    check_expected_config,
+    require_joint,
+    require_leader,
+    require_term,
+)
 from raftd.membership.preview import (
     configuration_message,
     judge_outcome,
@@ -56,6 +61,13 @@ _CODES: Final = {
 
 _SETTLE_ELECTIONS: Final = 3
 """Election timeouts to wait for a new leader to apply its predecessor's entries."""
+
+
+class _Arrival(NamedTuple):
+    """The leader's state when it took a request, whose check can last for seconds."""
+
+    term: int
+    aborts: int
 
 
 def error_of(error: Error) -> AdminError:
@@ -147,16 +159,21 @@ class Membership:
         deadline = asyncio.get_running_loop().time() + seconds
         if request.kind == Kind.ABORT:
             return await self.abort.as_leader(request, deadline)
-        aborts = self.abort.count
+        arrival = _Arrival(self._node.leading_term, self.abort.count)
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         async with self._checking:
-            require_leader(self._node)
+            require_term(self._node, arrival.term)
             now = self._node.raft.prs.to_conf_state()
             if request.kind == Kind.SET_ADDR:
-                return await self._set_address(request, now, deadline)
+                return await self._set_address(request, now, deadline, arrival)
             if request.kind == Kind.FINALIZE:
                 return await self._finalize(request, deadline)
-            return await self._change(request, now, deadline, aborts)
+            return await self._change(request, now, deadline, arrival)
+
+    def _require_not_overtaken(self, arrival: _Arrival) -> None:
+        """Refuse a request if an abort has arrived since, or may have at another leader."""
+        self.abort.require_none_since(arrival.aborts)
+        require_term(self._node, arrival.term)
 
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.
@@ -175,7 +192,7 @@ class Membership:
         require_leader(self._node)
 
     async def _change(
-        self, request: MemberChangeRequest, before: ConfState, deadline: float, aborts: int
+        self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply:
         known = member_ids(before)
         if _is_begun(request, before):
@@ -198,12 +215,12 @@ class Membership:
         unreachable = await self._reach.unreachable(probed, addresses | moved)
         reply = self._preview(request, before, target, self._facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
-        self.abort.require_none_since(aborts)
+        self._require_not_overtaken(arrival)
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
             await self._replicate_address(request, node_id, address, deadline)
         # After the last wait, during which an abort may have come.
-        self.abort.require_none_since(aborts)
+        self._require_not_overtaken(arrival)
         if self.planned.may_revive(request):
             raise AdminError(
                 Code.CANCELLED,
@@ -370,7 +387,7 @@ class Membership:
         return moved
 
     async def _set_address(
-        self, request: MemberChangeRequest, now: ConfState, deadline: float
+        self, request: MemberChangeRequest, now: ConfState, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply:
         check_expected_config(request, now)
         _require_member(request.id, now)
@@ -379,6 +396,7 @@ class Membership:
         except OSError as error:
             if not request.unsafe:
                 raise _no_answer_error(request.id, request.addr, error) from None
+        require_term(self._node, arrival.term)
         index = await self._replicate_address(request, request.id, request.addr, deadline)
         return MemberChangeReply(index=index)
 

@@ -16,6 +16,20 @@ def require_leader(node: RaftLoop) -> None:
         )
 
 
+def require_term(node: RaftLoop, term: int) -> None:
+    """Require that this node still leads the ``term`` in which it took a request.
+
+    Another leader may have served an abort or a later request meanwhile. After this error a member
+    repeats the request as one whose answer was lost, which cannot undo those.
+    """
+    if node.leading_term != term:
+        raise AdminError(
+            Code.LEADERSHIP_LOST_UNKNOWN,
+            f"node {node.id} lost the leadership while it was checking the request",
+            hint="see `raftctl member status`, and repeat the command if you want the change",
+        )
+
+
 def check_expected_config(request: MemberChangeRequest, now: ConfState) -> None:
     """Require the configuration that the request names, if it names one.
 

@@ -304,3 +304,69 @@ def test_an_abort_ends_a_change_whose_record_waits_for_a_handover(cluster):
     assert run.wait(35_000.0, answer.has_come)
     assert run.world.checker.conf.voters == {1, 2, 3}
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+def probe_slowly(run, node_id):
+    """Stop a node, so that leader 1 probes it for 3 s; return the list of the probed nodes."""
+    run.kill(node_id)
+    run.wait(4000.0)
+    probed = []
+
+    async def silent_host(probed_id, address):
+        probed.append(probed_id)
+        if probed_id == node_id:
+            await asyncio.sleep(3.0)
+            raise TimeoutError
+
+    run.world.nodes[1].membership._reach._probe = silent_host
+    return probed
+
+
+def hand_over(run, former, successor):
+    assert run.request(former, 10.0, transfer_leader={"id": successor}).error is None
+
+
+@pytest.mark.parametrize("returns", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_an_abort_at_the_next_leader_ends_a_request_that_was_being_checked(cluster, returns):
+    run = cluster()
+    run.fill(4)
+    done(run, 1, no_wait=True, **REPLACE)
+    probed = probe_slowly(run, 2)
+    answer = ask(run.world, 3, 30.0, member_change=Change(**REPLACE))
+    assert run.wait(10_000.0, lambda: 2 in probed)
+    hand_over(run, 1, 3)
+    done(run, 3, kind=Change.ABORT)
+    if returns:
+        hand_over(run, 3, 1)
+    run.mend_all()
+    run.free_space(4)
+    assert run.wait(30_000.0, answer.has_come)
+    run.wait(3000.0)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.long
+def test_a_request_that_was_being_checked_goes_on_at_the_next_leader(cluster):
+    run = cluster()
+    probed = probe_slowly(run, 2)
+    learner = Change(kind=Change.ADD_LEARNER, id=4, addr="host4")
+    answer = ask(run.world, 3, 30.0, member_change=learner)
+    assert run.wait(10_000.0, lambda: 2 in probed)
+    hand_over(run, 1, 3)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None
+
+
+@pytest.mark.long
+def test_a_former_leader_does_not_set_an_address_after_its_successor_has(cluster):
+    run = cluster()
+    probed = probe_slowly(run, 2)
+    address = {"kind": Change.SET_ADDR, "id": 2, "unsafe": True}
+    answer = ask(run.world, 3, 30.0, member_change=Change(addr="first", **address))
+    assert run.wait(10_000.0, lambda: 2 in probed)
+    hand_over(run, 1, 3)
+    done(run, 3, addr="later", **address)
+    assert run.wait(30_000.0, answer.has_come)
+    assert run.world.nodes[3].membership._book.replicated[2] == "later"
+    assert answer.error.code == Code.CANCELLED
