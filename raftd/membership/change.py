@@ -167,7 +167,7 @@ class Membership:
             if request.kind == Kind.SET_ADDR:
                 return await self._set_address(request, now, deadline, arrival)
             if request.kind == Kind.FINALIZE:
-                return await self._finalize(request, deadline)
+                return await self._finalize(request, deadline, arrival)
             return await self._change(request, now, deadline, arrival)
 
     def _require_not_overtaken(self, arrival: _Arrival) -> None:
@@ -205,7 +205,7 @@ class Membership:
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             if not before.auto_leave:  # Otherwise this request may have begun it.
                 end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
-            return await self._finalize(end, deadline)
+            return await self._finalize(end, deadline, arrival)
         target = self._target(request, before)
         moved = await self._check_addresses(request, known)
         if request.kind == Kind.PROMOTE and not request.wait and not request.unsafe:
@@ -421,13 +421,16 @@ class Membership:
 
     # --- ending a joint configuration -----------------------------------------------------------
 
-    async def _finalize(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
+    async def _finalize(
+        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+    ) -> MemberChangeReply:
         before = require_joint(request, self._node.raft.prs.to_conf_state())
         voters = frozenset(before.voters)
         if not request.unsafe and not request.wait:
             facts = self._facts(voters, await self._reach.unreachable(voters, {}))
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
             require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
+        self._require_not_overtaken(arrival)
         reply = self.outcomes.preview_end(request, before)
         reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
         if not request.unsafe and voters != {*before.voters_outgoing}:

@@ -370,3 +370,16 @@ def test_a_former_leader_does_not_set_an_address_after_its_successor_has(cluster
     assert run.wait(30_000.0, answer.has_come)
     assert run.world.nodes[3].membership._book.replicated[2] == "later"
     assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.long
+def test_an_abort_ends_a_finalize_that_the_leader_is_still_checking(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    probed = probe_slowly(run, 4)
+    answer = ask(run.world, 3, 30.0, member_change=Change(kind=Change.FINALIZE, no_wait=True))
+    assert run.wait(10_000.0, lambda: 4 in probed)
+    done(run, 3, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is not None
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
