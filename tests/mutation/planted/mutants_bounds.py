@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.mutation.planted.mutants import plant
 
 _SCANS = "tests/daemon/storage/test_scans.py::test_a_scan_leaves_the_deleted_keys_beside_its_range"
+_DELETES = "tests/daemon/clients/test_large_deletes.py::test_"
 _ROUNDS = "tests/costs/test_rounds.py::test_"
 _RESTARTS = "tests/daemon/limits/test_restarts.py::test_"
 
@@ -74,4 +75,10 @@ _plant(
     "idempotency keys never age on a node that is restarted every minute",
     f"{_RESTARTS}idempotency_keys",
     ("raftd.duties.leader:LeaderDuties._interval", "if crowded else", "if False else"),
+)
+_plant(
+    "delete-takes-later-keys",
+    "a large delete removes the keys that were put after it began",
+    f"{_DELETES}keys_that_are_put_after_the_first_batch_stay",
+    ("raftwire._kv_delete:_in_steps", "wanted.max_mod_revision or batch.revision", "0"),
 )

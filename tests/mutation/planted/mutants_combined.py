@@ -3,6 +3,7 @@
 from tests.mutation.planted.mutants import plant
 
 _ABORT = "raftd.membership.abort:Abort"
+_CHANGE = "raftd.membership.change:Membership"
 _LOST = "raftd.consensus.lost_entries:LostEntries"
 _WITNESSES = "raftd.duties.witnesses:Witnesses"
 _SERVICE = "raftd.service.handlers.membership:MembershipService"
@@ -101,6 +102,48 @@ plant(
     "test",
     (f"{_SERVICE}._until_answered", "if lost and (change.kind", "if False and (change.kind"),
     needs=_test("a_request_that_is_repeated_after_a_lost_answer_ends_no_later_change"),
+)
+plant(
+    "combined-check-outlives-the-abort",
+    "a change that the leader was checking is recorded after an abort",
+    "test",
+    (f"{_ABORT}.as_leader", "self.count += 1", "pass"),
+    needs=_test("an_abort_ends_a_request_that_the_leader_is_still_checking"),
+)
+plant(
+    "combined-held-record-outlives-the-abort",
+    "the record of a change waits for a handover, and is appended after an abort",
+    "test",
+    (f"{_ABORT}.as_leader", "command.plan_change.request", "False"),
+    needs=_test("an_abort_ends_a_change_whose_record_waits_for_a_handover"),
+)
+plant(
+    "combined-check-outlives-the-term",
+    "a change that a former leader was checking is recorded after an abort at its successor",
+    "test",
+    ("raftd.membership.preconditions:require_term", "node.leading_term != term", "False"),
+    needs=_test("an_abort_at_the_next_leader_ends_a_request_that_was_being_checked"),
+)
+plant(
+    "combined-address-outlives-the-term",
+    "an address that a former leader was checking replaces a later one",
+    "test",
+    (f"{_CHANGE}._set_address", "require_term(self._node, arrival.term)", "pass"),
+    needs=_test("a_former_leader_does_not_set_an_address_after_its_successor_has"),
+)
+plant(
+    "combined-finalize-outlives-the-abort",
+    "a finalize that the leader was checking is recorded after an abort",
+    "test",
+    (f"{_CHANGE}._finalize", "self._require_not_overtaken(arrival)", "pass"),
+    needs=_test("an_abort_ends_a_finalize_that_the_leader_is_still_checking"),
+)
+plant(
+    "combined-repeat-revives-a-change",
+    "a change that is repeated after a lost answer begins again after its abort",
+    "test",
+    ("raftd.membership.planned:PlannedChange.may_revive", " or overtaken", ""),
+    needs=_test("a_restart_does_not_let_a_member_repeat_an_aborted_change"),
 )
 plant(
     "combined-rollback-stranded",
