@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from os import getpid
 from typing import Final
 
 from raftwire import admin, kv
@@ -68,6 +69,7 @@ class Claim(Tenure):
         self._revision = 0
         self._deadline = inf
         self._requests_deadline = inf
+        self._pid = getpid()
 
     @property
     def key(self) -> bytes:
@@ -92,9 +94,10 @@ class Claim(Tenure):
         self._deadline = inf if timeout is None else _clock.now() + timeout
         self._requests_deadline = self._deadline if timeout else inf
         unknown = False  # Whether the claim was put.
-        while True:
+        # Under gevent a forked child has the waiter too, and both would hold with one token.
+        while self._pid == getpid():
             try:
-                if (yield from self._advance()):
+                if (yield from self._advance()) and self._pid == getpid():
                     return True
             except AdminError as error:
                 reached = reached or self._grant is not None or not _is_unreachable(error)
@@ -117,6 +120,11 @@ class Claim(Tenure):
                     f"{self._restarts} times before the lock could be taken",
                     hint="use a longer ttl, and do not delete the keys below the lock's name",
                 )
+        raise AdminError(
+            Code.CANCELLED,
+            f"the wait for the lock {self.name!r} began before a fork, and belongs to the parent",
+            hint="acquire the lock again if this process needs it too",
+        )
 
     def _time_left(self) -> float:
         return self._deadline - _clock.now()

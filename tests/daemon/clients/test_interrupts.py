@@ -471,3 +471,35 @@ def test_under_gevent_a_forked_child_takes_no_change_from_the_watch_of_its_paren
     command = [sys.executable, "-c", GEVENT_WATCH, single, str(DEADLINE)]
     ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
     assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
+
+
+GEVENT_WAITER = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, sys, time, raftwire
+client = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2]))
+def job():
+    try:
+        with client.lock("awaited", ttl=3600):
+            return "holds"
+    except raftwire.AdminError as error:
+        return error.code.name
+holder = client.lock("awaited", ttl=3600)
+holder.acquire()
+waiter = gevent.spawn(job)
+while len(client.contenders("awaited")) < 2:
+    time.sleep(0.001)
+if not os.fork():
+    client.kv.delete(holder.fence.key)
+    print("child", waiter.get(), flush=True)
+    os._exit(0)
+monkey.get_original("os", "waitpid")(-1, 0)  # The parent's waiter cannot run meanwhile.
+print("claims", len(client.contenders("awaited")), "parent", waiter.get())
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_a_forked_child_does_not_get_the_lock_that_its_parent_waits_for(single):
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_WAITER, single, str(DEADLINE)]
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert (ended.stdout, ended.stderr) == (b"child CANCELLED\nclaims 1 parent holds\n", b"")
