@@ -154,6 +154,9 @@ class Connection:
             if seconds != self._timeout:
                 sock.settimeout(seconds)
                 self._timeout = seconds
+            if seconds and _is_cooperative(sock) and self.pid == getpid():
+                # The wait may end in a child, if a fork hook yields before `_close_inherited`.
+                sock.recv(1, socket.MSG_PEEK)
             data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
             raise_if_interrupt(error, due)
@@ -209,6 +212,11 @@ class Connection:
             if not inbox:
                 deadline = self.channel.extended(deadline, patience)
                 late = monotonic() >= deadline
+
+
+def _is_cooperative(sock: socket.socket) -> bool:
+    """Return whether other greenlets run while the socket waits; one of them may fork."""
+    return type(sock).__module__.startswith("gevent.")
 
 
 def _is_wait_over(error: OSError) -> bool:

@@ -503,3 +503,37 @@ def test_under_gevent_a_forked_child_does_not_get_the_lock_that_its_parent_waits
     command = [sys.executable, "-c", GEVENT_WAITER, single, str(DEADLINE)]
     ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
     assert (ended.stdout, ended.stderr) == (b"child CANCELLED\nclaims 1 parent holds\n", b"")
+
+
+GEVENT_HOOK = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, sys, time
+def hook():  # It yields, as one does that starts a thread. It runs before that of raftwire.
+    client.kv.put("hooked", "second")
+    while not reader.dead and len(seen) < 2:
+        time.sleep(0.001)
+os.register_at_fork(after_in_child=hook)
+import raftwire
+from itertools import islice
+client = raftwire.Client(sys.argv[1])
+watch = client.kv.watch("hooked", timeout=float(sys.argv[2]))
+seen = []
+reader = gevent.spawn(lambda: [seen.append(event.kv.value) for event in islice(watch, 2)])
+client.kv.put("hooked", "first")
+while not seen:
+    time.sleep(0.001)
+if not os.fork():
+    os._exit(0)
+monkey.get_original("os", "waitpid")(-1, 0)  # The parent's reader cannot run meanwhile.
+client.kv.put("hooked", "third")
+reader.join()
+print(*map(bytes.decode, seen))
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_an_earlier_fork_hook_lets_no_child_take_a_change_of_its_parent(single):
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_HOOK, single, str(DEADLINE)]
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
