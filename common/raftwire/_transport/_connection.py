@@ -33,6 +33,9 @@ from raftwire.errors import AdminError
 _WRITE_SLICE_S: Final = 0.02
 """How long a write blocks before responses are read, since the node may be waiting for that."""
 
+_WRITE_POLL_S: Final = 0.001
+"""A greenlet polls instead: its wait in ``send`` could end in a child, which would then write."""
+
 _WAIT_MAX_S: Final = 3600.0
 """Sockets take no infinite timeout."""
 
@@ -127,21 +130,25 @@ class Connection:
         assert sock is not None
         view = memoryview(self.channel.outgoing())
         seconds = 0.0  # Nearly every request fits the socket's buffer at once.
+        polls = _is_cooperative(sock)
         while view:
             due = monotonic() + seconds if seconds else inf
             try:
                 if seconds != self._timeout:
                     sock.settimeout(seconds)
-                self._timeout, seconds = seconds, _WRITE_SLICE_S
+                self._timeout, seconds = seconds, 0.0 if polls else _WRITE_SLICE_S
                 view = view[sock.send(view) :]
             except OSError as error:
                 raise_if_interrupt(error, due)
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
-                if self._timeout and monotonic() >= self.channel.extended(deadline, patience):
+                has_waited = polls or self._timeout
+                if has_waited and monotonic() >= self.channel.extended(deadline, patience):
                     raise not_taken(self.channel.endpoint) from None
-                self.read(0.0)
+                self.read(_WRITE_POLL_S if polls else 0.0)
+                if polls and (self.channel.closed or self.pid != getpid()):
+                    return False
         return True
 
     def read(self, seconds: float) -> None:

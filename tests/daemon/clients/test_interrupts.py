@@ -16,7 +16,7 @@ import pytest
 from raftwire import AdminError, AsyncClient, Client
 from raftwire._locks._keeper import Keeper
 from raftwire._transport._waits import new_rlock
-from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
+from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster, wait_for
 from tests.harness.remote import client_files, secure
 
 TTL = 3600
@@ -537,3 +537,37 @@ def test_under_gevent_an_earlier_fork_hook_lets_no_child_take_a_change_of_its_pa
     command = [sys.executable, "-c", GEVENT_HOOK, single, str(DEADLINE)]
     ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
     assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
+
+
+GEVENT_WRITE = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, signal, sys
+def hook():
+    os.kill(node, signal.SIGCONT)
+    monkey.get_original("select", "select")([], [sock], [])
+    gevent.idle()  # The writer runs once.
+os.register_at_fork(after_in_child=hook)
+import raftwire
+client, node = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2])), int(sys.argv[3])
+value = os.urandom(600_000)  # More than the socket's buffer.
+client.kv.put("large", "")
+sock = client._idle[sys.argv[1]][0]._sock.fileno()
+os.kill(node, signal.SIGSTOP)
+writer = gevent.spawn(client.kv.put, "large", value)
+gevent.sleep(0)
+if not os.fork():
+    os._exit(0)
+monkey.get_original("os", "waitpid")(-1, 0)  # The parent's writer cannot run meanwhile.
+writer.get()
+print(client.kv.get("large").value == value, client.kv.get("large").version)
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_a_forked_child_adds_no_bytes_to_a_request_of_its_parent():
+    pytest.importorskip("gevent")
+    with running_cluster(1) as cluster:
+        node = cluster[1]
+        command = [sys.executable, "-c", GEVENT_WRITE, node.socket, str(DEADLINE), str(node.pid)]
+        ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert (ended.stdout, ended.stderr) == (b"True 2\n", b"")
