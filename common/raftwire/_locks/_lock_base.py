@@ -151,9 +151,12 @@ class BaseLock(Generic[K]):
 
         Run it under ``turn.queued``, and call `_leave` however it ends.
         """
-        if self._pid != getpid():
+        # A call may switch threads, so there is none between the comparison and the assignment.
+        no_turns: deque[Turn[K]] = deque()
+        pid = getpid()
+        if self._pid != pid:
             # The turns are those of the parent, for which this process waits in the cluster.
-            self._pid, self._turns, self._held = getpid(), deque(), None
+            self._pid, self._held, self._turns = pid, None, no_turns
         self._turns.append(turn)
         with suppress(AdminError):
             while (first := self._turns[0]) is not turn:

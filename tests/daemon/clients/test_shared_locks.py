@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from raftwire import AdminError, AsyncClient, Code, LockLost
+from raftwire._locks import _lock_base
 from tests.harness.processes import DEADLINE, wait_for
 
 
@@ -206,6 +207,23 @@ def test_a_forked_child_waits_for_its_parent(client, name):
             os._exit(2)
         wait_for("the child's claim", lambda: client.kv.count(f"{name}/") == 2)
     assert os.waitpid(child, 0)[1] == 0
+
+
+def test_two_threads_of_a_forked_child_use_a_lock_for_the_first_time(
+    client, name, threads, monkeypatch
+):
+    lock, child = client.lock(name), os.getpid() + 1
+
+    def switch_threads():
+        monkeypatch.setattr(_lock_base, "getpid", lambda: child)
+        assert threads.submit(lock.acquire).result()
+        return child
+
+    monkeypatch.setattr(_lock_base, "getpid", switch_threads)
+    assert not lock.acquire(blocking=False)
+    assert lock.token == client.holder(name).create_revision
+    threads.submit(lock.release).result()
+    assert client.holder(name) is None
 
 
 def test_tasks_get_their_turns_whatever_is_cancelled(single, name, rng):
