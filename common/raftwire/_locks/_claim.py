@@ -120,7 +120,11 @@ class Claim(Tenure):
                     f"{self._restarts} times before the lock could be taken",
                     hint="use a longer ttl, and do not delete the keys below the lock's name",
                 )
-        raise AdminError(
+        raise self.inherited()
+
+    def inherited(self) -> AdminError:
+        """Return the error that ends a parent's wait in its child."""
+        return AdminError(
             Code.CANCELLED,
             f"the wait for the lock {self.name!r} began before a fork, and belongs to the parent",
             hint="acquire the lock again if this process needs it too",

@@ -159,7 +159,7 @@ class BaseLock(Generic[K]):
             self._pid, self._held, self._turns = pid, None, no_turns
         self._turns.append(turn)
         with suppress(AdminError):
-            while (first := self._turns[0]) is not turn:
+            while not turn.keeper.is_inherited and (first := self._turns[0]) is not turn:
                 if not first.keeper.is_wanted():  # Interrupts may have kept it from leaving.
                     self._end_hold(first)
                     self._leave(first)
@@ -168,6 +168,8 @@ class BaseLock(Generic[K]):
                 else:
                     break
         turn.waits.check()
+        if turn.keeper.is_inherited:  # Under gevent a forked child has the waiter too.
+            raise turn.claim.inherited()
         return self._turns[0] is turn
 
     def _leave(self, turn: Turn[K]) -> None:

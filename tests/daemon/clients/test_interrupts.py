@@ -571,3 +571,33 @@ def test_under_gevent_a_forked_child_adds_no_bytes_to_a_request_of_its_parent():
         command = [sys.executable, "-c", GEVENT_WRITE, node.socket, str(DEADLINE), str(node.pid)]
         ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
     assert (ended.stdout, ended.stderr) == (b"True 2\n", b"")
+
+
+GEVENT_QUEUED = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, sys, raftwire
+lock = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2])).lock("queued", ttl=3600)
+def job():
+    try:
+        with lock:
+            return "holds"
+    except raftwire.AdminError as error:
+        return error.code.name
+lock.acquire()
+waiter = gevent.spawn(job)
+gevent.sleep(0)
+if not os.fork():
+    print("child", lock.acquire(blocking=False), waiter.get(), flush=True)
+    os._exit(0)
+os.wait()
+lock.release()
+print("parent", waiter.get())
+"""
+
+
+@pytest.mark.long
+def test_under_gevent_a_wait_behind_another_greenlet_is_cancelled_in_a_forked_child(single):
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_QUEUED, single, str(DEADLINE)]
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
+    assert (ended.stdout, ended.stderr) == (b"child False CANCELLED\nparent holds\n", b"")
