@@ -50,7 +50,8 @@ class BaseKeeper:
     def remaining(self) -> float:
         """Seconds for which the lease is sure to last."""
         is_held = not self.reason and not self.ended and self.is_wanted()
-        return max(0.0, self.tenure.lease.left) if is_held else 0.0
+        # A forked child would not learn of a release or a loss.
+        return max(0.0, self.tenure.lease.left) if is_held and not self.is_inherited else 0.0
 
     def is_wanted(self) -> bool:
         """Return False if the holder has gone without releasing the lease."""

@@ -209,6 +209,14 @@ def test_a_forked_child_waits_for_its_parent(client, name):
     assert os.waitpid(child, 0)[1] == 0
 
 
+def test_a_forked_child_does_not_count_the_lock_or_lease_of_its_parent_as_held(client, name):
+    with client.lock(name, ttl=3600) as lock, client.lease(3600) as lease:
+        if not (child := os.fork()):
+            os._exit(1 if lock.locked() or lock.remaining or lease.remaining else 0)
+        assert os.waitpid(child, 0)[1] == 0
+        assert lock.locked()
+
+
 def test_two_threads_of_a_forked_child_use_a_lock_for_the_first_time(
     client, name, threads, monkeypatch
 ):
