@@ -554,6 +554,18 @@ def test_malformed_schemas_stop_no_member(member, keywords):
     assert one.restarted().call("add", 1)
 
 
+@pytest.mark.parametrize("keywords", [{}, {"schemas": 1}])
+@pytest.mark.parametrize("name", ["@initialize", "@schemas"])
+def test_a_removed_member_is_refused_in_the_commands_of_the_node_too(name, keywords):
+    source = "import enum, raftd\nclass Root(raftd.ReplicatedDict): pass\n"
+    source += "raftd.storable(enum.Enum('Level', {!r}))"
+    cluster = Cluster(source.format("LOW HIGH"))
+    deploy(cluster, source.format("LOW"))
+    command = [name, [{"$raftd": ["class", ["Level", "HIGH"]]}], keywords, [], {"tagged": True}]
+    with pytest.raises(Refused, match=r"lacks Level\.HIGH"):
+        cluster.propose(cluster.nodes[0], json.dumps(command).encode())
+
+
 def test_below_version_4_flags_are_sent_as_release_0_3_0_sends_them():
     rights = raftd.storable(enum.Flag("Rights", "READ WRITE"))
     grant = raftd.storable(dataclasses.make_dataclass("Grant", [("rights", rights, rights.READ)]))

@@ -83,20 +83,19 @@ class Abilities:
             return "the stack for arguments that are nested so deeply"
         except Unreadable as error:
             return str(error)  # The others would stop at it, if they cannot read it either.
+        announced = _announced(features)
+        # A client may send any command, and a member stops at a value that it cannot read.
+        unreadable = next(filter(None, (_lacking(n, announced) for n in sorted(command.needs))), "")
         if command.name == INITIALIZE:
-            return ""
+            return unreadable
         if command.name == recording.RECORD:
-            return recording.lacks(command, features)
+            return unreadable or recording.lacks(command, features)
         if command.name == BATCH and BATCH_FEATURE not in features:
             return "batches of calls"
-        announced = _announced(features)
         for call in calls:
             if not self._has_method(call, announced) and not self._is_for_replaced(call):
                 return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
-        for need in sorted(command.needs):
-            if lacking := _lacking(need, announced):
-                return lacking
-        return ""
+        return unreadable
 
     def unrecorded(self, data: bytes) -> str:
         """Return a field in the arguments of a command that its class's schema lacks so far.
