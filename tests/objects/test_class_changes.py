@@ -566,6 +566,17 @@ def test_a_removed_member_is_refused_in_the_commands_of_the_node_too(name, keywo
         cluster.propose(cluster.nodes[0], json.dumps(command).encode())
 
 
+@pytest.mark.parametrize("rest", ["], {}, 5", ', {"$raftd": 1}], {}, []'])
+def test_a_node_that_lacks_a_class_proposes_no_malformed_call_with_it(rest):
+    cluster = Cluster("import raftd\nclass Root(raftd.ReplicatedDict): pass")
+    first, *others = cluster.nodes
+    deploy(cluster, _PAIRS.format(frozen=False, compare=True), others)
+    pairs = json.dumps({"$raftd": ["set", [{"$raftd": ["class", ["Pair", {"a": 1}]]}]]})
+    first.program.enter()
+    with pytest.raises(Refused, match=r"Pair.*malformed"):
+        cluster.propose(first, f'["set", ["a", {pairs}{rest}, {{"tagged": true}}]'.encode())
+
+
 def test_below_version_4_flags_are_sent_as_release_0_3_0_sends_them():
     rights = raftd.storable(enum.Flag("Rights", "READ WRITE"))
     grant = raftd.storable(dataclasses.make_dataclass("Grant", [("rights", rights, rights.READ)]))

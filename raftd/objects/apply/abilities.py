@@ -69,8 +69,16 @@ class Abilities:
         if self._parsed is None or self._parsed.data is not data:
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
-            with using_schemas(self._state.schemas):
-                command = parse_command(data)
+            needs: set[Need] = set()
+            try:
+                with using_schemas(self._state.schemas):
+                    command = parse_command(data, needs=needs)
+            except ValueError as error:
+                names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
+                if not names or isinstance(error, Unreadable):
+                    raise
+                # A member with other code may stop at that value before it sees the mistake.
+                raise Unreadable(f"the caller's {min(names)}, or the call is malformed") from None
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
         return self._parsed

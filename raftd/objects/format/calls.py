@@ -182,12 +182,16 @@ def initialize_command(values: list[Any], *, utf8: bool = False, **keywords: Any
     return dump(command, utf8=True) if utf8 else json.dumps(command).encode()
 
 
-def parse_command(data: bytes, *, is_read: bool = False) -> Command:
-    """Return the call in a command; ValueError if it is none."""
+def parse_command(data: bytes, *, is_read: bool = False, needs: set[Need] | None = None) -> Command:
+    """Return the call in a command; ValueError if it is none.
+
+    Args:
+        needs: Receives what its values need, as far as they were read, even if it is malformed.
+    """
+    needs = set() if needs is None else needs
     try:
         name, args, kwargs, seen, *rest = parse(data)
         version, caller_version, exact = 1, 0, False
-        needs: set[Need] = set()
         if rest:
             (details,) = rest
             exact = is_read and "exact" in details
