@@ -358,7 +358,7 @@ def test_a_class_neither_gains_nor_loses_its_hash(kind, had_hash):
     source += f"@raftd.storable\n{kind}"
     cluster = Cluster(source.format(had_hash))
     change = "lost its hash" if had_hash else "gained a hash"
-    with pytest.raises(Refused, match=f"Pair has {change}.*another name"):
+    with pytest.raises(Refused, match=f"Pair has {change}.*keep the class.*another name"):
         deploy(cluster, source.format(not had_hash))
 
 
@@ -432,7 +432,7 @@ def test_a_class_with_a_hash_keeps_comparing_the_same_fields(compare):
         deploy(cluster, _PAIRS.format(frozen=frozen, compare=not compare))
 
     change(frozen=False)
-    with pytest.raises(Refused, match=rf"Pair\.b .* give it compare={compare}"):
+    with pytest.raises(Refused, match=rf"Pair\.b .* give it compare={compare}, or keep the class"):
         change(frozen=True)
 
 

@@ -26,6 +26,10 @@ HOOKS: Final = "class with hooks"
 OBJECT: Final = "replicated object"
 """The families of classes. The parts of an object are its attributes with mangled names."""
 
+_REPLACE: Final = (
+    "keep the class, declare the new one under another name, and convert the values in a method"
+)
+
 
 class Part(NamedTuple):
     """A field, a member of an enum, or a version of hooks. Values are JSON text."""
@@ -142,16 +146,12 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
 def conflict(name: str, recorded: Schema, own: Schema) -> str:
     """Return why a member with the class ``own`` cannot follow the log; empty if it can."""
     if own.family != recorded.family:
-        return (
-            f"{name} is stored as a {recorded.family}, and is a {own.family} here; keep the class,"
-            " declare the new one under another name, and convert the values in a method"
-        )
+        return f"{name} is stored as a {recorded.family}, and is a {own.family} here; {_REPLACE}"
     if own.is_hashable != recorded.is_hashable:
         change = "gained a hash" if own.is_hashable else "lost its hash"
         return (
             f"{name} has {change}, as by a change of frozen= or __eq__, so a set or a key would"
-            " work on some members only; undo that, or declare the new class under another name,"
-            " and convert the values in a method"
+            f" work on some members only; undo that, or {_REPLACE}"
         )
     if own.parts == recorded.parts:
         return ""
@@ -196,12 +196,12 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
     if schema.is_hashable and own.is_compared != recorded.is_compared:
         return (
             f"{name} has compare={own.is_compared}, which changes what sets and keys tell apart;"
-            f" give it compare={recorded.is_compared}, or declare the class under another name"
+            f" give it compare={recorded.is_compared}, or {_REPLACE}"
         )
     if schema.is_hashable and own.is_hashed != recorded.is_hashed:
         return (
             f"{name} has hash={own.is_hashed}, so a set or a key might work on some members only;"
-            f" give it hash={recorded.is_hashed}, or declare the class under another name"
+            f" give it hash={recorded.is_hashed}, or {_REPLACE}"
         )
     if schema.family not in RECORDS:
         if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
