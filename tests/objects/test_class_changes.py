@@ -362,6 +362,12 @@ def test_a_class_neither_gains_nor_loses_its_hash(kind, had_hash):
         deploy(cluster, source.format(not had_hash))
 
 
+def test_a_hash_by_identity_does_not_become_one_by_value():
+    source = pairs_in_sets(True)
+    with pytest.raises(Refused, match="Pair has gained a hash by value"):
+        deploy(Cluster(source.replace("frozen=True", "eq=False")), source)
+
+
 def test_a_field_stays_in_the_hash():
     source = pairs_in_sets(True)
     with pytest.raises(Refused, match=r"Pair\.b has hash=False.*give it hash=True"):

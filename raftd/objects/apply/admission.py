@@ -88,7 +88,7 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
-            for key, part in own[name].parts.items() if schema.is_hashable else ():
+            for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
 

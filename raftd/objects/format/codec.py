@@ -281,8 +281,9 @@ def own_schema(form: classes.Form) -> Schema:
         outer, applying.version = applying.version, 0  # Its factories get no recorded defaults.
         try:
             with using(OUTSIDE):
-                is_hashable = form.kind.__hash__ is not None
-                form.schema = Schema(form.family, form.parts(text_of), is_hashable=is_hashable)
+                own = getattr(form.kind.__hash__, "__wrapped__", form.kind.__hash__)
+                hashing = "" if own is None else "identity" if own is object.__hash__ else "value"
+                form.schema = Schema(form.family, form.parts(text_of), hashing=hashing)
         finally:
             applying.version = outer
     return form.schema

@@ -58,7 +58,7 @@ class Schema:
 
     Attributes:
         number: Counts the changes of a recorded schema, so that a late proposal undoes none.
-        is_hashable: The class has a hash, so sets and keys may hold its instances.
+        hashing: By what sets and keys tell its instances apart: identity or value; empty: no hash.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -66,7 +66,7 @@ class Schema:
     family: str
     parts: dict[str, Part]
     number: int = 0
-    is_hashable: bool = False
+    hashing: str = ""
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
@@ -80,7 +80,7 @@ class Schema:
             for part in set(self.parts.values())
         }
         parts = {name: written[part] for name, part in self.parts.items()}
-        hashing = [True] if self.is_hashable else []
+        hashing = [self.hashing] if self.hashing else []
         return json.dumps([self.family, self.number, parts, *hashing], separators=(",", ":"))
 
     @classmethod
@@ -90,7 +90,7 @@ class Schema:
 
 
 @lru_cache(1024)
-def _parse(text: str) -> tuple[str, dict[str, Part], int, bool]:
+def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
     family, number, given, *hashing = json.loads(text)
     usual = Part()
@@ -101,7 +101,7 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, bool]:
         values = [json.loads(each) for each in (part.first, part.default) if each is not None]
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
-    return family, parts, number, hashing == [True]
+    return family, parts, number, "".join(hashing)
 
 
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
@@ -112,7 +112,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
     if recorded is None:
         # Stored values may have any part that some member has.
         parts = {key: part for member in members for key, part in member.parts.items()}
-        result = Schema(members[0].family, parts, 1, members[0].is_hashable)
+        result = Schema(members[0].family, parts, 1, members[0].hashing)
     else:
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
@@ -120,7 +120,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
                 parts[key] = part._replace(is_added=True, is_implied=True)
         if parts == recorded.parts:
             return None
-        result = Schema(recorded.family, parts, recorded.number + 1, recorded.is_hashable)
+        result = Schema(recorded.family, parts, recorded.number + 1, recorded.hashing)
     return None if any(conflict(name, result, member) for member in members) else result
 
 
@@ -147,11 +147,11 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     """Return why a member with the class ``own`` cannot follow the log; empty if it can."""
     if own.family != recorded.family:
         return f"{name} is stored as a {recorded.family}, and is a {own.family} here; {_REPLACE}"
-    if own.is_hashable != recorded.is_hashable:
-        change = "gained a hash" if own.is_hashable else "lost its hash"
+    if own.hashing != recorded.hashing:
+        change = f"gained a hash by {own.hashing}" if own.hashing else "lost its hash"
         return (
-            f"{name} has {change}, as by a change of frozen= or __eq__, so a set or a key would"
-            f" work on some members only; undo that, or {_REPLACE}"
+            f"{name} has {change}, as by a change of frozen=, eq= or __eq__, so sets and keys would"
+            f" differ between members; undo that, or {_REPLACE}"
         )
     if own.parts == recorded.parts:
         return ""
@@ -193,12 +193,12 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
             f"{name} has the type {own.type} instead of {recorded.type}, and pydantic would convert"
             " it differently on each member; keep the field, and add another one"
         )
-    if schema.is_hashable and own.is_compared != recorded.is_compared:
+    if schema.hashing and own.is_compared != recorded.is_compared:
         return (
             f"{name} has compare={own.is_compared}, which changes what sets and keys tell apart;"
             f" give it compare={recorded.is_compared}, or {_REPLACE}"
         )
-    if schema.is_hashable and own.is_hashed != recorded.is_hashed:
+    if schema.hashing and own.is_hashed != recorded.is_hashed:
         return (
             f"{name} has hash={own.is_hashed}, so a set or a key might work on some members only;"
             f" give it hash={recorded.is_hashed}, or {_REPLACE}"
