@@ -45,6 +45,7 @@ from raftwire.proto.peer_pb2 import MemberInfo
 from tests.harness.checkers import Violation
 from tests.simulation.engine.daemon import YEAR_MS, DaemonNode
 from tests.simulation.engine.links import Accepted, SimLinks
+from tests.simulation.engine.node import SimCrash
 from tests.simulation.engine.port import LEASE_MS
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class TurnLoop:
         self.ready: list[Timer] = []
         self.timers: list[Timer] = []
         self.failure: BaseException | None = None
+        self.has_crashed = False  # At a crash point: the rest of the turn does not happen.
 
     def time(self) -> float:
         """Return the time of the node's clock in seconds."""
@@ -143,7 +145,7 @@ class TurnLoop:
         with self.running():
             # As in asyncio, ready callbacks run before timers.
             for timer in (*ready, *sorted(due, key=lambda timer: timer.when)):
-                if not timer.cancelled:
+                if not (timer.cancelled or self.has_crashed):
                     timer.callback(*timer.args)
 
 
@@ -409,6 +411,7 @@ class EngineNode(DaemonNode, Wiring):
     def failed(self, error: BaseException) -> None:
         """Note that the node must stop."""
         self._dead = error
+        self.loop.has_crashed |= isinstance(error, SimCrash)
 
     def _wire_storage(self):
         """The schedule decides about compaction and snapshots, unless the disk is full."""
