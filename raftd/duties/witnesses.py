@@ -58,6 +58,7 @@ class _Witness:
     # The same, but only between the present states of both members.
     contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
+    is_disputed: bool = False  # It reports a dispute, so no majority has its present state.
     state_id: int = 0
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
@@ -142,6 +143,7 @@ class Witnesses:
             (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
+        witness.is_disputed = bool(testimony.disputes)
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -334,7 +336,9 @@ class Witnesses:
         sound = {
             member: one
             for member, one in self._members().items()
-            if reachable(member) and one.confirmed >= index and not one.outvoted_at
+            if reachable(member)
+            and one.confirmed >= index
+            and not (one.outvoted_at or one.is_disputed)
         }
         # They agreed at that index, but may have come to differ since.
         for first in sound.values():

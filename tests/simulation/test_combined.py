@@ -365,3 +365,21 @@ def test_a_repair_gives_way_to_the_snapshot_by_which_the_member_catches_up(clust
     assert run.wait(20_000.0, lambda: answers)
     assert answers[0].error is None
     assert not nodes[3].wrong_since()
+
+
+def test_a_repair_takes_no_member_that_is_in_a_dispute_for_a_part_of_the_majority(cluster):
+    run = cluster()
+    world, nodes = run.world, run.world.nodes
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    nodes[4].mistakes = 1
+    while not nodes[4].witnesses.majority():
+        run.serves(1000.0)
+    run.cut |= apart([2], [1, 3])
+    nodes[3].mistakes = 1
+    while not nodes[1].witnesses.differing():
+        run.serves(1000.0)
+    for node_id in (1, 3):
+        world.operate(node_id, "compact", 0)
+    run.cut.clear()
+    run.wait(3000.0)
+    assert "nothing was changed" in run.request(4, 30.0, repair={}).error.message
