@@ -431,6 +431,12 @@ class Membership:
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
             require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
         self._require_not_overtaken(arrival)
+        if self._node.unapplied("ROLLBACK"):
+            raise AdminError(
+                Code.CANCELLED,
+                "the change is being aborted, so this request was not recorded",
+                hint="see `raftctl member status`",
+            )
         reply = self.outcomes.preview_end(request, before)
         reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
         if not request.unsafe and voters != {*before.voters_outgoing}:

@@ -383,3 +383,16 @@ def test_an_abort_ends_a_finalize_that_the_leader_is_still_checking(cluster):
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error is not None
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+@pytest.mark.long
+def test_a_finalize_is_not_recorded_after_a_rollback_that_is_in_flight(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    abort = ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].raft.membership_log)
+    answer = ask(run.world, 1, 30.0, member_change=Change(kind=Change.FINALIZE, no_wait=True))
+    assert run.wait(30_000.0, lambda: abort.has_come() and answer.has_come())
+    assert abort.error is None
+    assert answer.error is not None
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
