@@ -37,7 +37,15 @@ from raftd.membership.roll_call import POLL_SECONDS
 from raftd.membership.sightings import RECENT_MS
 from raftd.membership.spread import Spread
 from raftd.membership.status import phase_of
-from raftd.membership.target import Kind, Target, addresses_in, leads_to, reached, target_of
+from raftd.membership.target import (
+    Kind,
+    Target,
+    addresses_in,
+    leads_to,
+    reached,
+    target_of,
+    will_reach,
+)
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import change_in_words, ids_in_words
 from raftd.transport.dial import advice_for, in_words
@@ -160,8 +168,13 @@ class Membership:
         if request.kind == Kind.ABORT:
             return await self.abort.as_leader(request, deadline)
         arrival = _Arrival(self._node.leading_term, self.abort.count)
+        repeats = self._repeats_change(request)
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
+        if not repeats and self.abort.count == arrival.aborts:
+            require_leader(self._node)  # The next leader may take it as a new request.
         async with self._checking:
+            if self._node.leading_term != arrival.term and request.kind != Kind.SET_ADDR:
+                self.abort.require_none_since(arrival.aborts)  # The next leader may not know of it.
             require_term(self._node, arrival.term)
             now = self._node.raft.prs.to_conf_state()
             if request.kind == Kind.SET_ADDR:
@@ -169,6 +182,11 @@ class Membership:
             if request.kind == Kind.FINALIZE:
                 return await self._finalize(request, deadline, arrival)
             return await self._change(request, now, deadline, arrival)
+
+    def _repeats_change(self, request: MemberChangeRequest) -> bool:
+        """Return whether a request asks for the change that is in progress."""
+        now = self._node.raft.prs.to_conf_state()
+        return self.planned.is_recorded(request) or will_reach(request, now)
 
     def _require_not_overtaken(self, arrival: _Arrival) -> None:
         """Refuse a request if an abort has arrived since, or may have at another leader."""
@@ -189,7 +207,6 @@ class Membership:
             ),
             min(deadline, now + _SETTLE_ELECTIONS * node.election_timeout),
         )
-        require_leader(self._node)
 
     async def _change(
         self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from raft.eraftpb import ConfState
+from raft.eraftpb import ConfState, member_ids
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MEMBERS_MAX, NUMBER_MAX
 from raftwire.proto.admin_pb2 import MemberChangeRequest
@@ -84,6 +84,17 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
     if kind == Kind.ADD_LEARNER:
         return node_id in learners and node_id not in now.awaiting_promotion
     return kind == Kind.DEMOTE and node_id in learners
+
+
+def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
+    """Return whether ``now`` is joint, and will satisfy the request once it is finalized."""
+    after = ConfState(
+        voters=now.voters,
+        learners=[*now.learners, *now.learners_next],
+        awaiting_promotion=now.awaiting_promotion,
+    )
+    after.removed.extend(member_ids(now) - member_ids(after))
+    return bool(now.voters_outgoing) and reached(request, after)
 
 
 def target_of(request: MemberChangeRequest, now: ConfState) -> Target:

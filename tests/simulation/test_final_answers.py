@@ -396,3 +396,50 @@ def test_a_finalize_is_not_recorded_after_a_rollback_that_is_in_flight(cluster):
     assert abort.error is None
     assert answer.error is not None
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+@pytest.mark.long
+def test_a_request_that_an_abort_found_queued_is_not_repeated_at_the_next_leader(cluster):
+    run = cluster()
+    probed = probe_slowly(run, 2)
+    ask(run.world, 3, 30.0, member_change=Change(kind=Change.ADD_LEARNER, id=5, addr="host5"))
+    assert run.wait(10_000.0, lambda: 2 in probed)
+    learner = Change(kind=Change.ADD_LEARNER, id=4, addr="host4")
+    answer = ask(run.world, 3, 30.0, member_change=learner)
+    run.wait(100.0)
+    assert run.request(3, 10.0, member_change={"kind": "ABORT"}).error.code == Code.NOT_JOINT
+    hand_over(run, 1, 3)
+    assert run.wait(30_000.0, answer.has_come)
+    assert not run.world.checker.conf.learners
+    assert answer.error.code == Code.CANCELLED
+
+
+def ask_before_the_handover(run, request):
+    """Return the pending answer of leader 1, which is asked while a change removes it."""
+    ask(run.world, 2, 30.0, member_change=Change(kind=Change.REMOVE, id=1))
+    assert run.wait(5000.0, lambda: run.world.nodes[1].raft.prs.auto_leave)
+    answer = ask(run.world, 3, 30.0, member_change=request)
+    assert run.wait(5000.0, lambda: run.world.leader() and run.world.leader().id != 1)
+    return answer
+
+
+@pytest.mark.long
+def test_a_second_command_does_not_begin_a_change_again_that_the_successor_aborted(cluster):
+    run = cluster(delay_ms=10.0)
+    answer = ask_before_the_handover(run, Change(kind=Change.REMOVE, id=1))
+    done(run, run.world.leader().id, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
+    assert run.world.checker.conf.voters == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "asked", [Change(kind=Change.REMOVE, id=1), Change(kind=Change.ADD_LEARNER, id=4, addr="host4")]
+)
+def test_a_request_that_waits_during_the_handover_of_a_change_succeeds(cluster, asked):
+    run = cluster(delay_ms=10.0)
+    answer = ask_before_the_handover(run, asked)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None
+    assert run.world.checker.conf.voters == {2, 3}
