@@ -110,6 +110,22 @@ def test_a_forked_child_leaves_the_lease_to_its_parent(client):
         assert client.kv.get("parent") is not None
 
 
+def test_a_forked_child_gets_a_lease_of_its_own_from_the_object_of_its_parent(client):
+    with client.lease(3600) as lease:
+        client.kv.put("own/parent", "", lease=lease)
+        if not (child := os.fork()):
+            try:
+                with lease:
+                    client.kv.put("own/child", "", lease=lease)
+                    client.kv.put("lease of the child", str(lease.id))
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert int(client.kv.get("lease of the child").value) != lease.id
+        assert client.kv.get("own/child") is None
+        assert client.kv.get("own/parent").lease == lease.id
+
+
 def test_mistakes_are_named(client, short_dir):
     with pytest.raises(RuntimeError, match="not granted yet"):
         client.kv.put("for ever", "", lease=client.lease(5))
