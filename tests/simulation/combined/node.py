@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
@@ -182,7 +183,6 @@ class FullNode(EngineNode):
         peer = self.world.nodes[peer_id]
         if not (self.outbound.reachable(peer_id) and peer.up):
             raise ConnectionError("not connected")
-        self.world.sends_state(self, peer)
         return SnapshotConnection(self, peer, on_frame)
 
     def drop_unwanted_snapshot(self):
@@ -305,9 +305,13 @@ class FullWorld(World):
         else:
             super().completed(op, result, index, node)
 
-    def sends_state(self, sender, receiver):
+    def sends_state(self, sender, receiver, file_id):
+        sent = sender.snapshots.files.find(file_id).path.read_bytes()
+        is_wrong = bool(re.search(_MARK + rb"\d{12}-", sent))
         # Outside the sender's task, which would take a violation for a failed transfer.
-        self.run.at(0.0, CALL, partial(self.run.containment.sends_state, sender, receiver))
+        self.run.at(
+            0.0, CALL, partial(self.run.containment.sends_state, sender, receiver, is_wrong)
+        )
 
     def state_copied(self, node):
         node.began_at = node.applier.index

@@ -56,6 +56,8 @@ class SnapshotConnection:
     def write(self, frame):
         if self.closed.done():
             raise ConnectionResetError("the peer closed the connection")
+        if frame.HasField("offer"):
+            self._sender.world.sends_state(self._sender, self._receiver, frame.offer.id)
         data = frame.SerializeToString()
         self._carry(self._sender, self._receiver, len(data), lambda: self._arrived(data))
 

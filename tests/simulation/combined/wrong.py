@@ -135,8 +135,8 @@ class Containment:
             raise self._run.violation("contained", f"node {node.id} is wrong, but answers {whom}")
         self._world.checker.count("wrong_answer_in_time")
 
-    def sends_state(self, sender, receiver):
-        """A member begins to send its state."""
+    def sends_state(self, sender, receiver, is_wrong):
+        """A member begins to send a snapshot, which may be from before it went wrong."""
         if not sender.wrong_since() or receiver.wrong_since():
             return
         self.answers(sender, "with a snapshot")
@@ -144,7 +144,8 @@ class Containment:
         running = self._run.responsive(self._contradicting(sender.id) - {receiver.id})
         others = {other for other in running if self._linked((sender.id, other))}
         quorums = self._world.checker.conf.quorums()
-        if others and receiver.applied and has_majority(quorums, {sender.id, *others}):
+        overwrites = is_wrong and receiver.applied
+        if others and overwrites and has_majority(quorums, {sender.id, *others}):
             told = f"node {sender.id} differs from {sorted(others)}, but overwrites {receiver.id}"
             raise self._run.violation("spread", told)
 
