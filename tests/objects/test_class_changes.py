@@ -186,6 +186,30 @@ def test_the_first_items_of_a_set_get_the_keys_of_the_schema():
     assert (item(1, 3) in more, item(1, 2) in more) == (True, False)
 
 
+@pytest.mark.parametrize("more", ["first()", "Nested()"])
+def test_an_initial_value_that_sets_a_new_field_waits_for_all_members(more):
+    source = (
+        "import dataclasses, raftd\n@raftd.storable\n@dataclasses.dataclass(frozen=True)\n"
+        "class Job:\n    a: int\n    {}\n"
+        "def first(): return raftd.ReplicatedSet([Job(1, 5), Job(1, 6)])\n"
+        "class Nested(raftd.Replicated):\n    def __init__(self): self.jobs = first()\n"
+        "class Root(raftd.Replicated):\n    def __init__(self): self.n = 0; {}\n"
+    )
+    cluster, new = (
+        Cluster(source.format("", "")),
+        source.format("b: int = 0", f"self.more = {more}"),
+    )
+    for node in cluster.nodes:
+        node.start(Program(new), node.checkpoint())
+        if node is not cluster.nodes[-1]:
+            with pytest.raises(Refused, match=r"lacks Job\.b"):
+                cluster.prepare(node)
+    cluster.prepare(node)
+    for node in cluster.nodes:
+        job, jobs = node.program.enter().Job, getattr(node.root.more, "jobs", node.root.more)
+        assert [job(1, b) in jobs for b in (0, 5, 6)] == [False, True, True]
+
+
 def test_a_renamed_object_does_not_lose_its_mangled_attributes():
     source = (
         "import raftd\nclass {0}(raftd.Replicated):\n    name = 'Old'\n"

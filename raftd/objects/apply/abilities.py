@@ -4,6 +4,8 @@ A command that some member could not apply is refused before it is proposed.
 """
 
 import json
+from collections.abc import Iterable
+from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import NamedTuple
 
@@ -19,7 +21,7 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given, is_typed
 from raftd.objects.format.features import (
     ROWS_VERSION,
     SCHEMAS_VERSION,
@@ -73,6 +75,9 @@ class Abilities:
             try:
                 with using_schemas(self._state.schemas):
                     command = parse_command(data, needs=needs)
+                    if command.name == INITIALIZE and self._state.schemas:
+                        new_fields = self._new_fields(_needs_of_initial(command))
+                        command = command._replace(needs=command.needs | new_fields)
             except ValueError as error:
                 names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
                 if not names or isinstance(error, Unreadable):
@@ -114,11 +119,17 @@ class Abilities:
             needs = self._parse(data).command.needs
         except (RecursionError, Unreadable):
             return ""
-        for _, name, field in sorted(need for need in needs if len(need) == 3):
-            schema = self._state.schemas.get(name)
-            if schema and schema.family in schemas.RECORDS and field not in schema.parts:
-                return f"the field {name}.{field}"
-        return ""
+        new_fields = sorted(self._new_fields(needs))
+        return next((f"the field {name}.{field}" for _, name, field in new_fields), "")
+
+    def _new_fields(self, needs: Iterable[Need]) -> set[Need]:
+        """Return the needs for fields that a recorded schema lacks."""
+        found: set[Need] = set()
+        for need in needs:
+            schema = self._state.schemas.get(need[1]) if len(need) == 3 else None
+            if schema and schema.family in schemas.RECORDS and need[-1] not in schema.parts:
+                found.add(need)
+        return found
 
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.
@@ -205,6 +216,16 @@ class Abilities:
         except (ValueError, RecursionError):
             return False
         return all(spec is not None and spec.frees_space for spec in specs)
+
+
+def _needs_of_initial(command: Command) -> set[Need]:
+    """Return what initial values need; the command has them as text."""
+    needs: set[Need] = set()
+    with suppress(ValueError, TypeError):  # Applying refuses a malformed command.
+        for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
+            if is_typed(text := str(items or row).encode()):
+                decode_given(text, needs)
+    return needs
 
 
 def _lacking(need: Need, announced: _Announced) -> str:
