@@ -112,7 +112,9 @@ class Containment:
         self._since = since
         for node_id in filter(wrong.get, wrong):
             witnesses = self._contradicting(node_id) - self._copied.keys()
-            if any(self._is_majority_at(world.nodes[one].applied, witnesses) for one in witnesses):
+            indexes = {world.nodes[one].applied for one in witnesses}
+            began_at = world.nodes[node_id].began_at  # It has no earlier digest to compare.
+            if any(at >= began_at and self._is_majority_at(at, witnesses) for at in indexes):
                 world.checker.count("contained", node_id not in self.due)
                 self.due.add(node_id)
             if node_id in self.due and world.nodes[node_id].why_not_serving() is None:
