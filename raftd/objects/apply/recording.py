@@ -124,7 +124,7 @@ def key_commands(state: State) -> Iterator[bytes | None]:
     """Yield the commands that correct the keys of sets, and None after each short step."""
     if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
         return
-    for path in sets_in(state.tables, state.objects[""]._raftd_marker):
+    for path in _stored_sets(state):
         rows = list(state.tables[path].rows.items()) if path in state.tables else []
         for start in range(0, len(rows), _STEP_ITEMS):
             with using_schemas(state.schemas):
@@ -132,6 +132,12 @@ def key_commands(state: State) -> Iterator[bytes | None]:
                 wrong = [[path, key] for key, row in step if _right_key(key, row) != key]
             yield _command(keys=wrong) if wrong else None
     yield _command(checked=True)
+
+
+def _stored_sets(state: State) -> list[str]:
+    """Return the tables of the sets that all members have, whatever their ``__init__`` makes."""
+    sets = sets_in(state.tables, state.objects[""]._raftd_marker)
+    return [path for path in sets if path not in state.unstored]
 
 
 def _right_key(key: str, row: bytes) -> str:
@@ -174,7 +180,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         CannotApply: A class of this member does not fit its new schema.
     """
     state, draft = transaction.state, transaction.draft(SCHEMAS)
-    sets = sets_in(state.tables, state.objects[""]._raftd_marker)
+    sets = _stored_sets(state)
     mine = own_schemas(state)
     for name, schema in _schemas_in(command).items():
         before = state.schemas.get(name)

@@ -1,0 +1,35 @@
+"""A release adds a set with initial items, which a member has in memory before they are stored."""
+
+import pytest
+
+from tests.objects.changes.cluster import Cluster, Program
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+JOB = "@raftd.storable\n@dataclasses.dataclass(frozen=True)\nclass Job:\n    a: int\n    b: int = {}\n"
+
+
+def release(declarations, items=""):
+    return (
+        f"import dataclasses, enum, raftd\n{declarations}\nITEMS = [{items}]\n"
+        "class Root(raftd.Replicated):\n    def __init__(self):\n        self.n = 0\n"
+        "        if ITEMS: self.more = raftd.ReplicatedSet(ITEMS)\n"
+    )
+
+
+def start(node, source):
+    node.start(Program(source), node.checkpoint())
+
+
+def assert_all_have_the_items(cluster):
+    for node in cluster.nodes:
+        items = node.program.enter().ITEMS
+        assert [item in node.root.more for item in items] == [True] * len(node.root.more)
+
+
+def test_members_agree_if_the_release_also_adds_a_class():
+    cluster = Cluster(release(""))
+    for node in cluster.nodes:
+        start(node, release(JOB.format(0), "Job(1), Job(2, 3)"))
+        cluster.prepare(node)
+    assert_all_have_the_items(cluster)
