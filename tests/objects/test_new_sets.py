@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -32,4 +32,17 @@ def test_members_agree_if_the_release_also_adds_a_class():
     for node in cluster.nodes:
         start(node, release(JOB.format(0), "Job(1), Job(2, 3)"))
         cluster.prepare(node)
+    assert_all_have_the_items(cluster)
+
+
+@pytest.mark.parametrize("kind", ["IntEnum", "StrEnum"])
+def test_an_item_that_is_a_new_member_of_an_enum_waits_for_all_members(kind):
+    declaration = f"Size = raftd.storable(enum.{kind}('Size', '{{}}'))"
+    cluster = Cluster(release(declaration.format("S")))
+    for node in cluster.nodes:
+        start(node, release(declaration.format("S M"), "Size.S, Size.M"))
+        if node is not cluster.nodes[-1]:
+            with pytest.raises(Refused, match=r"lacks Size\.M"):
+                cluster.prepare(node)
+    cluster.prepare(node)
     assert_all_have_the_items(cluster)

@@ -76,8 +76,8 @@ class Abilities:
                 with using_schemas(self._state.schemas):
                     command = parse_command(data, needs=needs)
                     if command.name == INITIALIZE and self._state.schemas:
-                        new_fields = self._new_fields(_needs_of_initial(command))
-                        command = command._replace(needs=command.needs | new_fields)
+                        new_parts = self._new_parts(_needs_of_initial(command))
+                        command = command._replace(needs=command.needs | new_parts)
             except ValueError as error:
                 names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
                 if not names or isinstance(error, Unreadable):
@@ -114,20 +114,25 @@ class Abilities:
         """Return a field in the arguments of a command that its class's schema lacks so far.
 
         A member that applies the command after a rollback would not know that it is a field.
+        For initial values any part counts, since a member applies them even if it lacks one.
         """
         try:
-            needs = self._parse(data).command.needs
+            command = self._parse(data).command
         except (RecursionError, Unreadable):
             return ""
-        new_fields = sorted(self._new_fields(needs))
-        return next((f"the field {name}.{field}" for _, name, field in new_fields), "")
+        for _, name, part in sorted(self._new_parts(command.needs)):
+            if self._state.schemas[name].family in schemas.RECORDS:
+                return f"the field {name}.{part}"
+            if command.name == INITIALIZE:
+                return f"{name}.{part}"
+        return ""
 
-    def _new_fields(self, needs: Iterable[Need]) -> set[Need]:
-        """Return the needs for fields that a recorded schema lacks."""
+    def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
+        """Return the needs for fields, members and versions that a recorded schema lacks."""
         found: set[Need] = set()
         for need in needs:
             schema = self._state.schemas.get(need[1]) if len(need) == 3 else None
-            if schema and schema.family in schemas.RECORDS and need[-1] not in schema.parts:
+            if schema and need[-1] not in schema.parts:
                 found.add(need)
         return found
 
