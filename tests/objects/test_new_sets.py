@@ -46,3 +46,24 @@ def test_an_item_that_is_a_new_member_of_an_enum_waits_for_all_members(kind):
                 cluster.prepare(node)
     cluster.prepare(node)
     assert_all_have_the_items(cluster)
+
+
+def test_a_call_before_the_items_are_stored_finds_them():
+    cluster, new = Cluster(release(JOB.format(0))), release(JOB.format(4), "Job(1), Job(2, 0)")
+    first, _, last = cluster.nodes
+    for node in cluster.nodes:
+        start(node, new)
+    cluster.record(first)
+    assert cluster.call(first, "more.add", first.program.enter().Job(1)) is False
+    cluster.prepare(first)
+    start(last, new)
+    assert_all_have_the_items(cluster)
+
+
+def test_a_call_finds_them_if_the_first_schema_follows_the_start():
+    cluster = Cluster(release(""))
+    for node, default in zip(cluster.nodes, (0, 4, 4), strict=True):
+        start(node, release(JOB.format(default), "Job(1, 4), Job(2, 0)"))
+    cluster.record(node)
+    assert cluster.call(node, "more.add", node.program.enter().Job(1, 4)) is False
+    assert_all_have_the_items(cluster)

@@ -14,17 +14,10 @@ from typing import Any, Final
 
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import Command
-from raftd.objects.format.codec import (
-    decode,
-    decode_given,
-    hashable,
-    own_schema,
-    parse_text,
-    text_of,
-)
+from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
 from raftd.objects.format.features import using_schemas
-from raftd.objects.format.keys import key_of
+from raftd.objects.format.keys import key_of_row
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import STAMP, Table, sets_in
 from raftd.objects.state.base import attributes_of, layout
@@ -43,7 +36,6 @@ _OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
-_TAGGED: Final = b'"$raftd":["class",['
 
 Features = frozenset[str]
 
@@ -129,7 +121,7 @@ def key_commands(state: State) -> Iterator[bytes | None]:
         for start in range(0, len(rows), _STEP_ITEMS):
             with using_schemas(state.schemas):
                 step = rows[start : start + _STEP_ITEMS]
-                wrong = [[path, key] for key, row in step if _right_key(key, row) != key]
+                wrong = [[path, key] for key, row in step if key_of_row(key, row) != key]
             yield _command(keys=wrong) if wrong else None
     yield _command(checked=True)
 
@@ -138,15 +130,6 @@ def _stored_sets(state: State) -> list[str]:
     """Return the tables of the sets that all members have, whatever their ``__init__`` makes."""
     sets = sets_in(state.tables, state.objects[""]._raftd_marker)
     return [path for path in sets if path not in state.unstored]
-
-
-def _right_key(key: str, row: bytes) -> str:
-    if _TAGGED not in row:
-        return key
-    try:
-        return key_of(hashable(decode(row[STAMP.size :])))
-    except TypeError:
-        return key
 
 
 def _schemas_in(command: Command) -> dict[str, Schema]:
@@ -196,7 +179,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
             draft.put(_UNCHECKED, b"1")
     for path, key in command.kwargs.get("keys", ()):
         row = transaction.draft(path).get(key) if path in sets else None
-        if row is not None and (right := _right_key(key, row)) != key:
+        if row is not None and (right := key_of_row(key, row)) != key:
             transaction.draft(path).delete(key)
             if transaction.draft(path).get(right) is None:
                 transaction.draft(path).put(right, transaction.stamp() + row[STAMP.size :])

@@ -14,8 +14,10 @@ from typing import Any, Final
 from raftd.objects.format import classes, instances, schemas
 from raftd.objects.format.codec import (
     Unstorable,
+    decode,
     dump,
     encode,
+    hashable,
     parse,
     parse_text,
     text_of,
@@ -24,8 +26,10 @@ from raftd.objects.format.codec import (
 from raftd.objects.format.features import OUTSIDE, applying, using
 from raftd.objects.format.instances import NAMES, Stored
 from raftd.objects.format.schemas import Schema
+from raftd.objects.format.tables import STAMP
 
 _WHERE: Final = "an item of a ReplicatedSet"
+_TAGGED: Final = b'"$raftd":["class",['
 _JSON_TYPES: Final = (tuple, list, dict, int, float, str, frozenset)
 _READING: Final = replace(OUTSIDE, utf8_text=True, in_entry=True)
 """A reader looks for the key that an entry has made."""
@@ -46,6 +50,16 @@ def key_in(keys: Container[str], item: Any) -> str:
         escaped = dump(parse(key.encode()), utf8=False).decode()  # As at cluster version 2.
         return escaped if escaped in keys else key
     return key
+
+
+def key_of_row(key: str, row: bytes) -> str:
+    """Return the key that the schemas give the item in a row, whose key was made without them."""
+    if _TAGGED not in row:
+        return key
+    try:
+        return key_of(hashable(decode(row[STAMP.size :])))
+    except TypeError:
+        return key
 
 
 def _key(item: Any) -> str:

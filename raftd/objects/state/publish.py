@@ -12,9 +12,10 @@ from typing import Any
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode, is_tagged
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.format.keys import key_of_row
 from raftd.objects.format.schemas import Schema
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below, sets_in
 from raftd.objects.state.base import (
     VIEWS,
     Place,
@@ -73,6 +74,7 @@ def show(state: State, schemas: dict[str, Schema]) -> None:
     """Let the program's objects show their rows with other schemas."""
     with state.lock:
         state.schemas = schemas
+        _key_initial_sets(state)
         for table in state.tables.values():
             table.snapshot = None
         for path in state.objects:
@@ -119,6 +121,7 @@ def _update_objects(
             replaced.append(path)
             state.unstored -= {at for at in state.unstored if is_below(at, path) and at != path}
             _complete(state, state.tables, path, row, state.unstored)
+            _key_initial_sets(state)
             update.prune(path)
         update.attribute(parent, name)
     for path in grown:
@@ -137,6 +140,7 @@ def replace(
     update = _Update(state)
     with state.lock:
         state.tables, state.schemas, state.unstored = stored, schemas, unstored
+        _key_initial_sets(state)
         update.prune("")
         update.bind("", state.objects[""])
         update.run()
@@ -165,6 +169,20 @@ def _complete(
     _sort(table)
     for name, row in table.rows.items():
         _complete(state, tables, join(path, name), row, unstored)
+
+
+def _key_initial_sets(state: State) -> None:
+    """Give sets that are not stored yet the keys of the schemas, which ``__init__`` did not have.
+
+    A call may use such a set, and then stores it as it is.
+    """
+    if not (state.schemas and state.unstored and state.initial):
+        return
+    for path in state.unstored.intersection(sets_in(state.tables, state.objects[""]._raftd_marker)):
+        with using_schemas(state.schemas):
+            rows = {key_of_row(key, row): row for key, row in state.initial[path].rows.items()}
+        state.tables[path].before_change()
+        state.tables[path].rows = rows
 
 
 def _sort(attributes: Table) -> None:
