@@ -759,3 +759,15 @@ def test_an_iterator_outside_a_call_has_the_items_of_one_moment(member):
     assert next(begun) == "a"
     one.call("set", "d", 1), one.call("delete", "b")
     assert (list(begun), list(fresh), list(one.root)) == (["b", "c"], [*"abc"], [*"acd"])
+
+
+@pytest.mark.parametrize(("step", "text"), [(1, "now"), (-1, "no longer")])
+def test_a_dataclass_cannot_become_one_of_pydantic_or_cease_to_be(step, text):
+    source = (
+        "import dataclasses, pydantic, raftd\n@raftd.storable\n@{}.dataclass\n"
+        "class Job:\n    a: int\nclass Root(raftd.Replicated): pass\n"
+    )
+    old, new = map(source.format, ["dataclasses", "pydantic.dataclasses"][::step])
+    node = Cluster(old).nodes[0]
+    with pytest.raises(Refused, match=rf"Job\.a is {text} validated by pydantic"):
+        node.start(Program(new), node.checkpoint())

@@ -189,6 +189,11 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
 
 def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
     if own.type != recorded.type:
+        if not (own.type and recorded.type):
+            return (
+                f"{name} is {'now' if own.type else 'no longer'} validated by pydantic, so members"
+                f" would convert it differently; undo that, or {_REPLACE}"
+            )
         return (
             f"{name} has the type {own.type} instead of {recorded.type}, and pydantic would convert"
             " it differently on each member; keep the field, and add another one"
