@@ -1,5 +1,7 @@
 """A release adds a set with initial items, which a member has in memory before they are stored."""
 
+from contextlib import suppress
+
 import pytest
 
 from tests.objects.changes.cluster import Cluster, Program, Refused
@@ -31,7 +33,8 @@ def test_members_agree_if_the_release_also_adds_a_class():
     cluster = Cluster(release(""))
     for node in cluster.nodes:
         start(node, release(JOB.format(0), "Job(1), Job(2, 3)"))
-        cluster.prepare(node)
+        with suppress(Refused):
+            cluster.prepare(node)
     assert_all_have_the_items(cluster)
 
 
@@ -67,3 +70,14 @@ def test_a_call_finds_them_if_the_first_schema_follows_the_start():
     cluster.record(node)
     assert cluster.call(node, "more.add", node.program.enter().Job(1, 4)) is False
     assert_all_have_the_items(cluster)
+
+
+def test_items_of_a_new_class_wait_for_all_members():
+    pair = "class Pair(tuple): pass\nraftd.storable(Pair, encode=list, decode=Pair)"
+    cluster = Cluster(release(""))
+    for node in cluster.nodes:
+        start(node, release(pair, "Pair([1, 2])"))
+        with suppress(Refused):
+            cluster.prepare(node)
+    assert_all_have_the_items(cluster)
+    assert not any(node.machine.state.unstored for node in cluster.nodes)

@@ -76,8 +76,7 @@ class Abilities:
                 with using_schemas(self._state.schemas):
                     command = parse_command(data, needs=needs)
                     if command.name == INITIALIZE and self._state.schemas:
-                        new_parts = self._new_parts(_needs_of_initial(command))
-                        command = command._replace(needs=command.needs | new_parts)
+                        command = command._replace(needs=self._needs_of_initial(command))
             except ValueError as error:
                 names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
                 if not names or isinstance(error, Unreadable):
@@ -126,6 +125,20 @@ class Abilities:
             if command.name == INITIALIZE:
                 return f"{name}.{part}"
         return ""
+
+    def _needs_of_initial(self, command: Command) -> set[Need]:
+        """Return what all members need for initial values; the command has them as text.
+
+        Each member makes the rows and keys of a collection itself, so items need their classes.
+        """
+        of_rows: set[Need] = set()
+        of_items: set[Need] = set()
+        with suppress(ValueError, TypeError):  # Applying refuses a malformed command.
+            for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
+                if is_typed(text := str(items or row).encode()):
+                    decode_given(text, of_items if items else of_rows)
+        declared = {need[:2] for need in of_items if need[0] == "class" and len(need) > 1}
+        return {*command.needs, *declared, *self._new_parts(of_rows | of_items)}
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
         """Return the needs for fields, members and versions that a recorded schema lacks."""
@@ -221,16 +234,6 @@ class Abilities:
         except (ValueError, RecursionError):
             return False
         return all(spec is not None and spec.frees_space for spec in specs)
-
-
-def _needs_of_initial(command: Command) -> set[Need]:
-    """Return what initial values need; the command has them as text."""
-    needs: set[Need] = set()
-    with suppress(ValueError, TypeError):  # Applying refuses a malformed command.
-        for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
-            if is_typed(text := str(items or row).encode()):
-                decode_given(text, needs)
-    return needs
 
 
 def _lacking(need: Need, announced: _Announced) -> str:
