@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -81,3 +81,12 @@ def test_items_of_a_new_class_wait_for_all_members():
             cluster.prepare(node)
     assert_all_have_the_items(cluster)
     assert not any(node.machine.state.unstored for node in cluster.nodes)
+
+
+def test_verify_notices_initial_items_that_get_other_keys():
+    cluster = Cluster(release(""))
+    hooks = "class Id(int): pass\nraftd.storable(Id, encode=int, decode=lambda n: Id(n + {}))"
+    for node, error in zip(cluster.nodes, (0, 0, 1), strict=True):
+        start(node, release(hooks.format(error), "Id(1)" * (not error)))
+    with pytest.raises(Wrong, match="verify reports a difference after .*@initialize"):
+        cluster.prepare(cluster.nodes[0])

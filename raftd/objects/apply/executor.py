@@ -14,6 +14,7 @@ from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.fast_set import apply_sets, table_of_sets
 from raftd.objects.apply.persist import (
+    checksum_of_items,
     initialize,
     record_shapes,
     store_added,
@@ -122,7 +123,7 @@ class Executor:
             result = batch_result(results, self._checksum)
         elif command.name == INITIALIZE:
             self._initialize(context, command)
-            result = NO_RESULT
+            result = with_checksum(NO_RESULT, self._checksum)
         elif command.name == RECORD and applying.features.records_schemas:
             self._record(context, command)
             result = with_checksum(NO_RESULT, self._checksum)
@@ -271,6 +272,8 @@ class Executor:
             store_added(context, transaction)
         drafts = transaction.changed_drafts()
         store_drafts(context, self._state, drafts)
+        if applying.features.records_schemas:
+            self._checksum = checksum_of_items(transaction, drafts)
         commit(transaction, drafts, announce=False)
 
     def _record(self, context: ApplyContext, command: Command) -> None:

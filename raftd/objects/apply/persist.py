@@ -114,6 +114,19 @@ def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: 
     return checksum
 
 
+def checksum_of_items(transaction: ObjectTransaction, drafts: Drafts) -> int:
+    """Return a checksum of the keys of initial items, which each member makes itself.
+
+    Rows are left out: a member that is rolled back behind a class orders its fields differently.
+    """
+    checksum = 0
+    for path, draft in drafts:
+        if path and transaction.row(path) == DICT:
+            for key in draft.writes:
+                checksum = crc32(key.encode("utf-8", "surrogatepass"), checksum)
+    return checksum
+
+
 def shapes_command(state: State, features: Features) -> bytes | None:
     """Return the command that records this member's nested objects; None if that is done."""
     parts = shapes.unrecorded(state) if features.records_shapes else []
