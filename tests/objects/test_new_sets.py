@@ -8,7 +8,13 @@ from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
 pytestmark = pytest.mark.usefixtures("declared")
 
-JOB = "@raftd.storable\n@dataclasses.dataclass(frozen=True)\nclass Job:\n    a: int\n    b: int = {}\n"
+JOB = """
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Job:
+    a: int
+    b: int = {}
+"""
 
 
 def release(declarations, items=""):
@@ -88,5 +94,5 @@ def test_verify_notices_initial_items_that_get_other_keys():
     hooks = "class Id(int): pass\nraftd.storable(Id, encode=int, decode=lambda n: Id(n + {}))"
     for node, error in zip(cluster.nodes, (0, 0, 1), strict=True):
         start(node, release(hooks.format(error), "Id(1)" * (not error)))
-    with pytest.raises(Wrong, match="verify reports a difference after .*@initialize"):
+    with pytest.raises(Wrong, match=r"verify reports a difference after .*@initialize"):
         cluster.prepare(cluster.nodes[0])
