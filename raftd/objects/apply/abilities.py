@@ -126,7 +126,7 @@ class Abilities:
                 return f"{name}.{part}"
         return ""
 
-    def _needs_of_initial(self, command: Command) -> set[Need]:
+    def _needs_of_initial(self, command: Command) -> frozenset[Need]:
         """Return what all members need for initial values; the command has them as text.
 
         Each member makes the rows and keys of a collection itself, so items need their classes.
@@ -138,7 +138,7 @@ class Abilities:
                 if is_typed(text := str(items or row).encode()):
                     decode_given(text, of_items if items else of_rows)
         declared = {need[:2] for need in of_items if need[0] == "class" and len(need) > 1}
-        return {*command.needs, *declared, *self._new_parts(of_rows | of_items)}
+        return command.needs | declared | self._new_parts(of_rows | of_items)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
         """Return the needs for fields, members and versions that a recorded schema lacks."""
