@@ -133,7 +133,7 @@ class Abilities:
         """
         of_rows: set[Need] = set()
         of_items: set[Need] = set()
-        with suppress(ValueError, TypeError):  # Applying refuses a malformed command.
+        with suppress(ValueError, TypeError, LookupError):  # Applying refuses a malformed command.
             for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
                 if is_typed(text := str(items or row).encode()):
                     decode_given(text, of_items if items else of_rows)
