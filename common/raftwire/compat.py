@@ -111,6 +111,9 @@ def _restored(data: bytes) -> KvResult:
 
 # ---- daemons -------------------------------------------------------------------------------------
 
+_LENGTH_DELIMITED = 2
+"""The wire type in the lowest bits of a field's tag."""
+
 
 def is_first_release(status: StatusReply) -> bool:
     """Tell the two daemons of admin protocol 1 apart: only the later reports proposal latency."""
@@ -133,6 +136,9 @@ def misread(request: Request, default_machine: str = "kv") -> str:
 
 
 def _misread_command(data: bytes) -> str:
+    # Every field of a command has a length. Other data can take protobuf in pure Python seconds.
+    if not data or data[0] & 7 != _LENGTH_DELIMITED:
+        return ""
     try:
         command = KvCommand.FromString(data)
     except DecodeError:
