@@ -16,6 +16,7 @@ from itertools import pairwise
 
 import pexpect  # type: ignore[import-untyped]
 import pytest
+from google.protobuf.internal import api_implementation
 
 from raftwire import AdminError, AsyncClient, Client, Code, Fence, LocalError, LockLost, kv
 from raftwire._locks import _claim, _clock
@@ -607,6 +608,10 @@ with client.lease(3600):
 """
 
 
+@pytest.mark.skipif(
+    api_implementation.Type() == "python",
+    reason="gevent's patching fails at the dead weak proxies in that back end's descriptors",
+)
 def test_gevent_may_patch_after_the_import(single):
     """The order of gunicorn with --preload and a gevent worker."""
     subprocess.run([sys.executable, "-c", PATCHED_LATE, single], env=environment(), check=True)

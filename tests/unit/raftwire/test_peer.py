@@ -6,6 +6,7 @@ import time
 import tracemalloc
 
 import pytest
+from google.protobuf.internal import api_implementation
 from hypothesis import given, settings, strategies as st
 
 from raft.eraftpb import ConfState, Entry, Message
@@ -261,6 +262,7 @@ def bombs() -> dict[str, bytes]:
     }
 
 
+@pytest.mark.skipif(api_implementation.Type() == "python", reason="its counting is no cheaper")
 @pytest.mark.parametrize("name", list(bombs()))
 def test_a_frame_with_too_many_parts_is_refused_before_it_is_parsed(name: str) -> None:
     frame = bombs()[name]
