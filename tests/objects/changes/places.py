@@ -40,6 +40,16 @@ PLACES = {
     "result": Place("None", "self.held = build(0)", "[]", "pass"),
 }
 
+_FIRST = "build(1), build(2, True)"
+ADDED = {
+    "": "",
+    "list": f"[{_FIRST}]",
+    "ReplicatedDict": f"raftd.ReplicatedDict(dict(zip('ab', [{_FIRST}])))",
+    "set": f"{{{_FIRST}}}",
+    "ReplicatedSet": f"raftd.ReplicatedSet([{_FIRST}])",
+}
+"""The initial value of an attribute that a release adds together with its change."""
+
 _ROOT = """
 @raftd.storable
 @dataclasses.dataclass
@@ -49,6 +59,7 @@ class Outer:
 class Root(raftd.Replicated):
     def __init__(self):
         self.held = {place.initial}
+        {added}
 
     @raftd.replicated
     def put(self, value):
@@ -95,5 +106,6 @@ class Root(raftd.Replicated):
 """
 
 
-def source(name):
-    return _ROOT.format(place=PLACES[name], returns=name == "result")
+def source(name, added=""):
+    assignment = added and f"self.added = {ADDED[added]}"
+    return _ROOT.format(place=PLACES[name], returns=name == "result", added=assignment)

@@ -26,7 +26,13 @@ class Run:
     def __init__(self, case, place, seed):
         self._case, self._name, self._place = case, place, places.PLACES[place]
         self._chance = random.Random(f"{case.name} {place} {seed}")
-        self._sources = [release + places.source(place) for release in case.releases]
+        has_hash = case.is_hashable and case.change != "its kind changes"
+        additions = [each for each in places.ADDED if has_hash or "set" not in each.lower()]
+        self._added = self._chance.choice(additions)
+        self._sources = [
+            release + places.source(place, self._added if number else "")
+            for number, release in enumerate(case.releases)
+        ]
         self._cluster = Cluster(self._sources[0])
         self._releases = dict.fromkeys(self._cluster.nodes, 0)
         self._model = []  # The meaning of each value that is held.
@@ -64,6 +70,7 @@ class Run:
     def _moves(self):
         moves = [self._put, self._put_all, self._make, self._change, self._cluster.record]
         moves += [self._duplicate, self._examine, self._crash, self._save, self._lag]
+        moves += [self._add_initial_item] * (self._added == "ReplicatedSet")
         return moves + [self._discard] * (self._name == "ReplicatedSet")
 
     # --- calls ----------------------------------------------------------------------------------
@@ -136,6 +143,18 @@ class Run:
                     raise Wrong(f"a set lists {values[at]}, and cannot remove it")
                 del self._model[at]
 
+    def _add_initial_item(self, node):
+        """A set has its initial items, whether or not the cluster has stored them yet."""
+        node.program.enter()
+        if self._releases[node]:
+            item = self._chance.choice(list(node.root.added))
+            with suppress(Refused):  # Another member lacks the set, or a part of the item.
+                if self._call(node, "added.add", item):
+                    raise Wrong(f"a new set lists {item}, and does not find it")
+                for each in self._cluster.running():  # The first release could not apply the call.
+                    each.program.enter()
+                    self._save(each)
+
     # --- events ---------------------------------------------------------------------------------
 
     def _start(self, node, release, disk):
@@ -176,9 +195,17 @@ class Run:
             node.saved = node.checkpoint()
         self._start(node, release, node.saved)
         if chance.random() < 0.7:
-            self._cluster.prepare(node)
+            self._prepare(node)
         if chance.random() < 0.5:
             self._put(node, full=chance.random() < 0.5)
+
+    def _prepare(self, node):
+        try:
+            self._cluster.prepare(node)
+        except Refused:
+            if len(set(self._releases.values())) == 1:
+                raise Wrong("initial values wait although all members have their code") from None
+        self._revive()
 
     def _save(self, node):
         node.saved = node.checkpoint()
