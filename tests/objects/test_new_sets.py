@@ -96,3 +96,31 @@ def test_verify_notices_initial_items_that_get_other_keys():
         start(node, release(hooks.format(error), "Id(1)" * (not error)))
     with pytest.raises(Wrong, match=r"verify reports a difference after .*@initialize"):
         cluster.prepare(cluster.nodes[0])
+
+
+SIZES = "Size = raftd.storable(enum.Enum('Size', '{}'))"
+
+
+def test_initial_items_wait_for_a_member_that_was_rolled_back():
+    old, new = release(SIZES.format("S")), release(SIZES.format("S M"), "Size.M")
+    cluster = Cluster(old)
+    first, _, last = cluster.nodes
+    for node in cluster.nodes:
+        start(node, new)
+    cluster.record(first)
+    start(last, old)
+    with pytest.raises(Refused, match=r"lacks Size\.M"):
+        cluster.prepare(first)
+
+
+def test_a_member_that_has_missed_initial_items_cannot_be_rolled_back_behind_them():
+    old, new = release(SIZES.format("S")), release(SIZES.format("S M"), "Size.M")
+    cluster = Cluster(old)
+    first, _, last = cluster.nodes
+    for node in cluster.nodes:
+        start(node, new)
+    last.is_up = False
+    cluster.prepare(first)
+    start(last, old)
+    cluster.catch_up(last)
+    assert "Size.M, which this program lacks" in last.failure

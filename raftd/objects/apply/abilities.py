@@ -138,7 +138,15 @@ class Abilities:
                 if is_typed(text := str(items or row).encode()):
                     decode_given(text, of_items if items else of_rows)
         declared = {need[:2] for need in of_items if need[0] == "class" and len(need) > 1}
-        return command.needs | declared | self._new_parts(of_rows | of_items)
+        # Also if the schema has them: a member may have been rolled back since.
+        needs, recorded = of_rows | of_items, self._state.schemas
+        uncarried = {
+            need
+            for need in needs
+            if len(need) == 3 and need[1] in recorded
+            if recorded[need[1]].family not in schemas.RECORDS
+        }
+        return command.needs | declared | uncarried | self._new_parts(needs)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
         """Return the needs for fields, members and versions that a recorded schema lacks."""

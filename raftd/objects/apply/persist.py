@@ -10,9 +10,10 @@ from struct import Struct
 from typing import Any, Final
 from zlib import crc32
 
+from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.samples import EXACT_NOTE, store_samples
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.codec import decode_given, is_typed, without_defaults, without_notes
+from raftd.objects.format.codec import Need, decode_given, is_typed, without_defaults, without_notes
 from raftd.objects.format.features import Features, applying
 from raftd.objects.format.instances import VERSION
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, is_below
@@ -161,9 +162,10 @@ def initial_values_command(state: State, features: Features) -> bytes | None:
 
 def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:
     """Return the row and the contents of an initial value; an error if it is malformed."""
-    row, contents = text.encode(), None
+    row, contents, needs = text.encode(), None, set[Need]()
     if row in VIEWS:
-        contents = decode_given((items or "").encode(), set())
+        contents = decode_given((items or "").encode(), needs)
+        require_parts(frozenset(needs))  # This member would make other rows of them.
         if type(contents) is not (dict if row == DICT else list):
             raise ValueError(path)
     elif row not in BUILT_IN and row != DELETED:
