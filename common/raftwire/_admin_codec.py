@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code, MessageError, Outcome
 from raftwire.proto import admin_pb2 as pb
 from raftwire.proto.admin_pb2 import Request, Response
@@ -25,7 +24,7 @@ def parse_request(frame: bytes) -> Request:
     """Parse a client's frame; raise MessageError if it is malformed or has no id."""
     try:
         request = _parse_request(frame)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise MessageError("a request does not parse") from None
     if not request.id:
         raise MessageError("a request carries no id")
@@ -52,7 +51,7 @@ def parse_response(frame: bytes) -> Response:
     """Parse a node's frame, or raise MessageError."""
     try:
         return _parse_response(frame)
-    except DecodeError:
+    except PARSE_ERRORS:
         problem = "the node's answer does not parse: is this raftd's admin socket?"
         raise MessageError(problem) from None
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
-from google.protobuf.message import DecodeError
-
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request, StatusReply
 from raftwire.proto.kv_pb2 import KeyValue, KvCommand, KvResult
@@ -141,7 +140,7 @@ def _misread_command(data: bytes) -> str:
         return ""
     try:
         command = KvCommand.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         return ""
     kind = command.WhichOneof("command")
     if kind == "put":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -11,12 +11,15 @@ from raftwire.errors import MessageError
 
 M = TypeVar("M", bound=Message)
 
+PARSE_ERRORS: Final = (DecodeError, UnicodeDecodeError)
+"""Raised for data that is not a message; the second by the pure Python back end, for a string."""
+
 
 def parse(kind: type[M], data: bytes, problem: str) -> M:
     """Return the message in ``data``; raise ``MessageError(problem)`` if it does not parse."""
     try:
         return kind.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise MessageError(problem) from None
 
 

@@ -10,10 +10,8 @@ from collections.abc import Iterable
 from operator import attrgetter, index
 from typing import NamedTuple, SupportsIndex
 
-from google.protobuf.message import DecodeError
-
 from raftwire.compat import both_forms
-from raftwire.encoding import parse
+from raftwire.encoding import PARSE_ERRORS, parse
 from raftwire.errors import LocalError, LockLost, MessageError
 from raftwire.proto import kv_pb2 as pb
 
@@ -301,7 +299,7 @@ def parse_result(data: bytes) -> KvResult:
     """Parse a command's result; MessageError means that another state machine made it."""
     try:
         return _parse_result(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise MessageError(_NOT_KV) from None
 
 
@@ -314,7 +312,7 @@ def read_query(data: bytes) -> KvQueryResult:
     """Parse a query's result; errors as for ``parse_result``."""
     try:
         return _parse_query_result(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise MessageError(_NOT_KV) from None
 
 

@@ -10,10 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from google.protobuf.message import DecodeError
-
 from raft.eraftpb import ConfState, member_ids
-from raftwire.encoding import parse
+from raftwire.encoding import PARSE_ERRORS, parse
 from raftwire.envelope import Origin, split_origin
 from raftwire.errors import Code, HelloRefused, MessageError
 from raftwire.limits import (
@@ -342,7 +340,7 @@ def parse_frame(frame: bytes) -> PeerFrame:
             raise MessageError("a frame refuses more proposals than a frame holds")
     try:
         return _parse_frame(frame)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise MessageError(_NO_FRAME) from None
 
 

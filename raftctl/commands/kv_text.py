@@ -8,11 +8,11 @@ from raftwire.proto import kv_pb2
 
 def command_text(data: bytes) -> str:
     """Return a kv command as text, such as ``put greeting hello``; "" for other data."""
-    from google.protobuf.message import DecodeError
+    from raftwire.encoding import PARSE_ERRORS
 
     try:
         command = kv_pb2.KvCommand.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         return ""
     # Other data may parse by chance, but then does not encode to the same bytes.
     known = command.WhichOneof("command") and command.SerializeToString() == data

@@ -6,9 +6,8 @@ The core makes all others: it refuses a message that breaks the protocol and sta
 from enum import StrEnum
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raft.eraftpb import MsgPropose, MsgReadIndex, MsgReadIndexResp, MsgSnapshot, MsgTransferLeader
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL, unpack_origin
 from raftwire.errors import MessageError
 from raftwire.peer import ControlCommand
@@ -49,6 +48,6 @@ def valid_forward(context: bytes, data: bytes, peer_id: int) -> bool:
         if origin is not None and origin.kind == CONTROL:
             kind = ControlCommand.FromString(data).WhichOneof("command")
             return kind is not None and kind not in LEADERS_OWN
-    except (MessageError, DecodeError):
+    except (MessageError, *PARSE_ERRORS):
         return False
     return True

@@ -13,7 +13,7 @@ from typing import Final, cast
 from urllib.parse import quote
 
 import ngh2
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from raftd.etcd import errors
 from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
@@ -28,6 +28,7 @@ from raftd.etcd.http2 import (
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.web.server import Connection
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError
 from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
 
@@ -269,7 +270,7 @@ class _Stream:
         kind = self._method.request
         try:
             return kind.FromString(data)
-        except DecodeError:
+        except PARSE_ERRORS:
             raise invalid(f"the request is no {kind.__name__}") from None
 
     def _count_held(self) -> None:

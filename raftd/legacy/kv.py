@@ -5,14 +5,13 @@ Results and refusal texts are part of the rolling digest, so they must not chang
 
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from raftd.legacy import messages
 from raftd.legacy.history import InheritedHistory
 from raftd.legacy.layout import DELETE, PUT, Change
 from raftd.legacy.state import InheritedState
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, pack_meta, unpack_meta
+from raftwire.encoding import PARSE_ERRORS
 
 _KEY_BYTES_MAX: Final = 16 * 1024
 _DELETE_KEYS_MAX: Final = 10_000
@@ -30,7 +29,7 @@ class OldKv:
         """Apply an old command and return its old-format result, or raise CommandRefused."""
         try:
             parsed = messages.Command.FromString(command)
-        except DecodeError:
+        except PARSE_ERRORS:
             raise CommandRefused("this is not a command of the state machine 'kv'") from None
         kind = parsed.WhichOneof("command")
         if kind is None:

@@ -10,8 +10,6 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raft import CodecError, eraftpb, parse_conf_change
 from raft.eraftpb import ConfState, Entry
 from raftd.failpoints import hit
@@ -24,6 +22,7 @@ from raftd.state_machine.hosted import ApplyError, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, MachineError
 from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL
 from raftwire.errors import SORT_OUT, in_lines
 from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo
@@ -190,7 +189,7 @@ class _BatchReplay:
         context, sessions = self._context, self.state.sessions
         try:
             command = ControlCommand.FromString(entry.data)
-        except DecodeError:
+        except PARSE_ERRORS:
             raise _unreadable(entry.index, "its control command cannot be read") from None
         kind = command.WhichOneof("command")
         if kind == "noop":
@@ -232,7 +231,7 @@ class _BatchReplay:
         try:
             origin = parse_conf_change(entry).context
             addresses = self.addresses | dict(MemberInfo.FromString(origin[ORIGIN_BYTES:]).addrs)
-        except (CodecError, DecodeError) as error:
+        except (CodecError, *PARSE_ERRORS) as error:
             raise _unreadable(entry.index, str(error)) from None
         conf_state = self._on_conf_entry(entry)
         self._store.set_conf_state(self._batch, conf_state)

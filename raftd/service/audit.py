@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain, takewhile
 from typing import Final, TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from raftd.consensus.context import EventLoop, Timer
 from raftd.service.access import USERS_MAX, Role, User
@@ -21,6 +21,7 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import translate
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.kv_pb2 import (
     KvDeny,
@@ -346,6 +347,6 @@ def _identity_of(user: User, via: int) -> dict[str, object]:
 def _parsed(message: M, data: bytes) -> M:
     try:
         message.ParseFromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         message.Clear()
     return message

@@ -7,8 +7,6 @@ counts too: whether it is still accepted, and whether it limits them to a prefix
 from functools import cached_property, lru_cache
 from typing import Final, cast
 
-from google.protobuf.message import DecodeError
-
 from raftd.config.certificates import Certificate, SecurityError, client_in
 from raftd.member import Member
 from raftd.service.access import (
@@ -29,6 +27,7 @@ from raftd.state_machine.kv.machine import KvMachine
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV1
 
@@ -193,7 +192,7 @@ def _administers(data: bytes, cluster_version: int) -> bool:
         try:
             if decode(data).WhichOneof("command") in _FOR_ADMINISTRATORS:
                 return True
-        except DecodeError:
+        except PARSE_ERRORS:
             continue
     return False
 

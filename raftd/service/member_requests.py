@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raftd.service.access import User, user_of
 from raftd.service.answers import under_code
 from raftd.service.budget import Account
@@ -14,6 +12,7 @@ from raftd.service.service import Service
 from raftd.storage.cluster_settings import RELAYED_PARTS_VERSION
 from raftwire import limits, parts
 from raftwire.admin import Request
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.peer import PeerFrame, Relay
 from raftwire.proto.peer_pb2 import RelayReply
@@ -66,7 +65,7 @@ class MemberRequests:
         """Serve a request; False if it is malformed, or of a node that is not a member."""
         try:
             request = Request.FromString(relay.request)
-        except DecodeError:
+        except PARSE_ERRORS:
             return False
         # Never relayed again: two nodes could each take the other for the leader.
         request.no_forward = True

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final, TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, kind_of, translate
 from raftd.state_machine.kv.kinds import Allowed
 from raftwire.admin import Request
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
 from raftwire.proto.kv_pb2 import (
@@ -163,7 +164,7 @@ def _parse(kind: type[M], data: bytes, prefix: bytes) -> M:
     """Parse a message that has no field which this version could not check."""
     try:
         message = kind.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise _refusal(prefix, f"this is no {kind.__name__}") from None
     size = message.ByteSize()
     message.DiscardUnknownFields()

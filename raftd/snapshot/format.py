@@ -17,14 +17,13 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, BinaryIO, Final
 
-from google.protobuf.message import DecodeError
-
 from raft.eraftpb import ConfState, SnapshotMetadata
 from raftd.failpoints import hit
 from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.kvstore import UNREADABLE, ColumnFamily, View
 from raftd.storage.records import AppliedState
+from raftwire.encoding import PARSE_ERRORS
 
 MAGIC: Final = b"RAFTSNAP"
 VERSION: Final = 4
@@ -116,7 +115,7 @@ class SnapshotHeader:
                 created_ms=int(values["created_ms"]),
                 log_time_ms=None if log_time_ms is None else int(log_time_ms),
             )
-        except (*UNREADABLE, DecodeError) as error:
+        except (*UNREADABLE, *PARSE_ERRORS) as error:
             raise SnapshotDamaged(f"the snapshot's header cannot be read ({error})") from error
 
 

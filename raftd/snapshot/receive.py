@@ -11,8 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Literal
 
-from google.protobuf.message import DecodeError
-
 from raft.eraftpb import Message, MsgSnapshot
 from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.loop import RaftLoop
@@ -28,6 +26,7 @@ from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
 from raftd.storage.standing import ANY_MEMBER
 from raftd.transport.inbound import Connection, Session
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MEMBERS_MAX, SNAPSHOT_BYTES_MAX
 from raftwire.peer import PeerFrame
@@ -355,7 +354,7 @@ def _parse_offer(session: SnapshotSession, offer: SnapshotOffer) -> SnapshotMani
     try:
         message.ParseFromString(offer.message)
         manifest = SnapshotManifest.decode(message.snapshot.data)
-    except (DecodeError, SnapshotDamaged) as error:
+    except (*PARSE_ERRORS, SnapshotDamaged) as error:
         raise SnapshotRefused(f"the offer's message cannot be read: {error}") from None
     if message.msg_type != MsgSnapshot or message.from_ != session.peer_id:
         raise SnapshotRefused("the offer's message is not a snapshot message of its sender")

@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from google.protobuf.message import DecodeError
-
 from raft import CodecError, eraftpb, parse_conf_change
 from raftd.failpoints import hit
 from raftd.state_machine.hosted import (
@@ -21,6 +19,7 @@ from raftd.state_machine.sessions import (
 from raftd.state_machine.state import ReplicatedState
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.storage.kvstore import Batch
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import ORIGIN_BYTES
 from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo, SetVersion
 
@@ -42,7 +41,7 @@ def apply_conf(
     if len(context) > ORIGIN_BYTES:
         try:
             info = MemberInfo.FromString(context[ORIGIN_BYTES:])
-        except DecodeError:
+        except PARSE_ERRORS:
             raise unknown_entry(entry.index, "its addresses cannot be read") from None
         addresses.update(info.addrs)
         if info.ends_plan and conf_state.config_index == entry.index:
@@ -69,7 +68,7 @@ def apply_control(
     context = state.position
     try:
         command = ControlCommand.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise unknown_entry(index, "its control command cannot be read") from None
     state.due = True
     which = command.WhichOneof("command")

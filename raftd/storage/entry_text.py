@@ -2,10 +2,9 @@
 
 from collections.abc import Iterable
 
-from google.protobuf.message import DecodeError
-
 from raft import CodecError, parse_conf_change
 from raft.eraftpb import ConfChange, ConfChangeType, Entry
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, split_origin, unpack_origin
 from raftwire.errors import MessageError
 from raftwire.peer import ControlCommand, unpack_conf_context
@@ -84,7 +83,7 @@ def ids_in_words(ids: Iterable[int]) -> str:
 def _describe_control(data: bytes) -> str:
     try:
         command = ControlCommand.FromString(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         return "unreadable command"
     kind = command.WhichOneof("command")
     if kind == "set_addr":
@@ -103,7 +102,7 @@ def _describe_plan(request: bytes) -> str:
         return "cleared"
     try:
         return change_in_words(MemberChangeRequest.FromString(request))
-    except (DecodeError, ValueError):
+    except (*PARSE_ERRORS, ValueError):
         return "unreadable request"
 
 

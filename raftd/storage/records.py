@@ -6,11 +6,10 @@ from dataclasses import astuple, dataclass
 from struct import Struct
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raft.eraftpb import Entry
 from raftd.storage import keys
 from raftd.storage.kvstore import UNREADABLE, CorruptionError
+from raftwire.encoding import PARSE_ERRORS
 
 _APPLIED: Final = Struct(">QQ16sQQQ")
 
@@ -58,7 +57,7 @@ def decode_entry(index: int, sealed: bytes) -> Entry:
     """Parse the entry stored at ``index``; raise CorruptionError if it is damaged or misplaced."""
     try:
         entry = Entry.FromString(keys.unseal(sealed, f"entry {index}", index))
-    except DecodeError as error:
+    except PARSE_ERRORS as error:
         raise CorruptionError(f"entry {index} is not an entry") from error
     if entry.index != index:
         raise CorruptionError(f"in the place of entry {index} lies {entry.index}")

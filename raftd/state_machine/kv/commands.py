@@ -6,12 +6,11 @@ current command has the same bytes; ambiguous bytes are read as a current comman
 
 from typing import Final, cast
 
-from google.protobuf.message import DecodeError
-
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.proto import kv_pb2 as pb
 
 Parsed = tuple[pb.KvCommand, str | None, str]
@@ -47,7 +46,7 @@ def parse_version_1(data: bytes) -> Parsed:
     """Read a command as cluster version 1 does: a KvCommand without the newer fields."""
     try:
         command = cast(pb.KvCommand, _parse_version_1(data))
-    except DecodeError:
+    except PARSE_ERRORS:
         raise not_a_command() from None
     return command, "", command.WhichOneof("command")
 
@@ -61,7 +60,7 @@ def translate(data: bytes) -> Parsed:
     """Read a command of any release."""
     try:
         command = _parse(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         old = _first_release(data)
         if not old.HasField("delete_range") or old.SerializeToString() != data:
             raise not_a_command() from None
@@ -85,7 +84,7 @@ def translate(data: bytes) -> Parsed:
 def _first_release(data: bytes) -> pb.KvCommandV0:
     try:
         return _parse_first_release(data)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise not_a_command() from None
 
 

@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from raftd.state_machine.history import History
 from raftd.state_machine.interface import (
     ApplyContext,
@@ -63,6 +61,7 @@ from raftd.state_machine.kv.version1 import Version1Transaction
 from raftd.state_machine.loading import Loader
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, STORED_REVOCATIONS_VERSION
 from raftd.storage.kvstore import CorruptionError
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.limits import KIB
 from raftwire.proto import kv_pb2 as pb
 
@@ -373,7 +372,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         """Answer a ``KvQuery`` with a ``KvQueryResult``."""
         try:
             parsed = _parse_query(request)
-        except DecodeError:
+        except PARSE_ERRORS:
             raise refused(Reason.INVALID, "this is not a query of the state machine 'kv'") from None
         kind = parsed.WhichOneof("query")
         if kind == "get":

@@ -7,13 +7,12 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import is_bounded
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, fill, unpack_meta
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import Found, Pair
+from raftwire.encoding import PARSE_ERRORS
 from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as pb
 
@@ -85,7 +84,7 @@ def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
     """Return the ``KvWatch`` in a request, and the stored keys ``[start, end)`` that it names."""
     try:
         watch = pb.KvWatch.FromString(request)
-    except DecodeError:
+    except PARSE_ERRORS:
         raise refused(Reason.INVALID, "this is not a watch of the state machine 'kv'") from None
     return watch, *span(watch.key, watch.range_end, prefix=watch.prefix)
 
