@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code, MessageError, Outcome
-from raftwire.proto import admin_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, admin_pb2 as pb
 from raftwire.proto.admin_pb2 import Request, Response
 
 _ID_TAG: Final = 0x08

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar
 
 from raftwire._admin_codec import error_from_response
-from raftwire._trail import Trail
 from raftwire.errors import AdminError, MessageError
 from raftwire.proto.admin_pb2 import Request, Response
+
+if TYPE_CHECKING:
+    from raftwire._trail import Trail
 
 R = TypeVar("R")
 T = TypeVar("T")

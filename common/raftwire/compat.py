@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request, StatusReply
 from raftwire.proto.kv_pb2 import KeyValue, KvCommand, KvResult
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import functools
-from typing import Final, TypeVar
+from typing import TypeVar
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from raftwire.errors import MessageError
+from raftwire.proto import PARSE_ERRORS
 
 M = TypeVar("M", bound=Message)
-
-PARSE_ERRORS: Final = (DecodeError, UnicodeDecodeError)
-"""Raised for data that is not a message; the second by the pure Python back end, for a string."""
 
 
 def parse(kind: type[M], data: bytes, problem: str) -> M:

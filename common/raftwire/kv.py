@@ -11,9 +11,9 @@ from operator import attrgetter, index
 from typing import NamedTuple, SupportsIndex
 
 from raftwire.compat import both_forms
-from raftwire.encoding import PARSE_ERRORS, parse
+from raftwire.encoding import parse
 from raftwire.errors import LocalError, LockLost, MessageError
-from raftwire.proto import kv_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 KeyValue = pb.KeyValue
 KvCompare = pb.KvCompare

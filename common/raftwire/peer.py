@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from raft.eraftpb import ConfState, member_ids
-from raftwire.encoding import PARSE_ERRORS, parse
+from raftwire.encoding import parse
 from raftwire.envelope import Origin, split_origin
 from raftwire.errors import Code, HelloRefused, MessageError
 from raftwire.limits import (
@@ -23,7 +23,7 @@ from raftwire.limits import (
     MESSAGES_PER_FRAME_MAX,
     NUMBER_MAX,
 )
-from raftwire.proto import peer_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, peer_pb2 as pb
 
 ControlCommand = pb.ControlCommand
 Hello = pb.Hello

@@ -8,7 +8,7 @@ from raftwire.proto import kv_pb2
 
 def command_text(data: bytes) -> str:
     """Return a kv command as text, such as ``put greeting hello``; "" for other data."""
-    from raftwire.encoding import PARSE_ERRORS
+    from raftwire.proto import PARSE_ERRORS
 
     try:
         command = kv_pb2.KvCommand.FromString(data)

@@ -82,7 +82,7 @@ class Sync:
     def _still_unmoved(
         self, now: float, last_index: int
     ) -> Iterator[tuple[int, tuple[tuple[int, int], float]]]:
-        for member in self._reports if self._raft.is_leader() else ():
+        for member in self._reports if self._raft.state is StateRole.Leader else ():
             position = self._raft.term, self._position(member)
             before, since = self._unmoved.get(member, (position, now))
             if position[1] < last_index:

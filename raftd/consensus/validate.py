@@ -7,10 +7,10 @@ from enum import StrEnum
 from typing import Final
 
 from raft.eraftpb import MsgPropose, MsgReadIndex, MsgReadIndexResp, MsgSnapshot, MsgTransferLeader
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL, unpack_origin
 from raftwire.errors import MessageError
 from raftwire.peer import ControlCommand
+from raftwire.proto import PARSE_ERRORS
 
 
 class Reason(StrEnum):

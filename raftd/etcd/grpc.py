@@ -28,9 +28,9 @@ from raftd.etcd.http2 import (
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.web.server import Connection
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError
 from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
+from raftwire.proto import PARSE_ERRORS
 
 HOLD_SECONDS: Final = 15.0
 """How long a new connection waits for this node to serve. Each one that fails lengthens its

@@ -11,7 +11,7 @@ from raftd.legacy.layout import DELETE, PUT, Change
 from raftd.legacy.state import InheritedState
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, pack_meta, unpack_meta
-from raftwire.encoding import PARSE_ERRORS
+from raftwire.proto import PARSE_ERRORS
 
 _KEY_BYTES_MAX: Final = 16 * 1024
 _DELETE_KEYS_MAX: Final = 10_000

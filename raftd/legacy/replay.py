@@ -22,9 +22,9 @@ from raftd.state_machine.hosted import ApplyError, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused, MachineError
 from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, ORIGIN_BYTES, PROPOSAL
 from raftwire.errors import SORT_OUT, in_lines
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo
 
 _LINK: Final = Struct(">16sQQBBII")

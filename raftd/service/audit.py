@@ -21,8 +21,8 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import translate
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code, Outcome
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.kv_pb2 import (
     KvDeny,
     KvLeaseGrant,

@@ -27,8 +27,8 @@ from raftd.state_machine.kv.machine import KvMachine
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV1
 
 _ROLES: Final = {"ro": Role.READER, "rw": Role.WRITER, "admin": Role.ADMINISTRATOR}

@@ -12,9 +12,9 @@ from raftd.service.service import Service
 from raftd.storage.cluster_settings import RELAYED_PARTS_VERSION
 from raftwire import limits, parts
 from raftwire.admin import Request
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.peer import PeerFrame, Relay
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.peer_pb2 import RelayReply
 
 _FRAME_BYTES_MAX: Final = limits.PEER_FRAME_BYTES_MAX - limits.KIB

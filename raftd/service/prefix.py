@@ -14,9 +14,9 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, kind_of, translate
 from raftd.state_machine.kv.kinds import Allowed
 from raftwire.admin import Request
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.kv_pb2 import (
     KvCommand,
     KvCompare,

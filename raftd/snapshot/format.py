@@ -23,7 +23,7 @@ from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.kvstore import UNREADABLE, ColumnFamily, View
 from raftd.storage.records import AppliedState
-from raftwire.encoding import PARSE_ERRORS
+from raftwire.proto import PARSE_ERRORS
 
 MAGIC: Final = b"RAFTSNAP"
 VERSION: Final = 4

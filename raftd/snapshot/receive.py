@@ -26,10 +26,10 @@ from raftd.storage import keys
 from raftd.storage.kvstore import StoreError
 from raftd.storage.standing import ANY_MEMBER
 from raftd.transport.inbound import Connection, Session
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MEMBERS_MAX, SNAPSHOT_BYTES_MAX
 from raftwire.peer import PeerFrame
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.peer_pb2 import SnapshotDone, SnapshotOffer, SnapshotResume
 
 ALIVE_SECONDS: Final = 5.0

@@ -19,8 +19,8 @@ from raftd.state_machine.sessions import (
 from raftd.state_machine.state import ReplicatedState
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.storage.kvstore import Batch
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import ORIGIN_BYTES
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.peer_pb2 import ControlCommand, MemberInfo, SetVersion
 
 

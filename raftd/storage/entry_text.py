@@ -4,10 +4,10 @@ from collections.abc import Iterable
 
 from raft import CodecError, parse_conf_change
 from raft.eraftpb import ConfChange, ConfChangeType, Entry
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.envelope import CONTROL, split_origin, unpack_origin
 from raftwire.errors import MessageError
 from raftwire.peer import ControlCommand, unpack_conf_context
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.admin_pb2 import LogEntry, MemberChangeRequest
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from raft.eraftpb import Entry
 from raftd.storage import keys
 from raftd.storage.kvstore import UNREADABLE, CorruptionError
-from raftwire.encoding import PARSE_ERRORS
+from raftwire.proto import PARSE_ERRORS
 
 _APPLIED: Final = Struct(">QQ16sQQQ")
 

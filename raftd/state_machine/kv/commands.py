@@ -10,8 +10,7 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
-from raftwire.encoding import PARSE_ERRORS
-from raftwire.proto import kv_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 Parsed = tuple[pb.KvCommand, str | None, str]
 """A command in the current form, the form it was translated from (empty: none), and its kind."""

@@ -61,9 +61,8 @@ from raftd.state_machine.kv.version1 import Version1Transaction
 from raftd.state_machine.loading import Loader
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, STORED_REVOCATIONS_VERSION
 from raftd.storage.kvstore import CorruptionError
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.limits import KIB
-from raftwire.proto import kv_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 LEASES_MAX: Final = 100_000
 DENIED_MAX: Final = 10_000

@@ -12,9 +12,8 @@ from raftd.state_machine.kv.commands import is_bounded
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, fill, unpack_meta
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import Found, Pair
-from raftwire.encoding import PARSE_ERRORS
 from raftwire.limits import KIB, MIB
-from raftwire.proto import kv_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 KEY_BYTES_MAX: Final = 16 * KIB
 
