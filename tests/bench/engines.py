@@ -179,6 +179,7 @@ class Bench:
                     connection._session = PeerSession(
                         receiver.peers, sender.consensus.id, connection
                     )
+                    receiver.peers.contacts[sender.consensus.id].connection = connection
                     receiver.versions.heard(sender.consensus.id, sender.versions.own())
                     wire = _Wire(self.loop, receiver.consensus.id, connection)
                     sender.outbound._links[receiver.consensus.id] = wire  # type: ignore[assignment]

@@ -21,7 +21,9 @@ class Bench:
         self.log = SimpleNamespace(committed=10, applied=10, last=10)
         self.log.last_index = lambda: self.log.last
         state = StateRole.Leader if leader == 1 else StateRole.Follower
-        self.raft = SimpleNamespace(id=1, leader_id=leader, state=state, prs=prs, raft_log=self.log)
+        self.raft = SimpleNamespace(
+            id=1, term=1, leader_id=leader, state=state, prs=prs, raft_log=self.log
+        )
         loop, config = SimpleNamespace(time=lambda: self.now), SimpleNamespace(election_timeout=1.0)
         self.sync = Sync(SimpleNamespace(raft=self.raft, loop=loop, config=config))
 
