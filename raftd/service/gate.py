@@ -24,6 +24,7 @@ from raftd.service.budget import Account
 from raftd.service.prefix import WITHOUT_DATA, confine
 from raftd.state_machine.kv.kinds import KINDS, Allowed
 from raftd.state_machine.kv.machine import KvMachine
+from raftd.state_machine.kv.parsing import parser
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
 from raftd.telemetry.timing import now_ms
 from raftwire.admin import Request
@@ -52,8 +53,8 @@ _FOR_ADMINISTRATORS: Final = frozenset(
     name for name, kind in KINDS.items() if kind.allowed is Allowed.ADMINISTRATORS
 )
 
-_DECODERS: Final = (KvCommand.FromString,)
-_DECODERS_VERSION_1: Final = (*_DECODERS, KvCommandV1.FromString)
+_DECODERS: Final = (parser(KvCommand),)
+_DECODERS_VERSION_1: Final = (*_DECODERS, parser(KvCommandV1))
 
 _OPTION_FOR: Final = {Right.WRITE: "--read-write", Right.ADMINISTER: "--admin"}
 

@@ -8,6 +8,7 @@ from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
+from raftd.state_machine.kv.parsing import parser
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
@@ -16,9 +17,9 @@ Parsed = tuple[pb.KvCommand, str | None, str]
 """A command in the current form, the form it was translated from (empty: none), and its kind."""
 
 # Looking a method up on a message class takes longer than parsing a small message.
-_parse = pb.KvCommand.FromString
-_parse_version_1 = pb.KvCommandV1.FromString
-_parse_first_release = pb.KvCommandV0.FromString
+_parse = parser(pb.KvCommand)
+_parse_version_1 = parser(pb.KvCommandV1)
+_parse_first_release = parser(pb.KvCommandV0)
 
 BRANCHES_OPERATIONS_MAX: Final = 10_000
 """Commands and comparisons in all branches of a transaction that a node looks at before it proposes

@@ -7,6 +7,13 @@ from tests.harness.ctl import raftctl
 from tests.harness.processes import DEADLINE, Cluster
 
 DENY_OF_NO_TEXT = b"\x42\x03\x0a\x01\x80"
+PUT = b"\x0a\x06\x0a\x01k\x12\x01v"
+PUTS_WITH_A_PADDED_TAG = (b"\x0a\x07\x0a\x01k\x92\x00\x01v", b"\x8a\x00" + PUT[1:])
+MALFORMED_PUTS = (
+    PUT + b"\x80\x80\x80\x80\x80\x01\x00",  # A tag of more than 32 bits.
+    PUT + b"\xa3\x01\xac\x01",  # A group that ends with another number.
+    PUT + b"\xa3\x01" * 1100 + b"\xa4\x01" * 1100,  # Groups inside each other.
+)
 
 
 def test_a_string_that_is_not_utf_8_is_refused_alike():
@@ -17,4 +24,20 @@ def test_a_string_that_is_not_utf_8_is_refused_alike():
             with node.client(DEADLINE) as client, pytest.raises(AdminError) as refused:
                 client.propose(DENY_OF_NO_TEXT)
             assert refused.value.code == Code.REFUSED
+        raftctl("verify", node=cluster[1])
+
+
+def test_odd_encodings_are_applied_alike():
+    with Cluster(2, "--state-machine", "kv") as cluster:
+        cluster[1].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+        cluster.start()
+        for node in cluster.nodes.values():
+            with node.client(DEADLINE) as client:
+                for command in PUTS_WITH_A_PADDED_TAG:
+                    client.propose(command)
+                    assert client.kv.get("k").value == b"v"
+                for command in MALFORMED_PUTS:
+                    with pytest.raises(AdminError) as refused:
+                        client.propose(command)
+                    assert refused.value.code == Code.REFUSED
         raftctl("verify", node=cluster[1])
