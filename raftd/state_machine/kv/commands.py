@@ -19,7 +19,8 @@ Parsed = tuple[pb.KvCommand, str | None, str]
 # Looking a method up on a message class takes longer than parsing a small message.
 _parse = parser(pb.KvCommand)
 _parse_version_1 = parser(pb.KvCommandV1)
-_parse_first_release = parser(pb.KvCommandV0)
+# Most transactions have fields that it does not know, and `_parse` has checked them.
+_parse_first_release = parser(pb.KvCommandV0, checks_unknown=False)
 
 BRANCHES_OPERATIONS_MAX: Final = 10_000
 """Commands and comparisons in all branches of a transaction that a node looks at before it proposes

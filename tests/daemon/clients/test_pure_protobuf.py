@@ -10,6 +10,7 @@ DENY_OF_NO_TEXT = b"\x42\x03\x0a\x01\x80"
 PUT = b"\x0a\x06\x0a\x01k\x12\x01v"
 PUTS_WITH_A_PADDED_TAG = (b"\x0a\x07\x0a\x01k\x92\x00\x01v", b"\x8a\x00" + PUT[1:])
 MALFORMED_PUTS = (
+    b"\x0a\x86" + b"\x80" * 8 + b"\x00" + PUT[2:],  # A length of ten bytes.
     PUT + b"\x80\x80\x80\x80\x80\x01\x00",  # A tag of more than 32 bits.
     PUT + b"\xa3\x01\xac\x01",  # A group that ends with another number.
     PUT + b"\xa3\x01" * 1100 + b"\xa4\x01" * 1100,  # Groups inside each other.
