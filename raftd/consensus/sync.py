@@ -49,6 +49,14 @@ class _Report(NamedTuple):
     stalled_index: int  # As reported by the member.
 
 
+class _Unmoved(NamedTuple):
+    """A follower that lacks entries has been at this match index since this time."""
+
+    term: int
+    matched: int
+    since: float
+
+
 class Sync:
     """Tracks the members' positions over time."""
 
@@ -59,8 +67,7 @@ class Sync:
         self._reports: dict[int, _Report] = {}
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
-        # On a leader, for connected members that lack entries: (term, match index), and since when.
-        self._unmoved: dict[int, tuple[tuple[int, int], float]] = {}
+        self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
 
     @property
     def window(self) -> float:
@@ -74,25 +81,27 @@ class Sync:
         if not samples or now - samples[-1].at >= _SAMPLE_SECONDS:
             last_index = self._raft.raft_log.last_index()
             samples.append(_Sample(now, self._committed(), last_index, self._furthest()))
-            self._unmoved = dict(self._still_unmoved(now, last_index))
+            leads = self._raft.state is StateRole.Leader
+            self._unmoved = {
+                member: _Unmoved(self._raft.term, matched, self._unmoved_since(member, now))
+                for member in self._reports
+                if leads and (matched := self._position(member)) < last_index
+            }
         # Reports are evaluated on arrival, so one sample from before the window is enough.
         while len(samples) > 1 and samples[1].at <= now - self.window:
             samples.popleft()
 
-    def _still_unmoved(
-        self, now: float, last_index: int
-    ) -> Iterator[tuple[int, tuple[tuple[int, int], float]]]:
-        for member in self._reports if self._raft.state is StateRole.Leader else ():
-            position = self._raft.term, self._position(member)
-            before, since = self._unmoved.get(member, (position, now))
-            if position[1] < last_index:
-                yield member, (position, since if position == before else now)
+    def _unmoved_since(self, member: int, now: float) -> float:
+        """Return the time of the first sample with a member's present position; else ``now``."""
+        seen = self._unmoved.get(member)
+        if seen is None or seen.term != self._raft.term or seen.matched != self._position(member):
+            return now
+        return seen.since
 
     def is_stuck(self, member: int) -> bool:
         """Return whether a connected member has acknowledged nothing new for a window."""
-        position, since = self._unmoved.get(member, (None, 0.0))
-        is_there = position == (self._raft.term, self._position(member))
-        return is_there and self._context.loop.time() - since > self.window
+        now = self._context.loop.time()
+        return now - self._unmoved_since(member, now) > self.window
 
     def heard(self, peer_id: int, applied: int, stalled_index: int = 0) -> None:
         """Record a member's report of its applied index."""
