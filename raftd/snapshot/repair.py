@@ -104,7 +104,11 @@ def choose_source(node: RaftLoop, witnesses: Witnesses) -> tuple[list[int], int]
 
 
 class Repair:
-    """The repair of this node. It goes on if its client leaves."""
+    """The repair of this node. It goes on if its client leaves.
+
+    Args:
+        is_catching_up: Returns whether a leader's snapshot is being received or installed.
+    """
 
     def __init__(
         self,
@@ -114,6 +118,7 @@ class Repair:
         files: SnapshotStore,
         maker: SnapshotMaker,
         threads: Threads,
+        is_catching_up: Callable[[], bool],
     ) -> None:
         self._node, self._replica, self._store = node, replica, replica.store
         self._witnesses = witnesses
@@ -122,8 +127,7 @@ class Repair:
         self._saving: asyncio.Task[None] | None = None
         self.awaits = 0  # The member whose snapshot is awaited; 0: none.
         self.log_needed_from = 0  # The first entry that must be kept meanwhile; 0: none.
-        self.is_catching_up: Callable[[], bool] = lambda: False
-        """Returns whether a leader's snapshot is being received or installed."""
+        self._is_catching_up = is_catching_up
 
     # --- the former state ---------------------------------------------------------------------
 
@@ -255,8 +259,8 @@ class Repair:
     async def _after_catching_up(self) -> None:
         """Wait for the end of a leader's snapshot: meanwhile this node accepts no other."""
         node = self._node
-        while self.is_catching_up():
-            await node.until(lambda: not self.is_catching_up(), node.loop.time() + REPORT_SECONDS)
+        while self._is_catching_up():
+            await node.until(lambda: not self._is_catching_up(), node.loop.time() + REPORT_SECONDS)
 
     def _lowest_useful_index(self) -> int:
         """Return the index below which a snapshot cannot repair this node.

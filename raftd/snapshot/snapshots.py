@@ -52,17 +52,21 @@ class Snapshots:
         self._maker.count_earlier_runs(inherited)
         self._sender = Sender(node, files, witnesses, dial, threads)
         self._hold = LogHold(node.raft, self._sender, self._maker.next_index, node.loop.time)
-        self.repair = Repair(node, replica, witnesses, files, self._maker, threads)
+        self.repair = Repair(
+            node, replica, witnesses, files, self._maker, threads, self._is_catching_up
+        )
         self._receiver = Receiver(
             node, replica, files, witnesses, self.repair, threads, self._maker.installed
         )
-        self.repair.is_catching_up = self._receiver.is_catching_up
         self._unverified = self._receiver.unverified
         self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
         files.is_own = self._is_own
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
+
+    def _is_catching_up(self) -> bool:
+        return self._receiver.is_catching_up()
 
     def consider(self) -> None:
         """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""
