@@ -94,8 +94,8 @@ class Watchdog:
             return {}
         return {
             "worst_ms": round(worst * 1000, 1),
-            "p50_ms": times.percentile(0.5) * 1000,
-            "p99_ms": times.percentile(0.99) * 1000,
+            "p50_ms": round(times.percentile(0.5) * 1000, 3),
+            "p99_ms": round(times.percentile(0.99) * 1000, 3),
             "count": times.count,
         }
 
