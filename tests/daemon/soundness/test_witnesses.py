@@ -519,16 +519,21 @@ def test_an_opponent_that_has_not_reported_is_not_taken_for_a_new_node():
         assert not logged(cluster[1], "snapshot sent")
 
 
+def leave_the_opponent_behind(cluster):
+    """Leave node 1 alone, so that its quorum needs node 3, which needs a snapshot."""
+    cluster.go_on_without_the_log(1, 3)
+    cluster[3].terminate()
+    cluster[2].start()
+    wait_for("node 2 to serve", lambda: serves(cluster[2]))
+    cluster.go_on_without_the_log(1, 2)
+    cluster[2].kill()
+
+
 @pytest.mark.parametrize("ending", ["third voter", "decision"])
 def test_a_dispute_is_not_decided_by_a_snapshot_that_the_quorum_needs(ending, short_dir):
     with Incident(suspects=(1,)) as cluster:
         cluster.start_in_dispute(wrong=1)
-        cluster.go_on_without_the_log(1, 3)
-        cluster[3].terminate()
-        cluster[2].start()
-        wait_for("node 2 to serve", lambda: serves(cluster[2]))
-        cluster.go_on_without_the_log(1, 2)
-        cluster[2].kill()
+        leave_the_opponent_behind(cluster)
         cluster[3].start()
         wait_for("the refusal", lambda: "1 of 3 voters in sync" in reasons(cluster[1]))
         wait_for_ticks(cluster[1], 30)
@@ -567,12 +572,7 @@ def upgrade_into_a_dispute(cluster, absent):
 def test_a_state_from_before_an_upgrade_is_not_taken_for_a_copy():
     with Incident(releases=[FOURTH] * 3, suspects=()) as cluster:
         upgrade_into_a_dispute(cluster, absent=2)
-        cluster.go_on_without_the_log(1, 3)
-        cluster[3].terminate()
-        cluster[2].start()
-        wait_for("node 2 to serve", lambda: serves(cluster[2]))
-        cluster.go_on_without_the_log(1, 2)
-        cluster[2].kill()
+        leave_the_opponent_behind(cluster)
         made = logged(cluster[1], "snapshot made")
         cluster[3].start()
         wait_for("a snapshot for node 3", lambda: logged(cluster[1], "snapshot made") > made)
