@@ -4,11 +4,12 @@ Release 0.1a numbered its commands differently. They are recognized only where n
 current command has the same bytes; ambiguous bytes are read as a current command, and refused.
 """
 
+from collections.abc import Callable
 from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
-from raftd.state_machine.kv.parsing import parser
+from raftd.state_machine.kv.parsing import parser, round_trips
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
@@ -19,8 +20,9 @@ Parsed = tuple[pb.KvCommand, str | None, str]
 # Looking a method up on a message class takes longer than parsing a small message.
 _parse = parser(pb.KvCommand)
 _parse_version_1 = parser(pb.KvCommandV1)
+_parse_first_release = parser(pb.KvCommandV0)
 # Most transactions have fields that it does not know, and `_parse` has checked them.
-_parse_first_release = parser(pb.KvCommandV0, checks_unknown=False)
+_reparse_first_release = parser(pb.KvCommandV0, is_well_formed=True)
 
 BRANCHES_OPERATIONS_MAX: Final = 10_000
 """Commands and comparisons in all branches of a transaction that a node looks at before it proposes
@@ -62,8 +64,8 @@ def translate(data: bytes) -> Parsed:
     try:
         command = _parse(data)
     except PARSE_ERRORS:
-        old = _first_release(data)
-        if not old.HasField("delete_range") or old.SerializeToString() != data:
+        old = _first_release(data, _parse_first_release)
+        if not old.HasField("delete_range") or not round_trips(old, data):
             raise not_a_command() from None
         return _delete_range(old.delete_range), "old_delete_range", "delete_range"
     if command.HasField("put"):
@@ -82,9 +84,11 @@ def translate(data: bytes) -> Parsed:
     return command, "", kind
 
 
-def _first_release(data: bytes) -> pb.KvCommandV0:
+def _first_release(
+    data: bytes, parse: Callable[[bytes], pb.KvCommandV0] = _reparse_first_release
+) -> pb.KvCommandV0:
     try:
-        return _parse_first_release(data)
+        return parse(data)
     except PARSE_ERRORS:
         raise not_a_command() from None
 

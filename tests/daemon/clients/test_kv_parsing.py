@@ -1,0 +1,122 @@
+"""Commands are read as with protobuf 7.36. `.ci/bounds` runs this with other versions."""
+
+import cProfile
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+
+import pytest
+
+from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftwire import kv
+from raftwire.encoding import varint
+from raftwire.message_json import to_dict
+from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
+
+PUT, KEY = kv.put("k", "v"), b"\x0a\x01k"
+ZERO_IN_GROUP = b"\x5b\x00\x00\x5c"
+LONG_LENGTH = b"\x5a\x80\x80\x80\x80\x80\x00"
+PADDED_TAG = b"\xd8\x00\x01"
+
+
+def field(number, body):
+    return varint(number << 3 | 2) + varint(len(body)) + body
+
+
+def nested(command, depth):
+    for _ in range(depth):
+        command = field(3, field(3, command))
+    return command
+
+
+def groups(depth):
+    return b"\x5b" * depth + b"\x5c" * depth
+
+
+OLD = "old_delete_range"
+READINGS = {
+    "field 0 in a group": (PUT + ZERO_IN_GROUP, "put"),
+    "long length": (PUT + LONG_LENGTH, None),
+    "deep long length": (nested(PUT + LONG_LENGTH, 40), OLD),
+    "deepest group": (PUT + groups(100), "put"),
+    "too deep group": (PUT + groups(101), None),
+    "deepest message": (nested(b"", 50), "txn"),
+    "too deep message": (nested(PUT, 50), OLD),
+    "old range with field 0": (field(3, KEY + ZERO_IN_GROUP), OLD),
+    "old range with padded tags": (field(3, KEY + PADDED_TAG) + PADDED_TAG, OLD),
+    "old range with a long length": (field(3, KEY + LONG_LENGTH), None),
+    "old range out of order": (field(3, PADDED_TAG + KEY), None),
+    "old range with a default": (field(3, KEY + b"\x18\x00"), None),
+    "old range twice": (field(3, KEY) * 2, None),
+}
+
+
+@pytest.fixture(scope="module")
+def pure():
+    """A process with the pure Python back end."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+            pool.submit(int).result()
+        yield pool
+
+
+def read(data, parse=translate):
+    try:
+        command, form, kind = parse(data)
+    except CommandRefused as refusal:
+        return None, str(refusal)
+    return form or kind, to_dict(command)
+
+
+@pytest.mark.parametrize("name", READINGS)
+def test_an_odd_command_is_read_as_released(pure, name):
+    data, expected = READINGS[name]
+    assert read(data)[0] == expected
+    assert pure.submit(read, data).result() == read(data)
+
+
+def random_message(rng, descriptor, depth=0):
+    def number(value):
+        data = varint(value)
+        if rng.random() < 0.95:
+            return data
+        padding = b"\x80" * rng.choice([0, 3, 4, 8]) + bytes([rng.choice([0, 0, 0, 2, 16])])
+        return bytes(byte | 0x80 for byte in data) + padding
+
+    data = b""
+    for _ in range(rng.randint(not depth, 2) if depth < 5 else 0):
+        known = rng.choice(descriptor.fields)
+        has_length = known.type in (known.TYPE_MESSAGE, known.TYPE_BYTES, known.TYPE_STRING)
+        tag = known.number << 3 | 2 * has_length
+        if rng.random() < 0.25:
+            tag = rng.choice([0, known.number, 20]) << 3 | rng.choice([0, 0, 1, 2, 2, 3, 3, 4, 5])
+        body = rng.choice([b"", b"k", b"hi", b"\xed\xa0\x80"])
+        if known.message_type or tag & 7 == 3:
+            body = random_message(rng, known.message_type or descriptor, depth + 1)
+        value = number(rng.choice([0, 1, 1, 2**32, 2**64]))
+        forms = value, bytes(8), number(len(body)) + body, body + number(tag + 1), b"", bytes(4)
+        data += number(tag) + forms[tag & 7]
+    return data
+
+
+def readings(data):
+    return read(data), read(data, parse_version_1)
+
+
+def test_both_back_ends_read_random_commands_alike(pure, rng):
+    commands = [random_message(rng, kind.DESCRIPTOR) for kind in (KvCommand, KvCommandV0) * 2000]
+    for data, found in zip(commands, pure.map(readings, commands, chunksize=500), strict=True):
+        assert found == readings(data), data.hex()
+
+
+def calls_to_read(data):
+    with cProfile.Profile() as profile:
+        translate(data)
+    return sum(each.callcount for each in profile.getstats())
+
+
+def test_small_fields_take_no_calls(pure):
+    data = PUT + b"\x58\x00\x5a\x00" * 10_000 + ZERO_IN_GROUP
+    assert calls_to_read(data) < 1000
+    assert pure.submit(calls_to_read, data).result() < 1000
