@@ -10,11 +10,14 @@ from raftd.legacy.history import InheritedHistory
 from raftd.legacy.layout import DELETE, PUT, Change
 from raftd.legacy.state import InheritedState
 from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv.parsing import parser
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, pack_meta, unpack_meta
 from raftwire.proto import PARSE_ERRORS
 
 _KEY_BYTES_MAX: Final = 16 * 1024
 _DELETE_KEYS_MAX: Final = 10_000
+
+_parse: Final = parser(messages.Command)
 
 
 class OldKv:
@@ -28,7 +31,7 @@ class OldKv:
     def apply(self, command: bytes) -> bytes:
         """Apply an old command and return its old-format result, or raise CommandRefused."""
         try:
-            parsed = messages.Command.FromString(command)
+            parsed = _parse(command)
         except PARSE_ERRORS:
             raise CommandRefused("this is not a command of the state machine 'kv'") from None
         kind = parsed.WhichOneof("command")

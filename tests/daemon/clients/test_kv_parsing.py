@@ -3,9 +3,11 @@
 import cProfile
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
+from raftd.legacy.kv import OldKv
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftwire import kv
@@ -120,3 +122,16 @@ def test_small_fields_take_no_calls(pure):
     data = PUT + b"\x58\x00\x5a\x00" * 10_000 + ZERO_IN_GROUP
     assert calls_to_read(data) < 1000
     assert pure.submit(calls_to_read, data).result() < 1000
+
+
+def value_put_by_first_release(data):
+    state = Mock(revision=1)
+    state.records.get.return_value = None
+    OldKv(state, Mock()).apply(data)
+    return state.records.put.call_args.args[1][-1:]
+
+
+@pytest.mark.parametrize("data", [PUT + ZERO_IN_GROUP, field(1, KEY + b"\x92\x00\x01v")])
+def test_a_log_of_the_first_release_is_replayed_alike(pure, data):
+    assert value_put_by_first_release(data) == b"v"
+    assert pure.submit(value_put_by_first_release, data).result() == b"v"
