@@ -33,6 +33,10 @@ KvRange = pb.KvRange
 
 _NOT_KV = "the answer is not the key-value state machine's: see `state_machine` in the status"
 
+_TXN_TAG = 0x1A
+_TXN_DEPTH_MAX = 49
+"""A node cannot parse a deeper transaction, and may take it for a delete of release 0.1a."""
+
 # Bound once: looking up an attribute of a message class takes longer than parsing a short message.
 _parse_result = KvResult.FromString
 _parse_query_result = KvQueryResult.FromString
@@ -166,11 +170,23 @@ def txn(
     compare: Iterable[KvCompare] = (), success: Iterable[bytes] = (), failure: Iterable[bytes] = ()
 ) -> bytes:
     """Run ``success`` if all comparisons hold, else ``failure``; see ``Kv.txn``."""
-    request = pb.KvTxn(compare=compare)
+    request, is_nested = pb.KvTxn(compare=compare), False
     for branch, commands in ((request.success, success), (request.failure, failure)):
         for command in commands:
             branch.add().MergeFromString(command)
-    return KvCommand(txn=request).SerializeToString()
+            is_nested = is_nested or _TXN_TAG in command[:1]
+    data = KvCommand(txn=request).SerializeToString()
+    if is_nested and data.count(_TXN_TAG) > _TXN_DEPTH_MAX and _depth(request) > _TXN_DEPTH_MAX:
+        raise LocalError(f"at most {_TXN_DEPTH_MAX} transactions can be inside each other")
+    return data
+
+
+def _depth(request: pb.KvTxn) -> int:
+    """Return the number of levels of a transaction that have commands."""
+    commands = (*request.success, *request.failure)
+    return max(
+        (1 + _depth(each.txn) if each.HasField("txn") else 1 for each in commands), default=0
+    )
 
 
 def fenced(command: bytes, fence: Fence) -> bytes:

@@ -10,7 +10,7 @@ import pytest
 from raftd.legacy.kv import OldKv
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
-from raftwire import kv
+from raftwire import LocalError, kv
 from raftwire.encoding import varint
 from raftwire.message_json import to_dict
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
@@ -135,3 +135,12 @@ def value_put_by_first_release(data):
 def test_a_log_of_the_first_release_is_replayed_alike(pure, data):
     assert value_put_by_first_release(data) == b"v"
     assert pure.submit(value_put_by_first_release, data).result() == b"v"
+
+
+def test_the_client_builds_no_transaction_that_would_be_read_as_a_delete():
+    command = kv.put("k", b"\x1a" * 100)
+    for _ in range(49):
+        command = kv.txn(success=[command])
+    assert read(command)[0] == "txn"
+    with pytest.raises(LocalError, match="at most 49"):
+        kv.txn(success=[command])
