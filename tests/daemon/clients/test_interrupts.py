@@ -282,15 +282,32 @@ def test_a_handler_may_raise_what_a_socket_does(client, kind):
     check_free(client, name, Points(0))
 
 
-GEVENT_TIMEOUT = """
-from gevent import Timeout, monkey
-monkey.patch_all()
-import sys, raftwire
+GEVENT_PREAMBLE = """
+from gevent import monkey; monkey.patch_all()
+import gevent, os, signal, sys, time
+from itertools import islice
+early_hooks = []  # In a forked child, these run before the hook of raftwire.
+os.register_at_fork(after_in_child=lambda: [hook() for hook in early_hooks])
+import raftwire
+DEADLINE = float(sys.argv[2])
+client = raftwire.Client(sys.argv[1], timeout=DEADLINE)
+"""
 
-waiter = raftwire.Client(sys.argv[1]).lock("gevent")
+
+def under_gevent(script, endpoint, *arguments):
+    """Run a script after the preamble, and return its output."""
+    pytest.importorskip("gevent")
+    command = [sys.executable, "-c", GEVENT_PREAMBLE + script, endpoint, str(DEADLINE), *arguments]
+    ended = subprocess.run(command, check=False, env=environment(), capture_output=True, text=True)
+    assert (ended.returncode, ended.stderr) == (0, "")
+    return ended.stdout
+
+
+GEVENT_TIMEOUT = """
+waiter = client.lock("gevent")
 for error in (TimeoutError, TimeoutError("too slow")):
     try:
-        with Timeout(0.3, error):
+        with gevent.Timeout(0.3, error):
             waiter.acquire(timeout=10)
         sys.exit("the wait went on")
     except TimeoutError:
@@ -299,10 +316,8 @@ for error in (TimeoutError, TimeoutError("too slow")):
 
 
 def test_a_timeout_of_gevent_may_raise_what_a_socket_does(client, single):
-    pytest.importorskip("gevent")
     with client.lock("gevent", ttl=TTL):
-        command = [sys.executable, "-c", GEVENT_TIMEOUT, single]
-        subprocess.run(command, env=environment(), check=True)
+        assert under_gevent(GEVENT_TIMEOUT, single) == ""
 
 
 def test_the_timeout_of_a_wrapped_socket_is_no_interrupt(single, monkeypatch):
@@ -424,31 +439,22 @@ def test_a_lock_is_released_at_the_exit_over_tls_and_with_a_host_name():
 
 
 GEVENT_FORK = """
-from gevent import monkey; monkey.patch_all()
-import os, sys, raftwire
-lock = raftwire.Client(sys.argv[1]).lock("forked", ttl=2, on_lost=lambda: print("lost", flush=True))
+lock = client.lock("forked", ttl=2, on_lost=lambda: print("lost", flush=True))
 lock.acquire()
 if os.fork():
     os._exit(0)
-with raftwire.Client(sys.argv[1]).lock("forked", timeout=float(sys.argv[2])):
+with raftwire.Client(sys.argv[1]).lock("forked", timeout=DEADLINE):
     print("free", flush=True)
 """
 
 
 @pytest.mark.long
 def test_under_gevent_a_forked_child_does_not_renew_the_lock_of_its_parent(single):
-    pytest.importorskip("gevent")
-    command = [sys.executable, "-c", GEVENT_FORK, single, str(DEADLINE)]
-    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"free\n", b"")
+    assert under_gevent(GEVENT_FORK, single) == "free\n"
 
 
 GEVENT_WATCH = """
-from gevent import monkey; monkey.patch_all()
-import gevent, os, sys, time, raftwire
-from itertools import islice
-client = raftwire.Client(sys.argv[1])
-watch = client.kv.watch("watched", timeout=float(sys.argv[2]))
+watch = client.kv.watch("watched", timeout=DEADLINE)
 seen = []
 reader = gevent.spawn(lambda: [seen.append(event.kv.value) for event in islice(watch, 2)])
 client.kv.put("watched", "first")
@@ -467,16 +473,10 @@ print(*map(bytes.decode, seen))
 
 @pytest.mark.long
 def test_under_gevent_a_forked_child_takes_no_change_from_the_watch_of_its_parent(single):
-    pytest.importorskip("gevent")
-    command = [sys.executable, "-c", GEVENT_WATCH, single, str(DEADLINE)]
-    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
+    assert under_gevent(GEVENT_WATCH, single) == "first second\n"
 
 
 GEVENT_WAITER = """
-from gevent import monkey; monkey.patch_all()
-import gevent, os, sys, time, raftwire
-client = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2]))
 def job():
     try:
         with client.lock("awaited", ttl=3600):
@@ -499,24 +499,16 @@ print("claims", len(client.contenders("awaited")), "parent", waiter.get())
 
 @pytest.mark.long
 def test_under_gevent_a_forked_child_does_not_get_the_lock_that_its_parent_waits_for(single):
-    pytest.importorskip("gevent")
-    command = [sys.executable, "-c", GEVENT_WAITER, single, str(DEADLINE)]
-    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"child CANCELLED\nclaims 1 parent holds\n", b"")
+    assert under_gevent(GEVENT_WAITER, single) == "child CANCELLED\nclaims 1 parent holds\n"
 
 
 GEVENT_HOOK = """
-from gevent import monkey; monkey.patch_all()
-import gevent, os, sys, time
-def hook():  # It yields, as one does that starts a thread. It runs before that of raftwire.
+def hook():  # It yields, as one does that starts a thread.
     client.kv.put("hooked", "second")
     while not reader.dead and len(seen) < 2:
         time.sleep(0.001)
-os.register_at_fork(after_in_child=hook)
-import raftwire
-from itertools import islice
-client = raftwire.Client(sys.argv[1])
-watch = client.kv.watch("hooked", timeout=float(sys.argv[2]))
+early_hooks.append(hook)
+watch = client.kv.watch("hooked", timeout=DEADLINE)
 seen = []
 reader = gevent.spawn(lambda: [seen.append(event.kv.value) for event in islice(watch, 2)])
 client.kv.put("hooked", "first")
@@ -533,22 +525,16 @@ print(*map(bytes.decode, seen))
 
 @pytest.mark.long
 def test_under_gevent_an_earlier_fork_hook_lets_no_child_take_a_change_of_its_parent(single):
-    pytest.importorskip("gevent")
-    command = [sys.executable, "-c", GEVENT_HOOK, single, str(DEADLINE)]
-    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"first second\n", b"")
+    assert under_gevent(GEVENT_HOOK, single) == "first second\n"
 
 
 GEVENT_WRITE = """
-from gevent import monkey; monkey.patch_all()
-import gevent, os, signal, sys
 def hook():
     os.kill(node, signal.SIGCONT)
     monkey.get_original("select", "select")([], [sock], [])
     gevent.idle()  # The writer runs once.
-os.register_at_fork(after_in_child=hook)
-import raftwire
-client, node = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2])), int(sys.argv[3])
+early_hooks.append(hook)
+node = int(sys.argv[3])
 value = os.urandom(600_000)  # More than the socket's buffer.
 client.kv.put("large", "")
 sock = client._idle[sys.argv[1]][0]._sock.fileno()
@@ -565,18 +551,13 @@ print(client.kv.get("large").value == value, client.kv.get("large").version)
 
 @pytest.mark.long
 def test_under_gevent_a_forked_child_adds_no_bytes_to_a_request_of_its_parent():
-    pytest.importorskip("gevent")
     with running_cluster(1) as cluster:
         node = cluster[1]
-        command = [sys.executable, "-c", GEVENT_WRITE, node.socket, str(DEADLINE), str(node.pid)]
-        ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"True 2\n", b"")
+        assert under_gevent(GEVENT_WRITE, node.socket, str(node.pid)) == "True 2\n"
 
 
 GEVENT_QUEUED = """
-from gevent import monkey; monkey.patch_all()
-import gevent, os, sys, raftwire
-lock = raftwire.Client(sys.argv[1], timeout=float(sys.argv[2])).lock("queued", ttl=3600)
+lock = client.lock("queued", ttl=3600)
 def job():
     try:
         with lock:
@@ -597,7 +578,4 @@ print("parent", waiter.get())
 
 @pytest.mark.long
 def test_under_gevent_a_wait_behind_another_greenlet_is_cancelled_in_a_forked_child(single):
-    pytest.importorskip("gevent")
-    command = [sys.executable, "-c", GEVENT_QUEUED, single, str(DEADLINE)]
-    ended = subprocess.run(command, check=False, env=environment(), capture_output=True)
-    assert (ended.stdout, ended.stderr) == (b"child False CANCELLED\nparent holds\n", b"")
+    assert under_gevent(GEVENT_QUEUED, single) == "child False CANCELLED\nparent holds\n"
