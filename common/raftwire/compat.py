@@ -140,7 +140,7 @@ def _misread_command(data: bytes) -> str:
         return ""
     try:
         command = KvCommand.FromString(data)
-    except PARSE_ERRORS:
+    except (*PARSE_ERRORS, RecursionError):  # Older pure Python back ends have no limit of depth.
         return ""
     kind = command.WhichOneof("command")
     if kind == "put":

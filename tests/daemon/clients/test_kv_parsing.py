@@ -10,7 +10,7 @@ import pytest
 from raftd.legacy.kv import OldKv
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
-from raftwire import LocalError, kv
+from raftwire import LocalError, admin, compat, kv
 from raftwire.encoding import varint
 from raftwire.message_json import to_dict
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
@@ -144,3 +144,7 @@ def test_the_client_builds_no_transaction_that_would_be_read_as_a_delete():
     assert read(command)[0] == "txn"
     with pytest.raises(LocalError, match="at most 49"):
         kv.txn(success=[command])
+
+
+def test_the_client_leaves_deep_data_to_the_node(pure):
+    assert pure.submit(compat.misread, admin.propose(PUT + groups(2000)).request).result() == ""
