@@ -482,6 +482,7 @@ def _plan_of(request: MemberChangeRequest) -> MemberChangeRequest:
     """Return a copy of a request for the log, which does not record that it was repeated."""
     plan = MemberChangeRequest()
     plan.CopyFrom(request)
+    plan.DiscardUnknownFields()  # Another version of protobuf may refuse them.
     plan.repeats_after = 0
     return plan
 

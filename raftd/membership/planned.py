@@ -26,6 +26,7 @@ from raftd.failpoints import hit
 from raftd.membership.roll_call import POLL_SECONDS, RollCall
 from raftd.membership.target import Kind, Target, reached, target_of
 from raftd.state_machine.applier import Applier
+from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
 from raftwire.envelope import CONTROL, pack_origin
 from raftwire.errors import AdminError
@@ -43,6 +44,9 @@ _PERMANENT: Final = frozenset(
     {ConfChangeReason.REMOVED_ID, ConfChangeReason.INVALID, ConfChangeReason.UNKNOWN_MEMBER}
 )
 """Refusals of the core that retrying cannot fix."""
+
+# A leader of 0.3.0 records the unknown fields of its client too.
+_parse_request = parser(MemberChangeRequest)
 
 
 class _Step(NamedTuple):
@@ -142,7 +146,7 @@ class PlannedChange:
         plan = PlanChange.FromString(bytes.fromhex(text))
         if plan.cluster_id != self._cluster_id:
             return None
-        return MemberChangeRequest.FromString(plan.request)
+        return _parse_request(plan.request)
 
     def may_revive(self, request: MemberChangeRequest) -> bool:
         """Return whether recording a repeated request could undo an abort or a later change.

@@ -1,10 +1,13 @@
 """Members may differ in the back end of protobuf."""
 
+from contextlib import suppress
+
 import pytest
 
-from raftwire import AdminError, Code
+from raftwire import AdminError, Code, admin
+from raftwire.proto import PARSE_ERRORS
 from tests.harness.ctl import raftctl
-from tests.harness.processes import DEADLINE, Cluster
+from tests.harness.processes import DEADLINE, Cluster, wait_for
 
 DENY_OF_NO_TEXT = b"\x42\x03\x0a\x01\x80"
 PUT = b"\x0a\x06\x0a\x01k\x12\x01v"
@@ -41,4 +44,19 @@ def test_odd_encodings_are_applied_alike():
                     with pytest.raises(AdminError) as refused:
                         client.propose(command)
                     assert refused.value.code == Code.REFUSED
+        raftctl("verify", node=cluster[1])
+
+
+def test_a_member_change_with_an_odd_unknown_field_stops_no_member():
+    with Cluster(2, "--state-machine", "kv") as cluster:
+        cluster[2].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+        cluster.start()
+        call = admin.member_change("add", member=3, addr=cluster.join(3, 1).address)
+        with suppress(*PARSE_ERRORS):  # Only the native back end accepts a padded end of a group.
+            odd = type(call.request.member_change).FromString(b"\xa3\x01\xa4\x81\x00")
+            call.request.member_change.MergeFrom(odd)
+        with cluster[1].client(DEADLINE) as client:
+            client.transfer_leader(1)
+            client.call(call)
+        wait_for("the data of node 3", lambda: (status := cluster[3].status()) and status.applied)
         raftctl("verify", node=cluster[1])
