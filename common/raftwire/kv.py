@@ -13,6 +13,7 @@ from typing import NamedTuple, SupportsIndex
 from raftwire.compat import both_forms
 from raftwire.encoding import parse
 from raftwire.errors import LocalError, LockLost, MessageError
+from raftwire.limits import KV_TXN_DEPTH_MAX
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 KeyValue = pb.KeyValue
@@ -34,8 +35,6 @@ KvRange = pb.KvRange
 _NOT_KV = "the answer is not the key-value state machine's: see `state_machine` in the status"
 
 _TXN_TAG = 0x1A
-_TXN_DEPTH_MAX = 49
-"""A node cannot parse a deeper transaction, and may take it for a delete of release 0.1a."""
 
 # Bound once: looking up an attribute of a message class takes longer than parsing a short message.
 _parse_result = KvResult.FromString
@@ -176,8 +175,8 @@ def txn(
             branch.add().MergeFromString(command)
             is_nested = is_nested or _TXN_TAG in command[:1]
     data = KvCommand(txn=request).SerializeToString()
-    if is_nested and data.count(_TXN_TAG) > _TXN_DEPTH_MAX and _depth(request) > _TXN_DEPTH_MAX:
-        raise LocalError(f"at most {_TXN_DEPTH_MAX} transactions can be inside each other")
+    if is_nested and data.count(_TXN_TAG) > KV_TXN_DEPTH_MAX and _depth(request) > KV_TXN_DEPTH_MAX:
+        raise LocalError(f"at most {KV_TXN_DEPTH_MAX} transactions can be inside each other")
     return data
 
 

@@ -98,6 +98,8 @@ ALPN_PROTOCOL: Final = "raftwire"
 NUMBER_MAX: Final = 2**53 - 1
 #: Largest value of a setting that is a count.
 COUNT_MAX: Final = 2**32 - 1
+#: Transactions of kv inside each other; protobuf parses no deeper message.
+KV_TXN_DEPTH_MAX: Final = 49
 #: Bytes of a cluster id.
 CLUSTER_ID_BYTES: Final = 16
 #: Longest host:port, bytes.

@@ -27,6 +27,8 @@ RELAYED_PARTS_VERSION: Final = 3
 CLIENT_URLS_VERSION: Final = 3
 BOUNDED_SCANS_VERSION: Final = 4
 """The ranges of a transaction of ``kv`` read, and pay for, no pair outside of them."""
+UNREADABLE_TXN_VERSION: Final = 4
+"""A transaction of ``kv`` that cannot be parsed is not taken for a delete of release 0.1a."""
 STANDING_VERSION: Final = 4
 """Every release that opens the data records where its state was copied from."""
 

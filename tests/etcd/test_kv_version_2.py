@@ -8,13 +8,14 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv import KvMachine, paging, revisions, txn
 from raftd.state_machine.kv.records import META_BYTES
 from raftwire import kv
+from raftwire.encoding import varint
 from raftwire.proto import kv_pb2 as pb
 from tests.etcd.replay import Context
 
 
 class Store:
-    def __init__(self):
-        self.context, self.machine = Context(cluster_version=2), KvMachine()
+    def __init__(self, cluster_version=2):
+        self.context, self.machine = Context(cluster_version=cluster_version), KvMachine()
         self.machine.open(self.context)
 
     def raw(self, data):
@@ -282,3 +283,39 @@ def test_nothing_else_is_taken_for_one_of_their_deletes(store):
     ):
         assert store.refusal(command) == "invalid"
     assert store.apply(old(delete={"key": b"A", "prev_kv": True})).prev[0].value == b"v"
+
+
+def field(number, data):
+    return varint(number << 3 | 2) + varint(len(data)) + data
+
+
+def nested(depth):
+    return field(3, field(2, nested(depth - 1))) if depth else kv.put("k", "v")
+
+
+@pytest.mark.parametrize(
+    "branches",
+    [
+        field(2, nested(49)),
+        field(2, nested(60) + field(15, b"scope")),
+        field(2, field(1, b"\x0a\x09short")),
+        field(2, kv.put("k", "v")) + field(3, nested(49)),
+        field(2, kv.put("k", "v")) + field(3, b"\xff"),
+    ],
+    ids=["deep", "deep with a scope", "malformed", "deep failure", "malformed failure"],
+)
+def test_from_version_4_an_unreadable_transaction_is_not_one_of_their_deletes(branches):
+    earlier, store = Store(cluster_version=3), Store(cluster_version=4)
+    for each in (earlier, store):
+        each.apply(kv.put(b"\x01", "v"))
+    assert earlier.apply(field(3, branches)).deleted == 1  # As members of 0.3.0 do.
+    assert store.refusal(field(3, branches)) == "invalid"
+
+
+@pytest.mark.parametrize(
+    "end", [b"c", b"2024-", b"\x0a", b"\x1a\xff", b"\x12\x05ab", b"\xff" * 300]
+)
+def test_their_deletes_still_work_at_version_4(end):
+    store = Store(cluster_version=4)
+    store.apply(kv.put(b"\x01", "v"))
+    assert store.apply(old(delete_range={"key": b"\x01", "range_end": end})).deleted == 1

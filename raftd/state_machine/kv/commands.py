@@ -12,6 +12,8 @@ from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
 from raftd.state_machine.kv.parsing import parser, round_trips
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
+from raftwire.encoding import varint
+from raftwire.limits import KV_TXN_DEPTH_MAX
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
 Parsed = tuple[pb.KvCommand, str | None, str]
@@ -27,6 +29,10 @@ _reparse_first_release = parser(pb.KvCommandV0, is_well_formed=True)
 BRANCHES_OPERATIONS_MAX: Final = 10_000
 """Commands and comparisons in all branches of a transaction that a node looks at before it proposes
 it. About a longer one it assumes the worst."""
+
+_TXN_TAG: Final = b"\x1a"
+_WRITE_TAGS: Final = (b"\x0a", b"\x12", _TXN_TAG)
+"""The first byte of a put, a delete and a transaction. No key that is text begins with one."""
 
 _FLAGS: Final = ("absent", "present", "delete")
 _BOUNDS: Final = (
@@ -106,6 +112,27 @@ def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
     known.CopyFrom(txn)
     known.DiscardUnknownFields()
     return known.ByteSize() == 2 * (len(compares) + len(txn.success) + len(txn.failure))
+
+
+def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand) -> None:
+    """Refuse bytes that were read as a delete of 0.1a, but have the outline of a transaction.
+
+    Its comparison would be the start of the range, and its command the end.
+    """
+    wanted = translated.delete_range
+    if wanted.prefix:
+        return
+    end = wanted.range_end
+    ends_with_command = end.startswith(_WRITE_TAGS) and any(
+        end[1:body] == varint(len(end) - body) for body in range(2, min(len(end), 6))
+    )
+    is_too_deep = end.startswith(_TXN_TAG) and end.count(_TXN_TAG) >= KV_TXN_DEPTH_MAX
+    has_more_fields = data != pb.KvCommandV0(delete_range=wanted).SerializeToString()
+    if ends_with_command or is_too_deep or has_more_fields:
+        raise refused(
+            Reason.INVALID,
+            f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
+        )
 
 
 def _delete(wanted: pb.KvDelete, scope: bytes) -> pb.KvCommand:

@@ -59,7 +59,11 @@ from raftd.state_machine.kv.revisions import Pair, scan
 from raftd.state_machine.kv.txn import Transaction
 from raftd.state_machine.kv.version1 import Version1Transaction
 from raftd.state_machine.loading import Loader
-from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, STORED_REVOCATIONS_VERSION
+from raftd.storage.cluster_settings import (
+    KV_COMMANDS_VERSION,
+    STORED_REVOCATIONS_VERSION,
+    UNREADABLE_TXN_VERSION,
+)
 from raftd.storage.kvstore import CorruptionError
 from raftwire.limits import KIB
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
@@ -125,6 +129,11 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         current = context.settings.cluster_version >= KV_COMMANDS_VERSION
         parsed, form, kind = translate(command) if current else parse_version_1(command)
         if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
+            if (
+                form == "old_delete_range"
+                and context.settings.cluster_version >= UNREADABLE_TXN_VERSION
+            ):
+                commands.refuse_unreadable_txn(command, parsed)
             in_steps = kind == "lease_revoke" or (
                 kind == "delete_range" and _in_steps(parsed, context)
             )
