@@ -41,6 +41,7 @@ from raftd.membership.target import (
     Kind,
     Target,
     addresses_in,
+    holds,
     leads_to,
     reached,
     target_of,
@@ -134,6 +135,9 @@ class Membership:
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
             reply = self.outcomes.preview_end(request, require_joint(request, now))
             proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
+        elif self._continues(request, now):
+            reply = self.outcomes.preview_end(request, now)
+            proposed = frozenset(now.voters)
         elif _is_begun(request, now):
             reply = self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, now))
@@ -188,6 +192,14 @@ class Membership:
         now = self._node.raft.prs.to_conf_state()
         return self.planned.is_recorded(request) or will_reach(request, now)
 
+    def _continues(self, request: MemberChangeRequest, now: ConfState) -> bool:
+        """Return whether a request only has to wait for an automatic Finalize."""
+        # A `member change` acts as a finalize, and only that can force a joint configuration.
+        if request.kind == Kind.CHANGE or request.unsafe or holds(request):
+            return False
+        ends = now.auto_leave and not self._node.unapplied("ROLLBACK")
+        return ends and will_reach(request, now) and not _is_begun(request, now)
+
     def _require_not_overtaken(self, arrival: _Arrival) -> None:
         """Refuse a request if an abort has arrived since, or may have at another leader."""
         self.abort.require_none_since(arrival.aborts)
@@ -212,9 +224,14 @@ class Membership:
         self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply:
         known = member_ids(before)
-        if _is_begun(request, before):
+        if (continues := self._continues(request, before)) or _is_begun(request, before):
             for node_id, address in (await self._check_addresses(request, known)).items():
                 await self._replicate_address(request, node_id, address, deadline)
+            if continues:
+                self._require_not_overtaken(arrival)
+                reply = self.outcomes.preview_end(request, before)
+                reply.index = before.config_index
+                return reply
             return self.outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, before))
             )
@@ -494,7 +511,7 @@ def _seconds_left(deadline: float) -> float:
 def _is_begun(request: MemberChangeRequest, now: ConfState) -> bool:
     """Return whether a change is complete, or will complete without another request."""
     awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
-    return awaited or reached(request, now)
+    return awaited or (reached(request, now) and not (holds(request) and now.auto_leave))
 
 
 def _require_member(node_id: int, now: ConfState) -> None:

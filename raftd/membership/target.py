@@ -55,6 +55,11 @@ def learners_in(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
     return frozenset(present) - {*request.voters}
 
 
+def holds(request: MemberChangeRequest) -> bool:
+    """Return whether a request asks for a joint configuration that only an operator ends."""
+    return request.kind == Kind.BEGIN and not request.auto_finalize
+
+
 def leads_to(request: MemberChangeRequest, now: ConfState) -> bool:
     """Return whether ``now``, or its incoming half if joint, has the request's members."""
     listed = {*now.voters} == {*request.voters}
@@ -65,7 +70,7 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
     """Return whether the configuration ``now`` already satisfies the request."""
     voters, learners = {*now.voters}, {*now.learners, *now.learners_next}
     kind, node_id = request.kind, request.id
-    if kind == Kind.BEGIN and not request.auto_finalize:
+    if holds(request):
         return leads_to(request, now)
     if now.voters_outgoing:
         return False
@@ -108,8 +113,7 @@ def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
             if len(set(ids)) != len(ids):
                 raise AdminError(Code.INVALID_CONFIG, f"an id is named twice among the {name}")
         listed = learners_in(request, now)
-        hold = kind == Kind.BEGIN and not request.auto_finalize
-        target = Target(frozenset(request.voters), listed, promotable & listed, hold)
+        target = Target(frozenset(request.voters), listed, promotable & listed, holds(request))
     elif kind in (Kind.ADD, Kind.ADD_LEARNER) or (
         kind == Kind.ADD_VOTER and node_id not in learners
     ):

@@ -1,0 +1,145 @@
+"""Membership commands that overlap with the steps of a change get true answers."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from raftwire import AdminError, Client
+from raftwire.admin import MemberKind
+from raftwire.errors import Code
+from raftwire.proto.admin_pb2 import MemberChangeReply
+from tests.daemon.membership.reshaping import (
+    SECONDS,
+    change,
+    join,
+    lead,
+    member_status,
+    phase,
+    same_configuration,
+)
+from tests.harness.processes import Cluster, wait_for
+
+pytestmark = pytest.mark.long
+
+_GATES = """
+import asyncio
+from pathlib import Path
+from raftd.membership.abort import Abort
+from raftd.membership.planned import PlannedChange
+from raftd.membership.reach import Reachability
+
+def is_closed(gate):
+    if closed := Path(gate).exists():
+        Path(gate + ".reached").touch()
+    return closed
+
+async def unreachable(*arguments, real=Reachability.unreachable):
+    while is_closed("probe"):
+        await asyncio.sleep(0.01)
+    return await real(*arguments)
+
+def advance(self, real=PlannedChange._advance):
+    if not is_closed("joint" if self._node.raft.is_in_membership_change() else "stable"):
+        real(self)
+
+def as_leader(*arguments, real=Abort.as_leader):
+    Path("abort.reached").touch()
+    return real(*arguments)
+
+Reachability.unreachable, PlannedChange._advance, Abort.as_leader = unreachable, advance, as_leader
+"""
+
+Answer = Future[MemberChangeReply]
+
+
+class Gated(Cluster):
+    """Three voters, of which node 1 waits at closed gates.
+
+    ``probe`` prolongs the check of a request, as a silent host does. ``stable`` and ``joint`` delay
+    the next step in such a configuration, as a lagging member does.
+    """
+
+    def __init__(self, pool: ThreadPoolExecutor) -> None:
+        super().__init__(3, "--election-timeout", "1s")
+        self._pool = pool
+        self[1].customize(_GATES)
+
+    def shut(self, *gates: str) -> None:
+        for gate in gates:
+            (self.folder / gate).touch()
+
+    def open(self, *gates: str) -> None:
+        for gate in gates:
+            (self.folder / gate).unlink()
+
+    def reach(self, gate: str) -> None:
+        wait_for(f"node 1 to reach {gate}", (self.folder / f"{gate}.reached").exists)
+
+    def ask(self, kind: MemberKind, **what: Any) -> Answer:
+        def call() -> MemberChangeReply:
+            with Client(str(self[1].socket), timeout=SECONDS, retries=False) as client:
+                return change(client, kind, **what)
+
+        return self._pool.submit(call)
+
+    def ask_slowly(self, kind: MemberKind, **what: Any) -> Answer:
+        """Return the answer to a request that is checked until ``probe`` is opened."""
+        self.shut("probe")
+        answer = self.ask(kind, **what)
+        self.reach("probe")
+        return answer
+
+    def record(self, kind: MemberKind, **what: Any) -> None:
+        self.ask(kind, no_wait=True, **what).result()
+
+    @contextmanager
+    def finalize_in_flight(self) -> Iterator[None]:
+        for node_id in 2, 3:
+            self[node_id].signal(signal.SIGSTOP)
+        self.open("joint")
+        wait_for("Finalize", lambda: phase(self, 1) == "leaving")
+        yield
+        for node_id in 2, 3:
+            self[node_id].signal(signal.SIGCONT)
+
+    def await_promotion(self) -> None:
+        """Add node 4, which is promoted once it is started again."""
+        join(self, 4)
+        self[4].kill()
+        self.ask("add", member=4, addr=self[4].address).result()
+
+
+@pytest.fixture
+def cluster() -> Iterator[Gated]:
+    with ThreadPoolExecutor() as pool, Gated(pool) as started:
+        started.start()
+        lead(started, 1)
+        yield started
+
+
+def refusal(answer: Answer) -> str:
+    with pytest.raises(AdminError) as raised:
+        answer.result()
+    return raised.value.code
+
+
+def test_a_command_that_is_repeated_while_joint_continues_the_change(cluster: Gated) -> None:
+    cluster.shut("joint")
+    cluster.record("remove", member=3)
+    cluster.reach("joint")
+    assert cluster.ask("remove", member=3, dry_run=True).result().after.voters == [1, 2]
+    cluster.record("remove", member=3)
+    assert refusal(cluster.ask("remove", member=3, force=True)) == Code.ALREADY_JOINT
+
+
+def test_a_begin_is_refused_if_the_joint_configuration_ends_by_itself(cluster: Gated) -> None:
+    cluster.shut("joint")
+    cluster.record("change", voters=[1, 2])
+    cluster.reach("joint")
+    assert refusal(cluster.ask("begin", voters=[1, 2])) == Code.ALREADY_JOINT
