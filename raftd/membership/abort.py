@@ -12,7 +12,7 @@ from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.rollback import win_for_rollback
-from raftd.membership.target import Kind
+from raftd.membership.target import prepares, reached
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
@@ -63,8 +63,8 @@ class Abort:
                     "a step of the change may be in the log, and cannot be taken back until it is "
                     "committed",
                 )
-            before = node.raft.prs.to_conf_state()
-            if before.voters_outgoing or self._planned.request is None:
+            before, plan = node.raft.prs.to_conf_state(), self._planned.request
+            if before.voters_outgoing or plan is None or reached(plan, before):
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
                 check_expected_config(request, before)
@@ -108,8 +108,7 @@ class Abort:
             return prs.config_index > before.config_index
 
         # The step that adds a plan's newcomers as learners may end either way.
-        plan = self._planned.request
-        only_prepares = plan is not None and plan.kind != Kind.FINALIZE
+        only_prepares = prepares(self._planned.request, before)
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
         if not (has_ended() or is_ending):
             self._planned.roll_back()

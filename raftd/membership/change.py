@@ -18,7 +18,7 @@ from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import obstacles, own_problems, repairs
 from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
-from raftd.membership.outcome import Outcomes
+from raftd.membership.outcome import Outcomes, superseded
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import (
     check_expected_config,
@@ -177,15 +177,24 @@ class Membership:
         if not repeats and self.abort.count == arrival.aborts:
             require_leader(self._node)  # The next leader may take it as a new request.
         async with self._checking:
-            if self._node.leading_term != arrival.term and request.kind != Kind.SET_ADDR:
-                self.abort.require_none_since(arrival.aborts)  # The next leader may not know of it.
-            require_term(self._node, arrival.term)
-            now = self._node.raft.prs.to_conf_state()
-            if request.kind == Kind.SET_ADDR:
-                return await self._set_address(request, now, deadline, arrival)
-            if request.kind == Kind.FINALIZE:
-                return await self._finalize(request, deadline, arrival)
-            return await self._change(request, now, deadline, arrival)
+            while (reply := await self._attempt(request, deadline, arrival)) is None:
+                await self._until_step_applied(request, deadline, arrival)
+                await self._until_settled(deadline, False)
+            return reply
+
+    async def _attempt(
+        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+    ) -> MemberChangeReply | None:
+        """Check and record a request; return None if a step has made the check obsolete."""
+        if self._node.leading_term != arrival.term and request.kind != Kind.SET_ADDR:
+            self.abort.require_none_since(arrival.aborts)  # The next leader may not know of it.
+        require_term(self._node, arrival.term)
+        now = self._node.raft.prs.to_conf_state()
+        if request.kind == Kind.SET_ADDR:
+            return await self._set_address(request, now, deadline, arrival)
+        if request.kind == Kind.FINALIZE:
+            return await self._finalize(request, deadline, arrival)
+        return await self._change(request, now, deadline, arrival)
 
     def _repeats_change(self, request: MemberChangeRequest) -> bool:
         """Return whether a request asks for the change that is in progress."""
@@ -220,10 +229,31 @@ class Membership:
             min(deadline, now + _SETTLE_ELECTIONS * node.election_timeout),
         )
 
+    async def _until_step_applied(
+        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+    ) -> None:
+        """Wait for the membership entry in flight: a plan after it could outlive its change."""
+        node = self._node
+        if await node.until(
+            lambda: not node.raft.membership_log or node.leading_term != arrival.term, deadline
+        ):
+            return
+        raise AdminError(
+            Code.TIMEOUT_UNKNOWN if self._repeats_change(request) else Code.CONF_PENDING,
+            "a step of the change in progress is in the log, but is not committed yet",
+            hint="see `raftctl member status`",
+        )
+
+    def _has_moved_on(self, before: ConfState, plan: MemberChangeRequest | None) -> bool:
+        """Return whether the configuration or the plan is another one, or is about to be."""
+        raft = self._node.raft
+        is_same = raft.prs.config_index == before.config_index and self.planned.request == plan
+        return bool(raft.membership_log) or not is_same
+
     async def _change(
         self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival
-    ) -> MemberChangeReply:
-        known = member_ids(before)
+    ) -> MemberChangeReply | None:
+        known, former_plan = member_ids(before), self.planned.request
         if (continues := self._continues(request, before)) or _is_begun(request, before):
             for node_id, address in (await self._check_addresses(request, known)).items():
                 await self._replicate_address(request, node_id, address, deadline)
@@ -247,14 +277,18 @@ class Membership:
         addresses = self._addresses(request, target.ids - known)
         probed = {*target.voters, *addresses}
         unreachable = await self._reach.unreachable(probed, addresses | moved)
+        self._require_not_overtaken(arrival)
+        if self._has_moved_on(before, former_plan):
+            return None
         reply = self._preview(request, before, target, self._facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
-        self._require_not_overtaken(arrival)
         # Only now, so that a refused request changes nothing.
         for node_id, address in moved.items():
             await self._replicate_address(request, node_id, address, deadline)
         # After the last wait, during which an abort may have come.
         self._require_not_overtaken(arrival)
+        if self._has_moved_on(before, former_plan):
+            return None
         if self.planned.may_revive(request):
             raise AdminError(
                 Code.CANCELLED,
@@ -463,15 +497,24 @@ class Membership:
         if not request.unsafe and not request.wait:
             facts = self._facts(voters, await self._reach.unreachable(voters, {}))
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
-            require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
+            if facts.config.config_index == before.config_index:
+                require_majority(voters, facts.missing, _repair_missing(voters, facts) + undo)
+        if self._node.unapplied("FINALIZE"):
+            await self._until_step_applied(request, deadline, arrival)
+        reply, now = self.outcomes.preview_end(request, before), self._node.raft.prs.to_conf_state()
+        has_ended = now.config_index != before.config_index
+        if has_ended and ({*voters}, {*reply.after.learners}) == ({*now.voters}, {*now.learners}):
+            reply.index = now.config_index
+            return reply
         self._require_not_overtaken(arrival)
+        if has_ended:
+            raise superseded(now, may_be_done=True)
         if self._node.unapplied("ROLLBACK"):
             raise AdminError(
                 Code.CANCELLED,
                 "the change is being aborted, so this request was not recorded",
                 hint="see `raftctl member status`",
             )
-        reply = self.outcomes.preview_end(request, before)
         reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
         if not request.unsafe and voters != {*before.voters_outgoing}:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)

@@ -102,6 +102,16 @@ def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
     return bool(now.voters_outgoing) and reached(request, after)
 
 
+def prepares(plan: MemberChangeRequest | None, now: ConfState) -> bool:
+    """Return whether ``now`` is the joint step that adds the new voters of ``plan`` as learners.
+
+    A leader of 0.3.0 may also have recorded a plan again after its Begin.
+    """
+    if plan is None or plan.kind == Kind.ADD:
+        return False
+    return {*now.voters} == {*now.voters_outgoing} and not will_reach(plan, now)
+
+
 def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
     """Apply a request to the configuration ``now``; raise AdminError if that is impossible."""
     voters, learners = frozenset(now.voters), frozenset(now.learners)

@@ -143,3 +143,60 @@ def test_a_begin_is_refused_if_the_joint_configuration_ends_by_itself(cluster: G
     cluster.record("change", voters=[1, 2])
     cluster.reach("joint")
     assert refusal(cluster.ask("begin", voters=[1, 2])) == Code.ALREADY_JOINT
+
+
+def test_a_second_command_does_not_let_a_late_abort_succeed(cluster: Gated) -> None:
+    cluster.shut("stable", "joint")
+    cluster.record("demote", member=3, force=True)  # No roll call precedes its Finalize.
+    second = cluster.ask_slowly("demote", member=3, no_wait=True)
+    cluster.open("stable")
+    cluster.reach("joint")
+    cluster.open("probe")
+    second.result()
+    with cluster.finalize_in_flight():
+        abort = cluster.ask("abort")
+        cluster.reach("abort")
+    same_configuration(cluster, (1, 2), voters=[1, 2])
+    assert refusal(abort) in (Code.CONF_PENDING, Code.NOT_JOINT)
+
+
+def test_a_second_begin_ends_when_the_first_is_joint(cluster: Gated) -> None:
+    cluster.shut("stable")
+    cluster.record("begin", voters=[1, 2])
+    second = cluster.ask_slowly("begin", voters=[1, 2])
+    cluster.open("stable")
+    wait_for("Begin", lambda: phase(cluster, 1) == "joint")
+    cluster.open("probe")
+    assert second.result().after.joint
+
+
+def test_a_second_finalize_leaves_nothing_to_abort(cluster: Gated) -> None:
+    cluster.ask("begin", voters=[1, 2]).result()
+    cluster.shut("stable", "joint")
+    cluster.record("finalize")
+    second = cluster.ask_slowly("finalize", no_wait=True)
+    cluster.open("joint")
+    same_configuration(cluster, (1, 2), voters=[1, 2])
+    cluster.open("probe")
+    second.result()
+    assert refusal(cluster.ask("abort")) == Code.NOT_JOINT
+
+
+def test_the_expected_configuration_holds_at_the_end_of_the_check(cluster: Gated) -> None:
+    cluster.await_promotion()
+    index = member_status(cluster, 1).config.index
+    answer = cluster.ask_slowly("remove", member=3, expect_config=index)
+    cluster[4].start()
+    same_configuration(cluster, (1,), voters=[1, 2, 3, 4])
+    cluster.open("probe")
+    assert refusal(answer) == Code.PRECONDITION
+
+
+def test_a_command_that_is_repeated_at_the_next_leader_sees_its_change_end(cluster: Gated) -> None:
+    cluster.shut("stable")
+    cluster.record("demote", member=3)
+    second = cluster.ask_slowly("demote", member=3, repeats_after=1)
+    cluster.open("stable")
+    same_configuration(cluster, (1, 2), voters=[1, 2])
+    cluster.open("probe")
+    assert second.result().after.voters == [1, 2]
