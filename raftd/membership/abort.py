@@ -24,13 +24,14 @@ class Abort:
 
     Attributes:
         count: How many of them this node has taken as the leader.
+        accepted: How many have begun to end a change; the others were refused, or still wait.
     """
 
     def __init__(self, node: RaftLoop, planned: PlannedChange, outcomes: Outcomes) -> None:
         self._node = node
         self._planned = planned
         self._outcomes = outcomes
-        self.count = 0
+        self.count = self.accepted = 0
 
     def require_none_since(self, count: int) -> None:
         """Refuse a request for a change that an abort has overtaken; ``count`` is of its arrival.
@@ -94,6 +95,8 @@ class Abort:
         planned.forget_force()
         if before.voters_outgoing:
             await self._leave_joint(before, deadline)
+        else:
+            self.accepted += 1
         if planned.request is not None:
             if not node.is_leader:
                 raise self._leadership_lost()
@@ -112,6 +115,7 @@ class Abort:
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
         if not (has_ended() or is_ending):
             self._planned.roll_back()
+        self.accepted += 1
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
         if has_ended():
             if not only_prepares:

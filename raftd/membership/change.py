@@ -77,6 +77,8 @@ class _Arrival(NamedTuple):
 
     term: int
     aborts: int
+    accepted_aborts: int
+    repeated: MemberChangeRequest | None  # The request, if it asked for the change in progress.
 
 
 def error_of(error: Error) -> AdminError:
@@ -171,8 +173,13 @@ class Membership:
         deadline = asyncio.get_running_loop().time() + seconds
         if request.kind == Kind.ABORT:
             return await self.abort.as_leader(request, deadline)
-        arrival = _Arrival(self._node.leading_term, self.abort.count)
         repeats = self._repeats_change(request)
+        arrival = _Arrival(
+            self._node.leading_term,
+            self.abort.count,
+            self.abort.accepted,
+            request if repeats else None,
+        )
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         if not repeats and self.abort.count == arrival.aborts:
             require_leader(self._node)  # The next leader may take it as a new request.
@@ -187,7 +194,7 @@ class Membership:
     ) -> MemberChangeReply | None:
         """Check and record a request; return None if a step has made the check obsolete."""
         if self._node.leading_term != arrival.term and request.kind != Kind.SET_ADDR:
-            self.abort.require_none_since(arrival.aborts)  # The next leader may not know of it.
+            self._require_not_aborted(arrival)  # The next leader may not know of it.
         require_term(self._node, arrival.term)
         now = self._node.raft.prs.to_conf_state()
         if request.kind == Kind.SET_ADDR:
@@ -211,8 +218,15 @@ class Membership:
 
     def _require_not_overtaken(self, arrival: _Arrival) -> None:
         """Refuse a request if an abort has arrived since, or may have at another leader."""
-        self.abort.require_none_since(arrival.aborts)
+        self._require_not_aborted(arrival)
         require_term(self._node, arrival.term)
+
+    def _require_not_aborted(self, arrival: _Arrival) -> None:
+        """Refuse a request after an abort, unless its change has gone on in spite of that."""
+        request, now = arrival.repeated, self._node.raft.prs.to_conf_state()
+        goes_on = request is not None and (self._repeats_change(request) or _is_begun(request, now))
+        if not goes_on or self.abort.accepted != arrival.accepted_aborts:
+            self.abort.require_none_since(arrival.aborts)
 
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.

@@ -200,3 +200,23 @@ def test_a_command_that_is_repeated_at_the_next_leader_sees_its_change_end(clust
     same_configuration(cluster, (1, 2), voters=[1, 2])
     cluster.open("probe")
     assert second.result().after.voters == [1, 2]
+
+
+@pytest.mark.parametrize("hands_over", [False, True])
+@pytest.mark.parametrize("kind", ["demote", "finalize"])
+def test_a_late_abort_cancels_no_second_command(
+    cluster: Gated, kind: MemberKind, hands_over: bool
+) -> None:
+    what = {"member": 3} if kind == "demote" else {}
+    if kind == "finalize":
+        cluster.ask("begin", voters=[1, 2], learners=[3]).result()
+    cluster.shut("stable", "joint")
+    cluster.record(kind, **what)
+    second = cluster.ask_slowly(kind, **what)
+    cluster.open("stable", "joint")
+    same_configuration(cluster, (1, 2), voters=[1, 2])
+    assert refusal(cluster.ask("abort")) == Code.NOT_JOINT
+    if hands_over:
+        lead(cluster, 2)
+    cluster.open("probe")
+    assert second.result().after.voters == [1, 2]
