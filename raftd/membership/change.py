@@ -43,6 +43,7 @@ from raftd.membership.target import (
     addresses_in,
     holds,
     leads_to,
+    prepares,
     reached,
     target_of,
     will_reach,
@@ -135,7 +136,7 @@ class Membership:
             check_expected_config(request, now)
             reply = self.outcomes.with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
-            reply = self.outcomes.preview_end(request, require_joint(request, now))
+            reply = self.outcomes.preview_end(request, self._joint_to_end(request))
             proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
         elif self._continues(request, now):
             reply = self.outcomes.preview_end(request, now)
@@ -503,10 +504,17 @@ class Membership:
 
     # --- ending a joint configuration -----------------------------------------------------------
 
+    def _joint_to_end(self, request: MemberChangeRequest) -> ConfState:
+        """Return the joint configuration; AdminError if there is none that the request may end."""
+        now = require_joint(request, self._node.raft.prs.to_conf_state())
+        if request.kind != Kind.ABORT and prepares(self.planned.request, now):
+            self._is_in_progress(request)  # Refuses it: its record would replace the plan.
+        return now
+
     async def _finalize(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply:
-        before = require_joint(request, self._node.raft.prs.to_conf_state())
+        before = self._joint_to_end(request)
         voters = frozenset(before.voters)
         if not request.unsafe and not request.wait:
             facts = self._facts(voters, await self._reach.unreachable(voters, {}))

@@ -220,3 +220,14 @@ def test_a_late_abort_cancels_no_second_command(
         lead(cluster, 2)
     cluster.open("probe")
     assert second.result().after.voters == [1, 2]
+
+
+def test_a_finalize_does_not_replace_a_change_that_adds_its_learners(cluster: Gated) -> None:
+    join(cluster, 4)
+    cluster.shut("joint")
+    first = cluster.ask("begin", voters=[1, 2, 4])
+    cluster.reach("joint")
+    assert refusal(cluster.ask("finalize", no_wait=True)) == Code.CONF_PENDING
+    assert refusal(cluster.ask("finalize", dry_run=True)) == Code.CONF_PENDING
+    cluster.open("joint")
+    assert first.result().after.voters == [1, 2, 4]
