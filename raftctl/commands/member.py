@@ -356,6 +356,9 @@ def _run_change(
     if dry_run:
         _show(session, preview, extra=extra | _outcome_fields(kind, preview))
         return
+    if kind in ("begin", "change") and "learners" not in fields and preview.after.promotable:
+        # Once promoted, such a learner would be in neither list, and leave without a question.
+        fields.setdefault("expect_config", preview.before.index)
     leaving = _members(preview.before) - _members(preview.after)
     reversible = kind == "begin" and not fields["auto_finalize"]
     if leaving and not reversible:

@@ -42,6 +42,7 @@ from raftd.membership.target import (
     Target,
     addresses_in,
     holds,
+    kept_as_learners,
     leads_to,
     prepares,
     reached,
@@ -80,6 +81,7 @@ class _Arrival(NamedTuple):
     aborts: int
     accepted_aborts: int
     repeated: MemberChangeRequest | None  # The request, if it asked for the change in progress.
+    kept: frozenset[int]  # See `kept_as_learners`.
 
 
 def error_of(error: Error) -> AdminError:
@@ -180,6 +182,7 @@ class Membership:
             self.abort.count,
             self.abort.accepted,
             request if repeats else None,
+            kept_as_learners(request, self._node.raft.prs.to_conf_state()),
         )
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         if not repeats and self.abort.count == arrival.aborts:
@@ -286,6 +289,13 @@ class Membership:
                 end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
             return await self._finalize(end, deadline, arrival)
         target = self._target(request, before)
+        if promoted := arrival.kept & {*before.voters}:
+            raise AdminError(
+                Code.PRECONDITION,
+                f"node {ids_in_words(promoted)} became a voter while this request was being "
+                "checked, and would be removed by it, so it was not recorded",
+                hint="see `raftctl member list`, and name that node in --voters or --learners",
+            )
         moved = await self._check_addresses(request, known)
         if request.kind == Kind.PROMOTE and not request.wait and not request.unsafe:
             await self._require_caught_up(request.id, deadline)

@@ -24,7 +24,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import assess, obstacles, own_problems
 from raftd.failpoints import hit
 from raftd.membership.roll_call import POLL_SECONDS, RollCall
-from raftd.membership.target import Kind, Target, reached, target_of
+from raftd.membership.target import Kind, Target, kept_as_learners, reached, target_of
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
@@ -291,7 +291,7 @@ class PlannedChange:
             return
         if request is not None and not reached(request, now) and self.target() is not None:
             yield self._planned_step(request, now)
-        for learner in sorted(now.awaiting_promotion):
+        for learner in sorted({*now.awaiting_promotion} - kept_as_learners(request, now)):
             promoted = voters | {learner}
             yield _Step(promoted, partial(self._promote, learner), promoted == self._forced)
 

@@ -55,6 +55,15 @@ def learners_in(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
     return frozenset(present) - {*request.voters}
 
 
+def kept_as_learners(request: MemberChangeRequest | None, now: ConfState) -> frozenset[int]:
+    """Return the learners awaiting promotion that a request would remove if they were voters."""
+    if request is None or request.kind not in (Kind.BEGIN, Kind.CHANGE):
+        return frozenset()
+    if request.learners or request.no_learners:
+        return frozenset()
+    return frozenset(now.awaiting_promotion) - {*request.voters}
+
+
 def holds(request: MemberChangeRequest) -> bool:
     """Return whether a request asks for a joint configuration that only an operator ends."""
     return request.kind == Kind.BEGIN and not request.auto_finalize

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from raftctl.commands import member
 from raftwire import AdminError, Client
 from raftwire.admin import MemberKind
 from raftwire.errors import Code
@@ -17,6 +18,7 @@ from raftwire.proto.admin_pb2 import MemberChangeReply
 from tests.daemon.membership.reshaping import (
     SECONDS,
     change,
+    ctl,
     join,
     lead,
     member_status,
@@ -47,6 +49,8 @@ async def unreachable(*arguments, real=Reachability.unreachable):
 def advance(self, real=PlannedChange._advance):
     if not is_closed("joint" if self._node.raft.is_in_membership_change() else "stable"):
         real(self)
+        if not self.roll_call.running:
+            Path("step.reached").touch()
 
 def as_leader(*arguments, real=Abort.as_leader):
     Path("abort.reached").touch()
@@ -231,3 +235,46 @@ def test_a_finalize_does_not_replace_a_change_that_adds_its_learners(cluster: Ga
     assert refusal(cluster.ask("finalize", dry_run=True)) == Code.CONF_PENDING
     cluster.open("joint")
     assert first.result().after.voters == [1, 2, 4]
+
+
+def test_a_change_that_waits_keeps_a_learner_that_catches_up(cluster: Gated) -> None:
+    join(cluster, 5)
+    cluster.ask("add_learner", member=5).result()
+    cluster.await_promotion()
+    cluster.shut("stable")
+    cluster.record("change", voters=[1, 2, 3, 5])
+    cluster[5].kill()
+    cluster[4].start()
+    cluster.catch_up()
+    wait_for("node 4 to be in sync", lambda: "promoted" in member_status(cluster, 1).waits_for[4])
+    cluster.open("stable")
+    (cluster.folder / "step.reached").unlink()
+    cluster.reach("step")
+    cluster.catch_up()
+    cluster[5].start()
+    wait_for("the change", lambda: 5 in member_status(cluster, 1).config.voters)
+    same_configuration(cluster, (1,))
+    assert not member_status(cluster, 1).config.removed
+    same_configuration(cluster, (1,), voters=[1, 2, 3, 4, 5])
+
+
+def test_a_change_removes_no_learner_that_is_promoted_during_its_check(cluster: Gated) -> None:
+    cluster.await_promotion()
+    answer = cluster.ask_slowly("change", voters=[1, 2])
+    cluster[4].start()
+    same_configuration(cluster, (1,), voters=[1, 2, 3, 4])
+    cluster.open("probe")
+    assert refusal(answer) == Code.PRECONDITION
+
+
+def test_a_change_removes_no_learner_that_is_promoted_after_its_preview(
+    cluster: Gated, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hesitate(*_: object) -> None:
+        cluster[4].start()
+        same_configuration(cluster, (1,), voters=[1, 2, 3, 4])
+
+    cluster.await_promotion()
+    monkeypatch.setattr(member, "_confirm_leaving", hesitate)
+    ran = ctl(cluster, 1, "member", "change", "--voters", "1,2", "--json")
+    assert ran.json["error"]["code"] == Code.PRECONDITION
