@@ -118,7 +118,7 @@ def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: 
 def checksum_of_items(transaction: ObjectTransaction, drafts: Drafts) -> int:
     """Return a checksum of the keys of initial items, which each member makes itself.
 
-    Rows are left out: a member that is rolled back behind a class orders its fields differently.
+    Rows are left out: they have the values of the command.
     """
     checksum = 0
     for path, draft in drafts:

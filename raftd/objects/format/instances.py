@@ -139,6 +139,8 @@ def _bit(flag: str | int, schema: Schema) -> int:
 def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: Parse) -> Stored:
     """Return a value as the schema has it, whichever member or release has written it.
 
+    A member that lacks the class stores the result, so it has the form that `write` leads to.
+
     Args:
         defaults: Further fields, which had their default where it was written.
     """
@@ -149,13 +151,16 @@ def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: P
             for key, part in schema.parts.items()
             if key not in data
         }
-        return Stored(name, data | missing, notes)
+        return Stored(name, dict(sorted((data | missing).items())), notes)
     if schema.family == FLAG and NAMES not in notes:
         names, rest = list[Any](), data
         for key in schema.parts:
             if rest & _bit(key, schema):
                 names, rest = [*names, key], rest & ~_bit(key, schema)
         return Stored(name, data, {NAMES: sorted(names) + [rest] * bool(rest)})
+    if schema.family == FLAG:
+        bits = {flag if type(flag) is int else _bit(flag, schema) for flag in notes[NAMES]}
+        return Stored(name, sum(bits) if all(bits) else data, notes)
     return stored
 
 

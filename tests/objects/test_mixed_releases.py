@@ -1,0 +1,70 @@
+"""Members whose releases differ write the same rows, or the change is refused."""
+
+from contextlib import suppress
+
+import pytest
+
+from tests.objects.changes.cluster import Cluster, Program, Refused
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+SOURCE = """
+import dataclasses, enum, pydantic, raftd
+{}
+class Part(raftd.Replicated):
+    def __init__(self):
+        self.n = 0; {}
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.held, self.part = [], Part(); {}
+
+    @raftd.replicated
+    def put(self, value):
+        self.held.append(value)
+
+    @raftd.replicated
+    def run(self, statement):
+        exec(statement)
+"""
+
+
+def release(declarations="", *, root="", part=""):
+    return SOURCE.format(declarations, part, root)
+
+
+def job(fields, options="frozen=True", declaration=""):
+    return f"@raftd.storable({declaration})\n@dataclasses.dataclass({options})\nclass Job: {fields}"
+
+
+def start(node, source):
+    node.start(Program(source), node.checkpoint())
+
+
+def deploy(cluster, source, count=3):
+    for node in cluster.nodes[:count]:
+        start(node, source)
+        with suppress(Refused):
+            cluster.prepare(node)
+
+
+def run(cluster, statement):
+    cluster.call(cluster.nodes[-1], "run", statement)
+    assert [node.failure for node in cluster.nodes] == [""] * 3
+    assert all(node.records() == cluster.nodes[0].records() for node in cluster.nodes)
+
+
+def test_a_member_without_the_class_rewrites_an_older_value_alike():
+    cluster = Cluster(release(job("z: int")))
+    run(cluster, "self.put(Job(1))")
+    deploy(cluster, release(job("z: int; b: int = 2")))
+    deploy(cluster, release(), 1)
+    run(cluster, "self.put(1)")
+
+
+def test_a_member_without_the_class_rewrites_renumbered_flags_alike():
+    flags = "Rights = raftd.storable(enum.Flag('Rights', '{}'))"
+    cluster = Cluster(release(flags.format("A B")))
+    deploy(cluster, release(flags.format("B A"), root="self.more = [Rights.A]"))
+    deploy(cluster, release(), 1)
+    run(cluster, "self.more.append(1)")
