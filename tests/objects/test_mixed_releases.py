@@ -68,3 +68,15 @@ def test_a_member_without_the_class_rewrites_renumbered_flags_alike():
     deploy(cluster, release(flags.format("B A"), root="self.more = [Rights.A]"))
     deploy(cluster, release(), 1)
     run(cluster, "self.more.append(1)")
+
+
+def model(fields, options=""):
+    return f"@raftd.storable\nclass Job(pydantic.BaseModel, {options}): {fields}"
+
+
+def test_an_argument_names_a_new_field_with_its_default():
+    cluster = Cluster(release(model("a: int")))
+    deploy(cluster, release(model("a: int; c: int = 7")), 1)
+    first = cluster.nodes[0]
+    cluster.call(first, "put", first.program.enter().Job(a=1, c=7))
+    run(cluster, "assert self.held[0].model_fields_set == {'a'}")

@@ -151,6 +151,8 @@ def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: P
             for key, part in schema.parts.items()
             if key not in data
         }
+        if classes.FIELDS_SET in data and (dropped := defaults.keys() - schema.parts.keys()):
+            missing[classes.FIELDS_SET] = [k for k in data[classes.FIELDS_SET] if k not in dropped]
         return Stored(name, dict(sorted((data | missing).items())), notes)
     if schema.family == FLAG and NAMES not in notes:
         names, rest = list[Any](), data

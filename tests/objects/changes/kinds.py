@@ -6,7 +6,8 @@ A release also defines functions, which do not depend on raftd:
 ``bump(value)`` the value that a method stores in its place
 ``meaning(v)``  a dict of what the value says, by names that no release changes
 
-That of a class with fields also has ``COPIES``, the ways to copy a value.
+That of a class with fields also has ``COPIES``, the ways to copy a value, and ``spell_out(n)``,
+which passes the defaults as arguments.
 """
 
 from dataclasses import dataclass, field, replace
@@ -102,9 +103,11 @@ def _record(kind, fields, declaration="", name="Item"):
     plain = f"{name}({', '.join(required)})"
     if kind == "pydantic model":
         plain = f"{plain} if n % 2 else {name}.model_validate(dict({', '.join(required)}))"
+    named = [f"{names[each.means]}={each.default}" for each in fields if each.default]
     full = f"{name}({', '.join(required + others)})"
     lines += [
         f"def build(n, full=False): return {full} if full else {plain}",
+        f"def spell_out(n): return {name}({', '.join(required + named)})",
         f"def bump(value): return {bump}",
         "COPIES = [copy.copy, copy.deepcopy, lambda value: pickle.loads(pickle.dumps(value))]",
         "COPIES += [copy.replace] if hasattr(copy, 'replace') else []",

@@ -87,6 +87,8 @@ class Run:
     def _put(self, node, full=False):
         module = node.program.enter()
         value = module.build(self._next(), full)
+        if not full and hasattr(module, "spell_out") and self._chance.random() < 0.5:
+            value = module.spell_out(self._count)
         try:
             result = self._call(node, "put", value)
         except Refused:
