@@ -80,3 +80,13 @@ def test_an_argument_names_a_new_field_with_its_default():
     first = cluster.nodes[0]
     cluster.call(first, "put", first.program.enter().Job(a=1, c=7))
     run(cluster, "assert self.held[0].model_fields_set == {'a'}")
+
+
+@pytest.mark.parametrize("value", ["0", "[Job(1)]", "raftd.ReplicatedDict({'a': 1})", "Part()"])
+def test_a_call_that_assigns_the_initial_value_stores_it(value):
+    declaration, statement = job("a: int; b: int = 2"), f"self.more = {value}"
+    cluster = Cluster(release(declaration))
+    for node in cluster.nodes[: 3 if value == "Part()" else 1]:
+        start(node, release(declaration, root=statement))
+    run(cluster, statement)
+    assert not cluster.nodes[0].machine.state.unstored

@@ -138,6 +138,9 @@ class _Collector:
         if declared is not None and declared.accepts(value):
             self.found.append(_Attribute(path, name, declared.marker, value.copy()))
             return
+        if self._state.unstored and self._transaction.is_provisional(at):
+            scope = instance._raftd
+            before = None if isinstance(scope, Scope) and name in scope.assigned else before
         row = encode_row(value, self._transaction.where(at), before, self._state.string_keys)
         if row != before:
             self.found.append(_Attribute(path, name, row))

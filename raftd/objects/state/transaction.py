@@ -189,6 +189,8 @@ class ObjectTransaction:
                 if is_below(table, path):
                     self.draft(table).clear()
         self.draft(parent).put(name, row)
+        if self.is_provisional(path):
+            self.draft(parent).writes[name] = row
         self.written.append((parent, name))
         if row in VIEWS:
             view = self._view(path, row)
@@ -202,6 +204,10 @@ class ObjectTransaction:
             view.flush()
         elif row in BUILT_IN and self.copies and applying.features.records_shapes:
             self.draft(shapes.KINDS).put(shapes.kind_key(path, row), b"1")
+
+    def is_provisional(self, path: str) -> bool:
+        """Return whether only ``__init__`` has set an attribute, so any assignment changes it."""
+        return path in self.state.unstored and applying.features.records_schemas
 
     def _is_set(self, path: str) -> bool:
         return (self.row(path) if path else self.state.objects[""]._raftd_marker) == SET
