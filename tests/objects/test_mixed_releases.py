@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -90,3 +90,24 @@ def test_a_call_that_assigns_the_initial_value_stores_it(value):
         start(node, release(declaration, root=statement))
     run(cluster, statement)
     assert not cluster.nodes[0].machine.state.unstored
+
+
+@pytest.mark.parametrize(
+    ("value", "change"),
+    [("ReplicatedDict({'by': %d})", "set('k', 1)"), ("ReplicatedSet([%d])", "add(9)")],
+)
+def test_verify_notices_that_a_call_stores_differing_initial_items(value, change):
+    cluster = Cluster(release())
+    for number, node in enumerate(cluster.nodes):
+        start(node, release(root=f"self.more = raftd.{value % number}"))
+    with pytest.raises(Wrong, match="verify reports a difference"):
+        run(cluster, f"self.more.{change}")
+
+
+def test_a_call_leaves_the_other_initial_values_of_a_new_object_to_the_log():
+    cluster = Cluster(release())
+    for number, node in enumerate(cluster.nodes):
+        start(node, release(root=f"self.more = Part(); self.more.by = {number}"))
+    run(cluster, "self.more.n += 1")
+    cluster.prepare(node)
+    assert [(node.root.more.n, node.root.more.by) for node in cluster.nodes] == [(1, 2)] * 3

@@ -13,10 +13,17 @@ from zlib import crc32
 from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.samples import EXACT_NOTE, store_samples
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.codec import Need, decode_given, is_typed, without_defaults, without_notes
+from raftd.objects.format.codec import (
+    Need,
+    complete,
+    decode_given,
+    is_typed,
+    without_defaults,
+    without_notes,
+)
 from raftd.objects.format.features import Features, applying
 from raftd.objects.format.instances import VERSION
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, is_below
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
 from raftd.objects.state.state import State
@@ -99,8 +106,25 @@ def store_changes(context: ApplyContext, state: State, drafts: Drafts, checksum:
     for path in sorted(state.unstored):
         if path in state.unstored and any(is_below(changed, path) for changed, _ in drafts):
             parent, _, name = path.rpartition(".")
-            store_attribute(context, state, parent, name)
+            if not applying.features.records_schemas:
+                store_attribute(context, state, parent, name)
+                continue
+            # The other attributes of an object still wait for the values in the log.
+            marker, draft = state.tables[parent].rows[name], dict(drafts).get(path)
+            store_rows(context, parent, [(name, marker)])
+            state.unstored.discard(path)
+            if marker in VIEWS and draft is not None:
+                store_rows(context, path, draft.base.rows.items())
+                checksum = _checksum_of_own(draft.base, marker, checksum)
     return store_drafts(context, state, drafts, checksum)
+
+
+def _checksum_of_own(items: Table, marker: bytes, checksum: int) -> int:
+    """Continue a checksum with items from this member's ``__init__``, as the schemas read them."""
+    for key, row in items.rows.items():
+        text = complete(row[STAMP.size :] if marker == DICT else row)
+        checksum = crc32(key.encode("utf-8", "surrogatepass") + without_defaults(text), checksum)
+    return checksum
 
 
 def store_drafts(context: ApplyContext, state: State, drafts: Drafts, checksum: int = 0) -> int:
