@@ -111,3 +111,25 @@ def test_a_call_leaves_the_other_initial_values_of_a_new_object_to_the_log():
     run(cluster, "self.more.n += 1")
     cluster.prepare(node)
     assert [(node.root.more.n, node.root.more.by) for node in cluster.nodes] == [(1, 2)] * 3
+
+
+PAIR = "class Pair({}): pass\nraftd.storable(Pair, encode=lambda _: 0, decode=lambda _: Pair())"
+
+
+def test_a_member_stops_at_an_item_whose_key_needs_hooks_that_it_lacks():
+    old = release(PAIR.format("tuple"))
+    cluster = Cluster(old)
+    last = cluster.nodes[-1]
+    last.is_up, disk = False, last.checkpoint()
+    deploy(cluster, release(PAIR.format("tuple"), root="self.s = raftd.ReplicatedSet([Pair()])"), 1)
+    start(last, release())
+    cluster.catch_up(last)
+    assert "Pair, which this program lacks" in last.failure
+    last.start(Program(old), disk)
+    run(cluster, "assert Pair() in self.s")
+
+
+def test_a_class_with_hooks_keeps_the_base_that_makes_its_keys():
+    cluster = Cluster(release(PAIR.format("tuple")))
+    with pytest.raises(Refused, match="instead of tuple"):
+        deploy(cluster, release(PAIR.format("int")))

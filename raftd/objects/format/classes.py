@@ -29,6 +29,9 @@ FIELDS_SET: Final = "$set"
 HOST_FAULTS: Final = (RecursionError, MemoryError, ImportError)
 """What a hook may raise because of this host, whatever the value is."""
 
+KEY_TYPES: Final = (tuple, list, dict, int, float, str, frozenset)
+"""In a `ReplicatedSet`, a subclass of one of these has the key of the plain value."""
+
 BY_TYPE: Final[dict[type, "Form"]] = {}
 BY_NAME: Final[dict[str, "Form"]] = {}
 
@@ -124,7 +127,8 @@ class Hooks(Form):
         return self.names[1:]
 
     def parts(self, text: _Text) -> dict[str, Part]:
-        return dict.fromkeys(self.names, Part())
+        bases = (each.__name__ for each in KEY_TYPES if issubclass(self.kind, each))
+        return dict.fromkeys(self.names, Part(type=next(bases, "") if self.kind.__hash__ else ""))
 
 
 def version_name(version: int) -> str:

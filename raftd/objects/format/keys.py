@@ -23,14 +23,14 @@ from raftd.objects.format.codec import (
     text_of,
     without_defaults,
 )
-from raftd.objects.format.features import OUTSIDE, applying, using
+from raftd.objects.format.features import OUTSIDE, applying, lacking, using
 from raftd.objects.format.instances import NAMES, Stored
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import STAMP
+from raftd.state_machine.interface import CannotApply
 
 _WHERE: Final = "an item of a ReplicatedSet"
 _TAGGED: Final = b'"$raftd":["class",['
-_JSON_TYPES: Final = (tuple, list, dict, int, float, str, frozenset)
 _READING: Final = replace(OUTSIDE, utf8_text=True, in_entry=True)
 """A reader looks for the key that an entry has made."""
 
@@ -58,7 +58,7 @@ def key_of_row(key: str, row: bytes) -> str:
         return key
     try:
         return key_of(hashable(decode(row[STAMP.size :])))
-    except TypeError:
+    except (TypeError, LookupError):
         return key
 
 
@@ -75,7 +75,7 @@ def _canonical(item: Any) -> Any:
         return item
     found = applying.schemas and kind.__hash__ and instances.identity(item, text_of, parse_text)
     # A subclass of a JSON type equals a value of that type, which its key must then be.
-    if found and (found[0].family in schemas.RECORDS or not issubclass(kind, _JSON_TYPES)):
+    if found and (found[0].family in schemas.RECORDS or not issubclass(kind, classes.KEY_TYPES)):
         return _recorded(item, *found)
     if isinstance(item, (tuple, list)):
         return list(map(_canonical, item))
@@ -90,6 +90,11 @@ def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
     name, data, notes = stored
     if schema.family in schemas.RECORDS:
         return _recorded_fields(item, schema, name, data)
+    if schema.family == schemas.HOOKS and any(part.type for part in schema.parts.values()):
+        # Its key is that of the plain value, which this member could not make.
+        if applying.version or applying.features is _READING:
+            lacking(f"the hooks of {name}")
+        raise CannotApply(f"{_WHERE} needs the hooks of {name}, which this program lacks")
     if schema.family == schemas.FLAG:
         if any(part.is_fixed for part in schema.parts.values()):
             return data

@@ -43,7 +43,7 @@ class Part(NamedTuple):
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
-    type: str = ""  # That to which the class converts the field.
+    type: str = ""  # That to which the class converts the field. Of hooks: the built-in base.
     is_added: bool = False  # The class was recorded without it.
     is_retired: bool = False  # No member has it any longer.
 
@@ -189,6 +189,11 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
 
 def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
     if own.type != recorded.type:
+        if schema.family == HOOKS:
+            return (
+                f"{name.rpartition('.')[0]} extends {own.type or 'object'} instead of"
+                f" {recorded.type or 'object'}, which changes its keys; undo that, or {_REPLACE}"
+            )
         if not (own.type and recorded.type):
             return (
                 f"{name} is {'now' if own.type else 'no longer'} validated by pydantic, so members"
