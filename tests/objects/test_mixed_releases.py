@@ -133,3 +133,14 @@ def test_a_class_with_hooks_keeps_the_base_that_makes_its_keys():
     cluster = Cluster(release(PAIR.format("tuple")))
     with pytest.raises(Refused, match="instead of tuple"):
         deploy(cluster, release(PAIR.format("int")))
+
+
+def test_a_rename_to_the_name_of_a_removed_field_must_be_declared():
+    cluster = Cluster(release(job("b: int = 2; c: int = 3")))
+    run(cluster, "self.put(Job(20, 30))")
+    deploy(cluster, release(job("c: int = 3")))
+    with pytest.raises(Refused, match=r"renamed=\{'b': 'c'\}"):
+        deploy(cluster, release(job("b: int = 3")), 1)
+    deploy(cluster, release(job("b: int = 3", declaration="renamed={'b': 'c'}")), 1)
+    run(cluster, "self.put(1)")
+    assert cluster.nodes[0].root.held[0].b == 30

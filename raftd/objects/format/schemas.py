@@ -157,20 +157,21 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         return ""
     lacked = [k for k, part in recorded.parts.items() if k not in own.parts and not part.is_retired]
     new = [key for key in own.parts if key not in recorded.parts]
+    gained = new + [k for k, part in recorded.parts.items() if part.is_retired and k in own.parts]
     if own.family == OBJECT:
         renamed = [
-            (a, b) for a in lacked for b in new if a.split("__", 1)[1] == b.split("__", 1)[1]
+            (a, b) for a in lacked for b in gained if a.split("__", 1)[1] == b.split("__", 1)[1]
         ]
         return "".join(
             f"the attribute {old} would begin anew as {key}, because its class has another name;"
             f" write self.{old} in the class"
             for old, key in renamed[:1]
         )
-    if lacked and new:
+    if lacked and gained:
         return (
-            f"{name} has lost {lacked[0]} and gained {new[0]}; if that is a rename, declare it with"
-            f" raftd.storable(renamed={{{new[0]!r}: {lacked[0]!r}}}), otherwise run one change on"
-            " all members before the other"
+            f"{name} has lost {lacked[0]} and gained {gained[0]}; if that is a rename, declare it"
+            f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}), otherwise run one"
+            " change on all members before the other"
         )
     if required := [key for key in lacked if recorded.parts[key].is_required]:
         return (
