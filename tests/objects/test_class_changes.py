@@ -52,6 +52,7 @@ ROWS = {
         "Flag: a member is renamed without a declaration",
     ],
     "fields or members are reordered": [
+        "dataclass: fields are reordered",
         "named tuple: fields are reordered",
         "Flag: members get other values",
     ],

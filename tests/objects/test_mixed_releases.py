@@ -144,3 +144,11 @@ def test_a_rename_to_the_name_of_a_removed_field_must_be_declared():
     deploy(cluster, release(job("b: int = 3", declaration="renamed={'b': 'c'}")), 1)
     run(cluster, "self.put(1)")
     assert cluster.nodes[0].root.held[0].b == 30
+
+
+@pytest.mark.parametrize("fields", ["b: int = 0; a: int = 0", "a: int = 0; c: int = 0; b: int = 0"])
+def test_an_ordered_class_keeps_the_order_of_its_fields(fields):
+    cluster = Cluster(release(job("a: int = 0; b: int = 0", "order=True")))
+    with pytest.raises(Refused, match="in the order a, b"):
+        deploy(cluster, release(job(fields, "order=True")))
+    deploy(cluster, release(job("a: int = 0; b: int = 0; c: int = 0", "order=True")))

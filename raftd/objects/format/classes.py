@@ -214,9 +214,11 @@ class Record(Form):
 
     Attributes:
         keeps_attributes: It stores other attributes than its fields, too.
+        is_ordered: Its instances are sorted by the positions of their fields.
     """
 
     keeps_attributes = False
+    is_ordered = False
 
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
@@ -297,6 +299,7 @@ class Record(Form):
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
                 is_hashed=self._is_hashed(name),
+                is_ordered=self.is_ordered and self._is_compared(name),
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
@@ -385,6 +388,7 @@ def _type_name(annotation: Any) -> str:
 
 class _NamedTuple(Record):
     family = schemas.TUPLE
+    is_ordered = True
 
     def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
@@ -405,6 +409,7 @@ class _Dataclass(Record):
 
     def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
+        self.is_ordered = bool(kind.__dataclass_params__.order)
         self.keeps_attributes = hasattr(object.__new__(kind), "__dict__")
         members = {key: item for base in kind.__mro__[::-1] for key, item in vars(base).items()}
         self._slots = {k: v for k, v in members.items() if isinstance(v, MemberDescriptorType)}

@@ -40,6 +40,7 @@ class Part(NamedTuple):
     is_required: bool = False
     is_compared: bool = True
     is_hashed: bool = True  # False with ``hash=False``.
+    is_ordered: bool = False  # ``<`` compares it, by its position in the class.
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
     is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
@@ -154,7 +155,7 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
             f" differ between members; undo that, or {_REPLACE}"
         )
     if own.parts == recorded.parts:
-        return ""
+        return _reordered(name, recorded, own)
     lacked = [k for k, part in recorded.parts.items() if k not in own.parts and not part.is_retired]
     new = [key for key in own.parts if key not in recorded.parts]
     gained = new + [k for k, part in recorded.parts.items() if part.is_retired and k in own.parts]
@@ -185,7 +186,18 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         for key, part in own.parts.items()
         if recorded.parts.get(key, part) != part
     )
-    return next(filter(None, changes), "")
+    return next(filter(None, changes), "") or _reordered(name, recorded, own)
+
+
+def _reordered(name: str, recorded: Schema, own: Schema) -> str:
+    ordered = {key: part for key, part in own.parts.items() if part.is_ordered}
+    expected = [key for key in recorded.parts | ordered if key in ordered]
+    if list(ordered) == expected:
+        return ""
+    return (
+        f"{name} is sorted by the positions of its fields, which would differ between members;"
+        f" declare them in the order {', '.join(expected)}"
+    )
 
 
 def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:

@@ -123,8 +123,9 @@ def _record_cases(kind):
         return Case(kind, change, sources, is_hashable=is_hashable, **more)
 
     first, renamed = [_A, _B], [_A, replace(_B, name="z")]
+    moved = {"verdict": REFUSED, "advice": "in the order"} if "tuple" in kind else {}
     yield case("a field is added", first, [_A, _B, _C], defaults={"c": 7})
-    yield case("a field is added before another", first, [_A, _C, _B], defaults={"c": 7})
+    yield case("a field is added before another", first, [_A, _C, _B], defaults={"c": 7}, **moved)
     yield case("a default changes", first, [_A, replace(_B, default="3")])
     yield case(
         "a field is added, and then its default changes",
@@ -133,7 +134,7 @@ def _record_cases(kind):
         [_A, _B, replace(_C, default="8")],
         defaults={"c": 7},
     )
-    yield case("fields are reordered", [_A, _B, _C], [_A, _C, _B])
+    yield case("fields are reordered", [_A, _B, _C], [_A, _C, _B], **moved)
     yield case("a field is removed", first, [_A], verdict=IF_STORED, advice="keep the field")
     yield case("a field is renamed", first, _record(kind, renamed, "renamed={'z': 'b'}"))
     yield case("the class is renamed", first, _record(kind, first, "name='Item'", "Thing"))
