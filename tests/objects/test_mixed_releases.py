@@ -152,3 +152,32 @@ def test_an_ordered_class_keeps_the_order_of_its_fields(fields):
     with pytest.raises(Refused, match="in the order a, b"):
         deploy(cluster, release(job(fields, "order=True")))
     deploy(cluster, release(job("a: int = 0; b: int = 0; c: int = 0", "order=True")))
+
+
+ALLOW = "extra='allow'"
+
+
+@pytest.mark.parametrize(("before", "after"), [(ALLOW, ""), ("", ALLOW)])
+def test_a_model_cannot_gain_or_lose_its_extras(before, after):
+    cluster = Cluster(release(model("a: int", before)))
+    with pytest.raises(Refused, match=ALLOW):
+        deploy(cluster, release(model("a: int", after)))
+
+
+def test_a_new_field_does_not_hide_an_extra():
+    old, new = (release(model(fields, ALLOW)) for fields in ("a: int", "a: int; c: int = 7"))
+    cluster = Cluster(old)
+    first, _, last = cluster.nodes
+    value, disk = last.program.enter().Job(a=1, c=5), first.checkpoint()
+    cluster.call(last, "put", value)
+    with pytest.raises(Refused, match="would hide the extra"):
+        start(first, new)
+    first.start(Program(new), disk)
+    cluster.catch_up(first)
+    assert "Job without the field c" in first.failure
+    first.start(Program(old), disk)
+    run(cluster, "self.held.clear()")
+    deploy(cluster, new, 1)
+    with pytest.raises(Refused, match="Job without the field c"):
+        cluster.call(last, "put", value)
+    cluster.call(last, "put", last.program.enter().Job(a=1, d=5))

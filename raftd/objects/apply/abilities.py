@@ -146,7 +146,8 @@ class Abilities:
             if len(need) == 3 and need[1] in recorded
             if recorded[need[1]].family not in schemas.RECORDS
         }
-        return command.needs | declared | uncarried | self._new_parts(needs)
+        extras = {need for need in needs if len(need) == 4}
+        return command.needs | declared | uncarried | extras | self._new_parts(needs)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
         """Return the needs for fields, members and versions that a recorded schema lacks."""
@@ -252,6 +253,8 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"the class {name} (raftd.storable, before the node is started)"
         case "class", name, part if part not in announced.classes.get(name, (part,)):
             return f"{name}.{part}"
+        case "class", name, classes.EXTRA, key if key in announced.classes.get(name, ()):
+            return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
 
 

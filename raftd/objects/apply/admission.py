@@ -48,6 +48,9 @@ def require_parts(needs: frozenset[Need]) -> None:
             continue
         if part in schema.parts and part not in form.name_set:
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
+    for _, name, _, key in sorted(need for need in needs if len(need) == 4):
+        if name in classes.BY_NAME and key in classes.BY_NAME[name].name_set:
+            raise CannotApply(f"an argument with an extra needs {name} without the field {key}")
 
 
 class _Admission:
@@ -91,6 +94,18 @@ class _Admission:
             for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
+            for key in own[name].parts if schema.family == schemas.OPEN_MODEL else ():
+                if key not in schema.parts or schema.parts[key].is_retired:
+                    yield self._hidden_extra(name, key)
+
+    def _hidden_extra(self, name: str, key: str) -> str:
+        for where, stored, _ in self._instances(name, classes.EXTRA):
+            if key in stored.data.get(classes.EXTRA, ()):
+                return (
+                    f"the new field {name}.{key} would hide the extra of that name in {where};"
+                    " give the field another name, or first remove those extras"
+                )
+        return ""
 
     def _broken_hash(self, name: str, key: str) -> str:
         """Try stored sets and keys with a new field whose default may have no hash."""

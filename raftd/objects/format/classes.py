@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from types import MemberDescriptorType
-from typing import Any, ClassVar, Final, NoReturn, TypeVar, overload
+from typing import Any, Final, NoReturn, TypeVar, overload
 
 from raftd.objects.format import schemas, standard_types
 from raftd.objects.format.features import applying, lacking
@@ -25,6 +25,7 @@ T = TypeVar("T")
 
 FEATURE_PREFIX: Final = "class "
 FIELDS_SET: Final = "$set"
+EXTRA: Final = "$extra"
 
 HOST_FAULTS: Final = (RecursionError, MemoryError, ImportError)
 """What a hook may raise because of this host, whatever the value is."""
@@ -37,7 +38,6 @@ BY_NAME: Final[dict[str, "Form"]] = {}
 
 _EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _OWN_FORMS: Final = (*_EMPTY_FACTORIES, type(None))
-_EXTRA: Final = "$extra"
 _MISSING: Final = dataclasses.MISSING
 
 _Hook = Callable[[Any], Any]
@@ -58,7 +58,7 @@ class Form:
         follows_log: Its constructor takes the recorded defaults; see `defaults`.
     """
 
-    family: ClassVar[str]
+    family: str
     is_enum = False
 
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
@@ -228,7 +228,7 @@ class Record(Form):
     @property
     def validates(self) -> bool:
         """Whether it is a model or a dataclass of pydantic."""
-        return self.family == schemas.MODEL or bool(self._validated)
+        return isinstance(self, Model) or bool(self._validated)
 
     def _add_field(self, own: str, default: Any, factory: Any = None) -> None:
         self.names.append(name := self.stored_name(own))
@@ -468,6 +468,8 @@ class Model(Record):
 
     def __init__(self, kind: Any, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
+        if kind.model_config.get("extra") == "allow":
+            self.family = schemas.OPEN_MODEL
         for key, field in (kind.model_fields | kind.__private_attributes__).items():
             self._add_field(key, _default_of(field), field.default_factory)
         self._validated = {self.stored_name(key): field for key, field in kind.model_fields.items()}
@@ -477,18 +479,18 @@ class Model(Record):
         data = {name: found[name] for name in map(self.own_name, self.names) if name in found}
         data[FIELDS_SET] = sorted(map(self.stored_name, value.model_fields_set))
         if value.model_extra:
-            data[_EXTRA] = value.model_extra
+            data[EXTRA] = value.model_extra
         return data
 
     def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
         private = {name: fields.pop(name) for name in kind.__private_attributes__}
-        allows_extra = kind.model_config.get("extra") == "allow"
+        allows_extra = self.family == schemas.OPEN_MODEL
         instance = kind.__new__(kind)
         instance.__setstate__(
             {
                 "__dict__": fields,
                 "__pydantic_fields_set__": set(map(self.own_name, others.get(FIELDS_SET, ()))),
-                "__pydantic_extra__": others.get(_EXTRA, {}) if allows_extra else None,
+                "__pydantic_extra__": others.get(EXTRA, {}) if allows_extra else None,
                 "__pydantic_private__": private or None,
             }
         )

@@ -34,7 +34,7 @@ from raftd.objects.format import carried, classes, instances, standard_types
 from raftd.objects.format.features import OUTSIDE, applying, using
 from raftd.objects.format.instances import CARRIED, EXACT, NAMES, VERSION, Stored
 from raftd.objects.format.nesting import nesting, parse_without_stack
-from raftd.objects.format.schemas import Schema
+from raftd.objects.format.schemas import OPEN_MODEL, Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
 TAG: Final = "$raftd"
@@ -47,7 +47,7 @@ VALUE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 Need = tuple[str, ...]
 """What a member needs to read a value: ``(tag,)``, ``("zone", key)``, ``("class", name)``, or the
-last with a field or member."""
+last with a field or member, or with `classes.EXTRA` and a name that must not be a field."""
 
 NEEDS_SCHEMAS: Final[Need] = ("notes",)
 
@@ -647,6 +647,9 @@ class _Decoder:
         try:
             defaults = self.parse(rest[0]) if rest and (form or schema) else {}
             if schema is not None:
+                if self._needs is not None and schema.family == OPEN_MODEL:
+                    extras = {*map(str, data.get(classes.EXTRA, ()))} - {*data, *defaults}
+                    self._needs.update(("class", name, classes.EXTRA, key) for key in extras)
                 if CARRIED in found:  # No member needs the classes in it.
                     defaults |= self._value(found[CARRIED])
                 stored = instances.normalize(stored, defaults, schema, self._value)

@@ -19,7 +19,8 @@ PARTS_MAX: Final = 10_000
 DATACLASS: Final = "dataclass"
 TUPLE: Final = "named tuple"
 MODEL: Final = "pydantic model"
-RECORDS: Final = frozenset({DATACLASS, TUPLE, MODEL})
+OPEN_MODEL: Final = "pydantic model with extra='allow'"
+RECORDS: Final = frozenset({DATACLASS, TUPLE, MODEL, OPEN_MODEL})
 ENUM: Final = "enum"
 FLAG: Final = "flag"
 HOOKS: Final = "class with hooks"
