@@ -181,3 +181,38 @@ def test_a_new_field_does_not_hide_an_extra():
     with pytest.raises(Refused, match="Job without the field c"):
         cluster.call(last, "put", value)
     cluster.call(last, "put", last.program.enter().Job(a=1, d=5))
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["Job(1)", "{Job(1)}", "raftd.ReplicatedDict({'a': Job(1)})", "raftd.ReplicatedSet([Job(1)])"],
+)
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_method_makes_a_nested_object_that_gains_a_declared_value(value, is_new):
+    declaration = job("z: int; b: int = 2")
+    old, new = (
+        release("" if is_new else declaration),
+        release(declaration, part=f"self.j = {value}"),
+    )
+    cluster = Cluster(old)
+    start(cluster.nodes[0], new)
+    for source, count in ((new, 0), (new, 1), (new, 3), (old, 1)):
+        deploy(cluster, source, count)
+        run(cluster, "self.part = Part()")
+
+
+def test_a_recorded_shape_gets_the_present_default_of_a_field_that_it_lacks():
+    cluster = Cluster(release(job("a: int; b: int = 2")))
+    deploy(cluster, release(job("a: int; b: int = 3")))
+    deploy(cluster, release(job("a: int"), part="self.j = Job(1)"), 1)
+    run(cluster, "self.part = Part()")
+
+
+def test_a_nested_object_gains_a_value_only_after_its_default_has_changed():
+    cluster, declaration = Cluster(release(job("b: int = 2"))), job("b: int = 3")
+    new = release(declaration, part="self.j = Job()")
+    with pytest.raises(Refused, match=r"part\.j is new.*Job\.b"):
+        deploy(cluster, new)
+    deploy(cluster, release(declaration))
+    deploy(cluster, new, 1)
+    run(cluster, "self.part = Part(); assert not hasattr(self.part, 'j') or self.part.j.b == 3")

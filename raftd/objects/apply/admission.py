@@ -16,7 +16,7 @@ from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normal
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
-from raftd.objects.state.shapes import is_record
+from raftd.objects.state.shapes import SHAPES, is_record, own_shape
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import CannotApply, Reader
 
@@ -87,6 +87,9 @@ class _Admission:
                 continue
             yield schemas.conflict(name, schema, own[name])
             for key, part in schema.parts.items():
+                default = own[name].parts.get(key, part).default
+                if default and part.default not in (None, default):
+                    yield self._default_in_new_shape(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
@@ -97,6 +100,28 @@ class _Admission:
             for key in own[name].parts if schema.family == schemas.OPEN_MODEL else ():
                 if key not in schema.parts or schema.parts[key].is_retired:
                     yield self._hidden_extra(name, key)
+
+    def _default_in_new_shape(self, name: str, key: str, default: str) -> str:
+        """Look for a changed default in the new attributes of nested objects.
+
+        In an object that a method makes, it would be the recorded one on this member, and the new
+        one on those that take the attribute from its shape.
+        """
+        known, value = self._tables.get(SHAPES, Table()).rows, json.loads(default)
+        for path, table in (self._state.initial or {}).items():
+            new = [each for each in table.rows if join(path, each) not in known]
+            for attribute in new if path in known and path in self._state.prototypes else ():
+                for _, row, items in own_shape(self._state, path, attribute):
+                    data = json.loads(items or ("null" if row[0] == "@" else row))
+                    if any(
+                        one.data.get(key, value) == value for one, _ in _walk(data, name, False)
+                    ):
+                        return (
+                            f"{join(path, attribute)} is new, and begins with the changed default"
+                            f" of {name}.{key}; run one change on all members before the other,"
+                            " or give the field another value there"
+                        )
+        return ""
 
     def _hidden_extra(self, name: str, key: str) -> str:
         for where, stored, _ in self._instances(name, classes.EXTRA):

@@ -7,7 +7,7 @@ and no key of a set is ever rewritten.
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -71,6 +71,14 @@ class Schema:
     hashing: str = ""
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
+
+    @cached_property
+    def for_new_instances(self) -> "Schema":
+        """The same, except that a missing field has its present default, not its first one."""
+        if self.family not in RECORDS:
+            return self
+        parts = {key: part._replace(first=part.default) for key, part in self.parts.items()}
+        return replace(self, parts=parts, cache={})
 
     def text(self) -> str:
         return self._text

@@ -1,11 +1,13 @@
 """Finds what has changed in the objects that a call has run on, and writes it to the drafts."""
 
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import Unstorable, decode, encode, encode_row
-from raftd.objects.format.features import applying
-from raftd.objects.format.tables import DELETED
+from raftd.objects.format.codec import Unstorable, decode, encode, encode_row, is_tagged
+from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.format.schemas import Schema
+from raftd.objects.format.tables import DELETED, SET
 from raftd.objects.state import shapes
 from raftd.objects.state.base import (
     PLAIN_OBJECT,
@@ -39,6 +41,18 @@ class _Attribute(NamedTuple):
         parent, _, name = initial.path.rpartition(".")
         items = None if initial.items is None else decode(initial.items.encode())
         return cls(parent, name, initial.row.encode(), items)
+
+    @classmethod
+    def as_written(
+        cls, initial: shapes.Initial, schemas: Mapping[str, Schema], string_keys: bool
+    ) -> "_Attribute":
+        """Read an initial value with these schemas, and give it the row that a call would."""
+        with using_schemas(schemas):
+            found = cls.of(initial)
+            if not (applying.features.records_schemas and is_tagged(found.row)):
+                return found
+            value = decode(found.row)
+        return found._replace(row=encode(value, initial.path, string_keys=string_keys, quiet=True))
 
     def as_initial(self) -> shapes.Initial:
         items = None if self.items is None else encode(self.items, "", quiet=True).decode()
@@ -237,7 +251,11 @@ class _Collector:
             elif name in deleted or (name in initial and not is_unrecorded):
                 self.found.append(_Attribute(path, name, DELETED))
             elif name not in initial:
-                self.found += map(_Attribute.of, shapes.recorded_shape(state, join(path, name)))
+                schemas = {key: each.for_new_instances for key, each in state.schemas.items()}
+                self.found += [
+                    _Attribute.as_written(part, schemas, state.string_keys)
+                    for part in shapes.recorded_shape(state, join(path, name))
+                ]
 
     def _deleted_in(self, instance: Stateful) -> set[str]:
         binding = instance._raftd
@@ -250,7 +268,25 @@ class _Collector:
 
     def _is_own_shape(self, found: list[_Attribute], path: str, name: str) -> bool:
         own = [part.as_utf8() for part in shapes.own_shape(self._state, path, name)]
-        return own == [attribute.as_initial() for attribute in found]
+        if not applying.features.records_schemas:
+            return own == [attribute.as_initial() for attribute in found]
+        # A new object has it from its class alone; one that was moved has read it by the schemas.
+        return _comparable(found) in (
+            _comparable([_Attribute.as_written(part, by, self._state.string_keys) for part in own])
+            for by in ({}, self._state.schemas)
+        )
+
+
+def _comparable(attributes: list[_Attribute]) -> list[shapes.Initial]:
+    """Return attributes as text, without the keys of sets, which depend on where they were made."""
+    sets = {join(each.parent, each.name) for each in attributes if each.row == SET}
+    found = []
+    for each in attributes:
+        items = each.items
+        if each.parent in sets and each.name == "items" and items:
+            items = sorted(encode(item, "", quiet=True).decode() for item in items.values())
+        found.append(each._replace(items=items).as_initial())
+    return found
 
 
 def _state_of(instance: Stateful) -> State | None:

@@ -56,10 +56,20 @@ _ROOT = """
 class Outer:
     inner: list
 
+class Part(raftd.Replicated):
+    def __init__(self):
+        self.count = 0
+        {nested}
+
 class Root(raftd.Replicated):
     def __init__(self):
         self.held = {place.initial}
+        self.part, self.spare = Part(), Part()
         {added}
+
+    @raftd.replicated
+    def renew(self, keeps_old):
+        self.part, self.spare = Part(), self.part if keeps_old else self.spare
 
     @raftd.replicated
     def put(self, value):
@@ -106,6 +116,11 @@ class Root(raftd.Replicated):
 """
 
 
-def source(name, added=""):
+def source(name, added="", nested=""):
     assignment = added and f"self.added = {ADDED[added]}"
-    return _ROOT.format(place=PLACES[name], returns=name == "result", added=assignment)
+    return _ROOT.format(
+        place=PLACES[name],
+        returns=name == "result",
+        added=assignment,
+        nested=nested and f"self.added = {ADDED[nested]}",
+    )

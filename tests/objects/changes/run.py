@@ -29,8 +29,11 @@ class Run:
         has_hash = case.is_hashable and case.change != "its kind changes"
         additions = [each for each in places.ADDED if has_hash or "set" not in each.lower()]
         self._added = self._chance.choice(additions)
+        # Together with another default it is refused.
+        has_other_default = case.change.endswith(("default changes", "factory changes"))
+        nested = "" if has_other_default else self._chance.choice(additions)
         self._sources = [
-            release + places.source(place, self._added if number else "")
+            release + places.source(place, *((self._added, nested) if number else ()))
             for number, release in enumerate(case.releases)
         ]
         self._cluster = Cluster(self._sources[0])
@@ -55,7 +58,7 @@ class Run:
             for node in waiting:
                 self._deploy(node, goal)
                 if chance.random() < 0.5:
-                    chance.choice([self._change, self._duplicate])(node)
+                    chance.choice([self._change, self._duplicate, self._renew])(node)
                 self._examine(node)
             self._cluster.record(chance.choice(nodes))
             self._put(chance.choice(nodes), full=chance.random() < 0.5)
@@ -69,7 +72,7 @@ class Run:
 
     def _moves(self):
         moves = [self._put, self._put_all, self._make, self._change, self._cluster.record]
-        moves += [self._duplicate, self._examine, self._crash, self._save, self._lag]
+        moves += [self._duplicate, self._examine, self._crash, self._save, self._lag, self._renew]
         moves += [self._add_initial_item] * (self._added == "ReplicatedSet")
         return moves + [self._discard] * (self._name == "ReplicatedSet")
 
@@ -129,6 +132,9 @@ class Run:
 
     def _duplicate(self, node):
         self._call(node, "duplicate", self._chance.randrange(12))
+
+    def _renew(self, node):
+        self._call(node, "renew", self._chance.random() < 0.5)
 
     def _examine(self, node):
         """Members must give the same answers, which the digest has."""
