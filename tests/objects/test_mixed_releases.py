@@ -216,3 +216,13 @@ def test_a_nested_object_gains_a_value_only_after_its_default_has_changed():
     deploy(cluster, release(declaration))
     deploy(cluster, new, 1)
     run(cluster, "self.part = Part(); assert not hasattr(self.part, 'j') or self.part.j.b == 3")
+
+
+@pytest.mark.parametrize("use", ["len(new)", "new.add(self.held[0])", "new = copy.deepcopy(new)"])
+def test_a_collection_that_a_method_makes_keeps_carried_fields(use):
+    options = "frozen=True, slots=True"
+    cluster = Cluster(release(job("a: int; b: int = 2", options)))
+    run(cluster, "self.put(Job(1, 20))")
+    deploy(cluster, release(job("a: int", options)), 1)
+    make = "import copy; new = raftd.ReplicatedSet(self.held); new.add(0)"
+    run(cluster, f"{make}; {use}; assert self.held[0] in new; self.more = new")

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
+from raftd.objects.format.features import applying
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import Table
 from raftd.objects.state.history import History
@@ -50,7 +51,8 @@ class State:
         # The state began at cluster version 1, so its program expects keys to become strings.
         self.string_keys = False
         # The recorded schemas by name; replaced, never changed in place.
-        self.schemas: dict[str, Schema] = {}
+        # An object that a method makes has those by which the method writes its rows.
+        self.schemas: dict[str, Schema] = dict(applying.schemas)
         self.mangled: dict[str, Schema] = {}  # Those of its objects, as this program has them.
         # Stored attributes whose value the program may have changed in place.
         self.handed_out: set[Attribute] = set()
@@ -114,10 +116,12 @@ class State:
                 f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
                 " other processes reach it with raftd.ObjectClient"
             )
-        return {k: v for k, v in vars(self).items() if k not in ("lock", "_waiters", "replaced")}
+        uncopied = "lock", "_waiters", "replaced", "schemas"
+        return {k: v for k, v in vars(self).items() if k not in uncopied}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
         vars(self).update(attributes, lock=new_rlock(), _waiters=set(), replaced={})
+        self.schemas = dict(applying.schemas)
         _STATES.add(self)
 
 
