@@ -226,3 +226,13 @@ def test_a_collection_that_a_method_makes_keeps_carried_fields(use):
     deploy(cluster, release(job("a: int", options)), 1)
     make = "import copy; new = raftd.ReplicatedSet(self.held); new.add(0)"
     run(cluster, f"{make}; {use}; assert self.held[0] in new; self.more = new")
+
+
+def test_changed_hooks_are_refused_if_only_an_argument_has_used_them():
+    hooks = "class Id: pass\nraftd.storable(Id, encode=lambda _: {}, decode=lambda _: Id())"
+    cluster = Cluster(release(hooks.format(1)))
+    first = cluster.nodes[0]
+    with pytest.raises(TypeError):
+        cluster.call(first, "run", first.program.enter().Id())
+    with pytest.raises(Refused, match="version=2"):
+        start(first, release(hooks.format(2)))

@@ -212,7 +212,7 @@ class _Admission:
             yield f"in {where}", json.dumps(stored.data).encode(), stored.notes.get(VERSION, 1)
         for version in range(1, len(form.versions) + 1):
             if (data := load_sample(self._reader, form.name, version)) is not None:
-                yield "(the value that a call has stored last)", data, version
+                yield "(the value that a call has taken or stored last)", data, version
 
     def _changed_hooks(self, form: classes.Hooks) -> str:
         for where, data, version in self._samples(form):

@@ -24,6 +24,7 @@ from raftd.objects.apply.persist import (
     store_header,
 )
 from raftd.objects.apply.recording import RECORD, load_schemas, record
+from raftd.objects.apply.samples import store_samples_of_arguments
 from raftd.objects.apply.version1 import RECORD_KEY
 from raftd.objects.format.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
 from raftd.objects.format.calls import (
@@ -117,6 +118,8 @@ class Executor:
             raise CommandRefused(text, reason="malformed") from None
         if command.needs:
             require_parts(command.needs)
+            if applying.features.records_schemas:
+                store_samples_of_arguments(context, data, command.needs)
         before = self._revision
         if command.name == BATCH:
             results = self._run_batch(context, command, groups, data)

@@ -65,8 +65,7 @@ class Run:
             self._look()
             if set(self._releases.values()) != {goal}:
                 break
-        stores = self._name != "argument" or "hooks" not in self._case.kind
-        if self._case.verdict == kinds.REFUSED and stores and not self.refusals:
+        if self._case.verdict == kinds.REFUSED and not self.refusals:
             raise Wrong("the change was not refused")
         return self
 
