@@ -47,7 +47,10 @@ class ConfigError(Exception):
 
 
 def load(
-    flags: Mapping[str, Any], environ: Mapping[str, str] | None = None, file: Path | None = None
+    flags: Mapping[str, Any],
+    environ: Mapping[str, str] | None = None,
+    file: Path | None = None,
+    from_file: Mapping[str, Any] | None = None,
 ) -> DaemonConfig:
     """Resolve and validate all options; raise ConfigError if they are invalid.
 
@@ -55,12 +58,14 @@ def load(
         flags: The command-line values by option name; options that were not given are absent.
         environ: The environment; None uses the process's. Empty variables count as unset.
         file: A TOML file; None uses the one named by ``RAFTD_CONFIG``, if any.
+        from_file: The values of ``file`` by option name, if it has been read already.
     """
     environ = os.environ if environ is None else environ
     if file is None and environ.get("RAFTD_CONFIG"):
         file = Path(os.path.expanduser(environ["RAFTD_CONFIG"]))
     problems = _unknown_variables(environ)
-    from_file = _read_file(file, problems) if file is not None else {}
+    if from_file is None:
+        from_file = _read_file(file, problems) if file is not None else {}
     values: dict[str, Any] = {}
     origins: dict[str, str] = {}
     schemes: dict[str, str] = {}
@@ -96,7 +101,9 @@ def load(
     _resolve(values)
     warnings += warnings_of(values, origins)
     kept = {name: value for name, value in environ.items() if name.startswith("RAFTD_")}
-    read_again = partial(load, dict(flags), kept, file)
+    # A second read of a pipe, as in --config <(...), would find no settings, or wait forever.
+    is_stream = file is not None and (file.is_fifo() or file.is_char_device())
+    read_again = partial(load, dict(flags), kept, file, from_file if is_stream else None)
     return DaemonConfig(
         origins=origins, read_again=read_again, file=file, warnings=tuple(warnings), **values
     )

@@ -1,5 +1,6 @@
 """A reload that fails changes no setting, and settings that would prevent a start are reported."""
 
+import os
 import signal
 import socket
 
@@ -35,6 +36,20 @@ def test_a_file_that_cannot_be_used_leaves_all_settings_as_they_were():
                 assert status.versions.cluster_version == 1
                 assert not status.tls.error
         assert '"settings reloaded"' not in node.log_path.read_text()
+
+
+@pytest.mark.parametrize("named", [False, True], ids=["pipe", "fifo"])
+def test_a_reload_keeps_settings_that_came_from_a_pipe(named):
+    with Cluster(1) as cluster:
+        node, write = cluster[1], "echo upgrade.max_cluster_version = 1"
+        os.mkfifo(cluster.folder / "fifo")
+        script = f'{write} >fifo & exec "$@" fifo' if named else f'exec "$@" <({write})'
+        node.prefix = ["bash", "-c", script, "bash"]
+        node.arguments.append("--config")
+        cluster.start()
+        with node.client(DEADLINE) as client:
+            assert not client.reload().changed
+            assert client.status().versions.cluster_version == 1
 
 
 def findings_of(node, check):
