@@ -6,7 +6,14 @@ groups:
   - name: raftd
     rules:
       - alert: RaftdServesNothing
-        expr: raftd_health_reason{cause=~"no_quorum|no_leader|commit_stalled"} > 0
+        # log_incomplete counts only while it prevents an election.
+        expr: >-
+          raftd_health_reason{cause=~"no_quorum|no_leader|commit_stalled|first_start"} > 0
+          or (
+            raftd_health_reason{cause="log_incomplete"} > 0
+            and on (job, instance) raftd_health{state="unhealthy"} == 1
+            unless on (job, instance) raftd_health_reason{cause=~"catching_up|outvoted"} > 0
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -42,6 +49,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "On that host: raftctl doctor. It says why raftd stopped."
+          runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#a-node-is-down"
+      - alert: RaftdMemberUnreachable
+        # Service discovery drops the target of a deleted machine, so RaftdNodeDown misses it.
+        # Without a spare voter, RaftdToleratesNoFailure fires instead.
+        expr: >-
+          raftd_health_reason{cause="member_unreachable"} > 0
+          unless on (job, instance)
+          (raftd_failure_tolerance == 0 and on (job, instance) raftd_members{role="voter"} > 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach a member of its cluster"
+          description: "raftctl health says which one, and what to do."
           runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#a-node-is-down"
       - alert: RaftdToleratesNoFailure
         # A node that does not serve reports 0, whatever its cluster tolerates; the others know.

@@ -61,6 +61,9 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         return dict(pairs)
 
     with Watched(3) as cluster:
+        cluster[1].start()
+        wait_for("the start", lambda: '"serving"' in cluster[1].log_path.read_text())
+        first_start = scrape(cluster, 1)
         cluster.start()
         wait_for(
             "a healthy cluster", lambda: cluster.web[1].metrics()[("raftd_health", "healthy")] == 1
@@ -105,10 +108,22 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         scrapes[alerts] = {"up": "1", **healthy, **changes}
     outvoted = {'raftd_health_reason{cause="outvoted"}': "1", "raftd_failure_tolerance": "0"}
     scrapes["RaftdOutvoted"] = healthy | outvoted
+    scrapes["RaftdMemberUnreachable"] = healthy | {
+        'raftd_health_reason{cause="member_unreachable"}': "1"
+    }
+    incomplete = healthy | {'raftd_health_reason{cause="log_incomplete"}': "1"}
+    unhealthy = incomplete | {'raftd_health{state="unhealthy"}': "1"}
+    cases = [
+        *scrapes.items(),
+        ("RaftdServesNothing RaftdToleratesNoFailure", first_start),
+        ("", incomplete),
+        ("RaftdServesNothing", unhealthy),
+        ("RaftdMemberLags", unhealthy | {'raftd_health_reason{cause="catching_up"}': "1"}),
+    ]
     rules = yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]
     names = [rule["alert"] for rule in rules]
     assert {name for alerts in scrapes for name in alerts.split()} == set(names)
-    tests = [_promtool_test(alerts.split(), samples, names) for alerts, samples in scrapes.items()]
+    tests = [_promtool_test(alerts.split(), samples, names) for alerts, samples in cases]
     file = tmp_path / "test.yml"
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": tests}))
     done = subprocess.run(
