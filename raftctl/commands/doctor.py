@@ -75,6 +75,12 @@ def doctor(
     try:
         facts = _collect(session)
         findings = check_running(facts) + check_settings(facts)
+        for flag, given in (("--config", config_file), ("--data-dir", data_dir)):
+            if given:
+                session.out.warn(
+                    f"{flag} was not checked: node {facts.status.id} runs, and reports on its own"
+                    " settings; for others, use raftd --check-config"
+                )
     except CtlError as error:
         if _is_remote(session) and not (config_file or data_dir):
             advice = f"{error.hint}; " if error.hint else ""

@@ -323,7 +323,7 @@ def _tls(facts: RunningNode) -> Iterator[Finding]:
                 "tls",
                 WARN,
                 "traffic between members is unencrypted",
-                "make certificates with raftctl tls init and raftctl tls issue",
+                'follow "Moving to TLS" in raftd-operations(7); it begins with raftctl tls init',
             )
         return
     tls = status.tls
@@ -503,7 +503,7 @@ def check_down(facts: DownNode) -> list[Finding]:
         else:
             advice = "check its log, and whether this host is overloaded; if this lasts, restart it"
     elif causes := list(_causes(facts, start)):
-        return [*causes, Finding("raftd", FAIL, text, "see above")]
+        return [*causes, Finding("raftd", FAIL, _split(text)[0], "see above")]
     elif facts.data is not None:
         text = f"{text.rstrip('.')}. Nothing keeps it from starting"
     elif facts.stopped is None and facts.others:

@@ -7,7 +7,7 @@ from raftctl.errors import CtlError
 from raftctl.output import Styled, format_ids
 from raftctl.session import Session
 from raftwire import admin
-from raftwire.errors import ONLY_COPY, Code
+from raftwire.errors import ONLY_COPY, Code, in_lines
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import VerifyReply
 
@@ -57,11 +57,11 @@ def verify(session: Session) -> None:
             repair,
         )
     if unanswered:
-        reasons = "; ".join(f"node {row.id}: {row.error.message}" for row in unanswered)
+        reasons = (f"node {row.id}: {row.error.message}" for row in unanswered)
         raise _failed(
             reply,
             "CHECK_FAILED",
-            f"not all members could be compared: {reasons}.",
+            in_lines("not all members could be compared", *reasons),
             "the others agree; repeat the command when all members answer",
         )
     out = session.out

@@ -1,0 +1,35 @@
+"""raftctl prints each step of advice once, and one member on a line."""
+
+from tests.harness.ctl import on
+from tests.harness.processes import Cluster
+
+
+def test_doctor_gives_the_steps_for_a_missing_volume_once():
+    with Cluster(1, "--bootstrap", "never") as cluster:
+        node = cluster[1]
+        node.start()
+        assert node.wait() == 4
+        out = on(node, "doctor", "--data-dir", str(node.data_dir)).out
+        assert out.count("raftctl recover plan") == 1
+
+
+def test_doctor_on_a_running_node_without_tls():
+    with Cluster(1, "--insecure-peers") as cluster:
+        cluster.start()
+        file = cluster.folder / "other.toml"
+        file.write_text("wrong")
+        ran = on(cluster[1], "doctor", "--config", str(file))
+        assert '"Moving to TLS"' in ran.out
+        assert "--config was not checked" in ran.err
+
+
+def test_absent_members_have_a_line_each():
+    with Cluster(5) as cluster:
+        cluster.start()
+        absent = [node for node in cluster.running() if node.status().role != "leader"][:2]
+        for node in absent:
+            node.kill()
+        asked = cluster.running()[0]
+        lines = on(asked, "verify").err.splitlines()
+        for node in absent:
+            assert any(line.startswith(f"  node {node.id}") for line in lines), lines
