@@ -176,6 +176,16 @@ def test_a_rolling_restart_fails_no_write(network, cluster):
     assert "all members agree" in cluster[1].run("raftctl verify")
 
 
+def test_a_rolling_restart_spares_a_node_that_cannot_read_its_key(cluster):
+    machine = cluster[1]
+    pid = machine.unit("MainPID")
+    machine.run("chmod 600 /etc/raftd/node-$N.key")  # Root, who runs the check, still can.
+    assert machine.attempt(*section("Rolling restart")).returncode
+    machine.run("chmod 640 /etc/raftd/node-$N.key")
+    assert machine.unit("MainPID") == pid
+    machine.run(*section("Rolling restart"))
+
+
 @pytest.mark.parametrize(
     ("fault", "repair", "code", "words"),
     [
