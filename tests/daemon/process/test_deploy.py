@@ -32,7 +32,8 @@ ALERTS = DEPLOY / "prometheus" / "alerts.yml"
 def test_every_file_is_installed_with_the_wheel() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     shared = project["tool"]["hatch"]["build"]["targets"]["wheel"]["shared-data"]
-    files = {str(path.relative_to(ROOT)) for path in DEPLOY.rglob("*") if path.is_file()}
+    found = [path for path in DEPLOY.rglob("*") if "__pycache__" not in path.parts]
+    files = {str(path.relative_to(ROOT)) for path in found if path.is_file()}
     assert files == {path for path in shared if path.startswith("raftd/deploy/")}
 
 
