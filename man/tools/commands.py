@@ -44,7 +44,7 @@ def description(_level: int, *path: str) -> Iterator[str]:
 def options(level: int, *path: str) -> Iterator[str]:
     """Yield the table of a command's options; for raftctl itself, of the global ones."""
     command = find(*path)
-    context = click.Context(command)
+    context = click.Context(command, **command.context_settings)
     if isinstance(command, GroupedCommand):
         for subject, params in command.groups(context).items():
             yield heading(level, subject)
@@ -114,7 +114,7 @@ def commands(level: int, *path: str) -> Iterator[str]:
 
 def _command(level: int, path: tuple[str, ...]) -> Iterator[str]:
     command = find(*path)
-    context = click.Context(command)
+    context = click.Context(command, **command.context_settings)
     usage = [*path]
     if any(isinstance(param, click.Option) for param in command.params):
         usage.append("[OPTIONS]")
@@ -145,7 +145,7 @@ def environment(_level: int) -> Iterator[str]:
     """Yield the table of raftctl's environment variables."""
     rows = [
         (code(param.envvar), f"The same as {code(param.opts[-1])}.")
-        for param in cli.get_params(click.Context(cli))
+        for param in cli.get_params(click.Context(cli, **cli.context_settings))
         if isinstance(param, GlobalOption) and param.envvar
     ]
     yield table(("Variable", "Meaning"), [*rows, ("`NO_COLOR`", "When set, text is not styled.")])
