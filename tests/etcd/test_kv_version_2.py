@@ -319,3 +319,37 @@ def test_their_deletes_still_work_at_version_4(end):
     store = Store(cluster_version=4)
     store.apply(kv.put(b"\x01", "v"))
     assert store.apply(old(delete_range={"key": b"\x01", "range_end": end})).deleted == 1
+
+
+COMPARISON = field(1, pb.KvCompare(key=b"k", version=0).SerializeToString())
+MALFORMED = b"\x0a\x09short"
+UNREADABLE_COMMANDS = {
+    "range": field(4, MALFORMED),
+    "lease": field(5, b"\x08\x80"),
+    "cas": field(9, MALFORMED),
+    "delete": field(10, MALFORMED),
+    "truncated": kv.put("k", "v" * 200)[:-1],
+    "trailing byte": kv.delete("k") + b"\n",
+    "scope first": field(15, b"scope") + nested(49),
+    "scope last": field(2, MALFORMED) + field(15, b"scope"),
+}
+
+
+@pytest.mark.parametrize("compare", [b"", COMPARISON, field(1, MALFORMED)])
+@pytest.mark.parametrize("name", UNREADABLE_COMMANDS)
+def test_an_unreadable_command_of_any_kind_deletes_nothing(compare, name):
+    command = field(3, compare + field(2, UNREADABLE_COMMANDS[name]))
+    assert Store(cluster_version=4).refusal(command) == "invalid"
+
+
+def test_any_data_after_a_comparison_deletes_nothing():
+    command = field(3, COMPARISON + field(2, b"put k v"))
+    assert Store(cluster_version=4).refusal(command) == "invalid"
+
+
+@pytest.mark.parametrize("start", [b"", b"\n", b"\n\x01a", b" "])
+@pytest.mark.parametrize("end", [b"z", b"zz", b"2024-", b"20" + b"7" * 48, b"Bob", b'"a"', b"\xff"])
+def test_their_deletes_up_to_a_text_work_at_version_4(start, end):
+    store = Store(cluster_version=4)
+    store.apply(kv.put("!", "v"))
+    assert store.apply(old(delete_range={"key": start, "range_end": end})).deleted == 1

@@ -4,6 +4,7 @@ Release 0.1a numbered its commands differently. They are recognized only where n
 current command has the same bytes; ambiguous bytes are read as a current command, and refused.
 """
 
+import re
 from collections.abc import Callable
 from typing import Final, cast
 
@@ -23,6 +24,7 @@ Parsed = tuple[pb.KvCommand, str | None, str]
 _parse = parser(pb.KvCommand)
 _parse_version_1 = parser(pb.KvCommandV1)
 _parse_first_release = parser(pb.KvCommandV0)
+_parse_comparison = parser(pb.KvCompare)
 # Most transactions have fields that it does not know, and `_parse` has checked them.
 _reparse_first_release = parser(pb.KvCommandV0, is_well_formed=True)
 
@@ -33,6 +35,14 @@ it. About a longer one it assumes the worst."""
 _TXN_TAG: Final = b"\x1a"
 _WRITE_TAGS: Final = (b"\x0a", b"\x12", _TXN_TAG)
 """The first byte of a put, a delete and a transaction. No key that is text begins with one."""
+
+_KEY_TAG: Final = b"\x0a"
+_SCOPE_TAG: Final = b"\x7a"
+_COMMAND_HEAD: Final = re.compile(
+    rb"[\x0a\x12\x1a\x22\x2a\x32\x3a\x42\x4a\x52][\x80-\xff]{0,9}[\x00-\x7f]"
+    rb"[\x08\x0a\x10\x12\x18\x1a]"
+)
+"""The tag of a command, a length, and the tag of a field from 1 to 3. It decides results."""
 
 _FLAGS: Final = ("absent", "present", "delete")
 _BOUNDS: Final = (
@@ -128,11 +138,25 @@ def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand) -> None:
     )
     is_too_deep = end.startswith(_TXN_TAG) and end.count(_TXN_TAG) >= KV_TXN_DEPTH_MAX
     has_more_fields = data != pb.KvCommandV0(delete_range=wanted).SerializeToString()
-    if ends_with_command or is_too_deep or has_more_fields:
+    if ends_with_command or is_too_deep or has_more_fields or _begins_as_txn(wanted.key, end):
         raise refused(
             Reason.INVALID,
             f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
         )
+
+
+def _begins_as_txn(start: bytes, end: bytes) -> bool:
+    """Return whether a range has a whole comparison, or the heads of one and of a command."""
+    if start and not start.startswith(_KEY_TAG):
+        return False
+    if end.startswith(_SCOPE_TAG) and len(end) > 1:
+        end = end[2 + end[1] :]
+    if _COMMAND_HEAD.match(end):
+        return True
+    try:
+        return _parse_comparison(start).HasField("target")
+    except PARSE_ERRORS:
+        return False
 
 
 def _delete(wanted: pb.KvDelete, scope: bytes) -> pb.KvCommand:
