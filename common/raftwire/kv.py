@@ -172,8 +172,8 @@ def txn(
     request, is_nested = pb.KvTxn(compare=compare), False
     for branch, commands in ((request.success, success), (request.failure, failure)):
         for command in commands:
-            branch.add().MergeFromString(command)
-            is_nested = is_nested or _TXN_TAG in command[:1]
+            (added := branch.add()).MergeFromString(command)
+            is_nested = is_nested or added.HasField("txn")
     data = KvCommand(txn=request).SerializeToString()
     if is_nested and data.count(_TXN_TAG) > KV_TXN_DEPTH_MAX and _depth(request) > KV_TXN_DEPTH_MAX:
         raise LocalError(f"at most {KV_TXN_DEPTH_MAX} transactions can be inside each other")

@@ -148,3 +148,8 @@ def test_the_client_builds_no_transaction_that_would_be_read_as_a_delete():
 
 def test_the_client_leaves_deep_data_to_the_node(pure):
     assert pure.submit(compat.misread, admin.propose(PUT + groups(2000)).request).result() == ""
+
+
+def test_the_client_finds_the_depth_in_any_order_of_fields():
+    with pytest.raises(LocalError, match="at most 49"):
+        kv.txn(success=[field(15, b"scope") + nested(PUT, 49)])
