@@ -43,6 +43,13 @@ _VARINT, _FIXED_64, _LENGTH, _START_GROUP, _END_GROUP, _FIXED_32 = range(6)
 _tags: Final[dict[Any, _Tags]] = {}
 
 
+class _EntryTags(_Tags):
+    """The tags of an entry of a map. 7.36 takes an entry with an unknown field for unknown.
+
+    Only messages that a node has encoded have maps, so no entry has a padded tag otherwise.
+    """
+
+
 def parser(kind: type[M], *, is_well_formed: bool = False) -> Callable[[bytes], M]:
     """Return a function that finds the known fields as ``kind.FromString`` does with 7.36.
 
@@ -100,7 +107,8 @@ def round_trips(message: Message, data: bytes) -> bool:
 
 def _tags_of(descriptor: Any) -> _Tags:
     if (tags := _tags.get(descriptor)) is None:
-        tags = _tags[descriptor] = {}
+        is_entry = descriptor.has_options and descriptor.GetOptions().map_entry
+        tags = _tags[descriptor] = _EntryTags() if is_entry else {}
         for field in descriptor.fields:
             tag, inner = field.number << 3, field.message_type
             has_length = inner is not None or field.type in (field.TYPE_BYTES, field.TYPE_STRING)
@@ -152,7 +160,8 @@ def _rewritten(data: bytes, at: int, end: int, tags: _Tags, depth: int) -> bytes
         else:
             at = start + _skip(tag, groups, depth)
         if inner is not None:
-            parts += data[copied:field], varint(tag), varint(len(inner)), inner
+            kept = varint(tag), varint(len(inner)), inner
+            parts += data[copied:field], *(() if isinstance(tags[tag], _EntryTags) else kept)
         elif is_known and data[start - 1]:  # Only a padded tag ends with a zero.
             continue
         elif is_known:

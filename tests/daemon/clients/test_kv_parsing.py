@@ -10,9 +10,11 @@ import pytest
 from raftd.legacy.kv import OldKv
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.state_machine.kv.parsing import parser
 from raftwire import LocalError, admin, compat, kv
 from raftwire.encoding import varint
 from raftwire.message_json import to_dict
+from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
 
 PUT, KEY = kv.put("k", "v"), b"\x0a\x01k"
@@ -153,3 +155,13 @@ def test_the_client_leaves_deep_data_to_the_node(pure):
 def test_the_client_finds_the_depth_in_any_order_of_fields():
     with pytest.raises(LocalError, match="at most 49"):
         kv.txn(success=[field(15, b"scope") + nested(PUT, 49)])
+
+
+def planned_addresses(data):
+    return dict(parser(MemberChangeRequest)(data).addrs)
+
+
+def test_an_entry_of_a_map_with_an_unknown_field_is_skipped(pure):
+    data = field(4, b"\x08\x03\x12\x03a:1") + field(4, b"\x08\x03\x12\x03b:1\x58\x01")
+    assert planned_addresses(data) == {3: "a:1"}
+    assert pure.submit(planned_addresses, data).result() == {3: "a:1"}
