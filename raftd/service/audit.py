@@ -19,6 +19,7 @@ from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import translate
+from raftd.state_machine.kv.parsing import query_parser
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
 from raftwire.errors import AdminError, Code, Outcome
@@ -160,7 +161,7 @@ class AuditLog:
     def began(self, user: User, request: Request) -> None:
         """Log a remote client's watch, or its renewal of leases."""
         if request.HasField("watch") and self._is_for_kv(request):
-            self.watch(user, _parsed(KvWatch(), request.watch.data))
+            self.watch(user, _parsed(KvWatch, request.watch.data))
         elif request.HasField("watch"):
             machine = request.state_machine or self._default_machine
             self._sampled(self._written, user, "watch", state_machine=machine)
@@ -206,12 +207,12 @@ class AuditLog:
         machine = request.state_machine or self._default_machine
         if machine != "kv":
             self._bulk_read(user, verb="query", state_machine=machine)
-        elif (query := _parsed(KvQuery(), request.query.data)).HasField("range"):
+        elif (query := _parsed(KvQuery, request.query.data)).HasField("range"):
             self.bulk_range(user, query.range)
 
     def bulk_result(self, user: User, result: bytes) -> None:
         """Log the keys that the ranges in a large result of a transaction have returned."""
-        parsed = _parsed(KvResult(), result)
+        parsed = _parsed(KvResult, result)
         if keys := list(_ends_of_ranges(parsed)):
             wanted = KvRange(key=min(keys), range_end=max(keys) + b"\0")
             self.bulk_range(user, wanted, revision=parsed.revision)
@@ -236,7 +237,7 @@ class AuditLog:
         if request.HasField("propose") and machine == "kv" and not request.propose.noop:
             verb, subject = _described(request.propose.data)
             if verb:
-                facts = {"verb": verb, "revision": _parsed(KvResult(), result).revision, **subject}
+                facts = {"verb": verb, "revision": _parsed(KvResult, result).revision, **subject}
         elif request.HasField("propose"):
             facts |= {"state_machine": machine, "entry": index}
         self._write(user, left_out, {"result": code or "ok", **facts, **_recorded_as(recorded)})
@@ -344,9 +345,8 @@ def _identity_of(user: User, via: int) -> dict[str, object]:
     return {**identity, **({"via": via} if via else {})}
 
 
-def _parsed(message: M, data: bytes) -> M:
+def _parsed(kind: type[M], data: bytes) -> M:
     try:
-        message.ParseFromString(data)
+        return kind.FromString(data) if kind is KvResult else query_parser(kind)(data)
     except PARSE_ERRORS:
-        message.Clear()
-    return message
+        return kind()

@@ -28,6 +28,7 @@ from raftd.state_machine.kv.indexes import load_indexes
 from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.leased_keys import LeasedKeys
 from raftd.state_machine.kv.paging import Pager
+from raftd.state_machine.kv.parsing import query_parser
 from raftd.state_machine.kv.ranges import (
     KEY_BYTES_MAX,
     PAGE_BYTES_MAX,
@@ -77,7 +78,7 @@ TTL_MAX: Final = 365 * 24 * 3600
 _LARGE_RECORD_BYTES: Final = 16 * KIB
 """A put that replaces a larger record does much more work than its entry shows."""
 
-_parse_query = pb.KvQuery.FromString
+_parse_query = query_parser(pb.KvQuery)
 
 
 class KvMachine(BufferedStateMachine, LeaseHolder):

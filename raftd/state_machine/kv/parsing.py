@@ -83,6 +83,11 @@ def parser(kind: type[M], *, is_well_formed: bool = False) -> Callable[[bytes], 
     return checked_if_refused if _IS_STRICT or is_well_formed else checked_if_odd
 
 
+def query_parser(kind: type[M]) -> Callable[[bytes], M]:
+    """Return a `parser` for a query or a watch, which members need not refuse alike."""
+    return kind.FromString if _IS_NATIVE else parser(kind)
+
+
 def round_trips(message: Message, data: bytes) -> bool:
     """Return whether 7.36 would encode a message as the data that it was parsed from.
 

@@ -9,11 +9,14 @@ from typing import Any, Final
 
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import is_bounded
+from raftd.state_machine.kv.parsing import query_parser
 from raftd.state_machine.kv.records import KEY, KEY_END, META_BYTES, fill, unpack_meta
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import Found, Pair
 from raftwire.limits import KIB, MIB
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
+
+_parse_watch = query_parser(pb.KvWatch)
 
 KEY_BYTES_MAX: Final = 16 * KIB
 
@@ -82,7 +85,7 @@ def span_of(wanted: pb.KvRange) -> tuple[bytes, bytes]:
 def watched(request: bytes) -> tuple[pb.KvWatch, bytes, bytes]:
     """Return the ``KvWatch`` in a request, and the stored keys ``[start, end)`` that it names."""
     try:
-        watch = pb.KvWatch.FromString(request)
+        watch = _parse_watch(request)
     except PARSE_ERRORS:
         raise refused(Reason.INVALID, "this is not a watch of the state machine 'kv'") from None
     return watch, *span(watch.key, watch.range_end, prefix=watch.prefix)

@@ -9,13 +9,16 @@ import pytest
 
 from raftd.legacy.kv import OldKv
 from raftd.state_machine.interface import CommandRefused
+from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftd.state_machine.kv.parsing import parser
+from raftd.state_machine.kv.ranges import watched
 from raftwire import LocalError, admin, compat, kv
 from raftwire.encoding import varint
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
+from tests.etcd.replay import Context
 
 PUT, KEY = kv.put("k", "v"), b"\x0a\x01k"
 ZERO_IN_GROUP = b"\x5b\x00\x00\x5c"
@@ -165,3 +168,26 @@ def test_an_entry_of_a_map_with_an_unknown_field_is_skipped(pure):
     data = field(4, b"\x08\x03\x12\x03a:1") + field(4, b"\x08\x03\x12\x03b:1\x58\x01")
     assert planned_addresses(data) == {3: "a:1"}
     assert pure.submit(planned_addresses, data).result() == {3: "a:1"}
+
+
+def answer(query):
+    context, machine = Context(cluster_version=4), KvMachine()
+    machine.open(context)
+    machine.apply(context, kv.put("k/1", "v"))
+    return len(kv.read_query(machine.query(context, query)).kvs)
+
+
+def watched_keys(watch):
+    return watched(watch)[1:]
+
+
+def test_queries_and_watches_with_a_padded_tag_are_read_alike(pure):
+    by_prefix = KEY + b"\x98\x00\x01"
+    assert pure.submit(answer, field(2, by_prefix)).result() == answer(field(2, by_prefix)) == 1
+    assert pure.submit(watched_keys, by_prefix).result() == watched_keys(by_prefix)
+
+
+@pytest.mark.parametrize("ask", [answer, watched_keys])
+def test_deep_queries_and_watches_are_refused(pure, ask):
+    with pytest.raises(CommandRefused):
+        pure.submit(ask, groups(2000)).result()
