@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftwire.errors import AdminError, Code, MessageError, Outcome
-from raftwire.proto import PARSE_ERRORS, admin_pb2 as pb
+from raftwire.proto import PARSE_ERRORS, REQUEST_PARSE_ERRORS, admin_pb2 as pb
 from raftwire.proto.admin_pb2 import Request, Response
 
 _ID_TAG: Final = 0x08
@@ -23,7 +23,7 @@ def parse_request(frame: bytes) -> Request:
     """Parse a client's frame; raise MessageError if it is malformed or has no id."""
     try:
         request = _parse_request(frame)
-    except PARSE_ERRORS:
+    except REQUEST_PARSE_ERRORS:
         raise MessageError("a request does not parse") from None
     if not request.id:
         raise MessageError("a request carries no id")

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, cast
 
 from raftwire.errors import AdminError, Code
-from raftwire.proto import PARSE_ERRORS
+from raftwire.proto import REQUEST_PARSE_ERRORS
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request, StatusReply
 from raftwire.proto.kv_pb2 import KeyValue, KvCommand, KvResult
 
@@ -140,7 +140,7 @@ def _misread_command(data: bytes) -> str:
         return ""
     try:
         command = KvCommand.FromString(data)
-    except (*PARSE_ERRORS, RecursionError):  # Older pure Python back ends have no limit of depth.
+    except REQUEST_PARSE_ERRORS:
         return ""
     kind = command.WhichOneof("command")
     if kind == "put":

@@ -14,7 +14,7 @@ from raftwire import limits, parts
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.peer import PeerFrame, Relay
-from raftwire.proto import PARSE_ERRORS
+from raftwire.proto import REQUEST_PARSE_ERRORS
 from raftwire.proto.peer_pb2 import RelayReply
 
 _FRAME_BYTES_MAX: Final = limits.PEER_FRAME_BYTES_MAX - limits.KIB
@@ -65,7 +65,7 @@ class MemberRequests:
         """Serve a request; False if it is malformed, or of a node that is not a member."""
         try:
             request = Request.FromString(relay.request)
-        except PARSE_ERRORS:
+        except REQUEST_PARSE_ERRORS:
             return False
         # Never relayed again: two nodes could each take the other for the leader.
         request.no_forward = True

@@ -88,6 +88,13 @@ def query_parser(kind: type[M]) -> Callable[[bytes], M]:
     return kind.FromString if _IS_NATIVE else parser(kind)
 
 
+def parse_with_unknown(kind: type[M], data: bytes) -> M:
+    """Parse a request with its unknown fields, and with a limit of depth in every back end."""
+    if not _IS_NATIVE and _known_fields(kind.DESCRIPTOR, data) is None:
+        raise DecodeError("the message is malformed")
+    return kind.FromString(data)
+
+
 def round_trips(message: Message, data: bytes) -> bool:
     """Return whether 7.36 would encode a message as the data that it was parsed from.
 

@@ -8,13 +8,15 @@ from unittest.mock import Mock
 import pytest
 
 from raftd.legacy.kv import OldKv
+from raftd.service.prefix import confine
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftd.state_machine.kv.parsing import parser
 from raftd.state_machine.kv.ranges import watched
-from raftwire import LocalError, admin, compat, kv
+from raftwire import AdminError, LocalError, admin, compat, kv
 from raftwire.encoding import varint
+from raftwire.errors import MessageError
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
@@ -191,3 +193,18 @@ def test_queries_and_watches_with_a_padded_tag_are_read_alike(pure):
 def test_deep_queries_and_watches_are_refused(pure, ask):
     with pytest.raises(CommandRefused):
         pure.submit(ask, groups(2000)).result()
+
+
+def confined(command):
+    confine(admin.propose(command).request, b"k", "kv")
+
+
+def test_deep_requests_are_refused(pure):
+    with pytest.raises(MessageError):
+        pure.submit(admin.parse_request, groups(2000)).result()
+
+
+@pytest.mark.parametrize("depth", [50, 150, 200, 1000])
+def test_deep_requests_of_a_client_with_a_prefix_are_refused(pure, depth):
+    with pytest.raises(AdminError, match="this is no KvCommand"):
+        pure.submit(confined, nested(PUT, depth)).result()
