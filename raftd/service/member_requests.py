@@ -62,19 +62,23 @@ class MemberRequests:
         self._tasks: dict[int, asyncio.Future[None]] = {}
 
     def serve(self, relay: Relay) -> bool:
-        """Serve a request; False if it is malformed, or of a node that is not a member."""
-        try:
-            request = Request.FromString(relay.request)
-        except REQUEST_PARSE_ERRORS:
-            return False
-        # Never relayed again: two nodes could each take the other for the leader.
-        request.no_forward = True
-        request.id = relay.id
+        """Serve a request; False if it is of a node that is not a member."""
         service, peer_id = self._service, self._peer_id
         user = user_of(relay)
         client = RelayedCaller(service, user, self._account, peer_id)
         client.tasks = self._tasks
-        if peer_id in service.member.consensus.cluster.members.ids():
+        is_member = peer_id in service.member.consensus.cluster.members.ids()
+        try:
+            request = Request.FromString(relay.request)
+        except REQUEST_PARSE_ERRORS:
+            # Not the member's fault: its protobuf may accept unknown fields that this one refuses.
+            problem = f"the request does not parse on node {service.member.consensus.id}"
+            client.request_failed(relay.id, AdminError(Code.INVALID_REQUEST, problem))
+            return is_member
+        # Never relayed again: two nodes could each take the other for the leader.
+        request.no_forward = True
+        request.id = relay.id
+        if is_member:
             service.serve(client, request)
             return True
         service.audit.refused(user, request.WhichOneof("body") or "", peer_id)

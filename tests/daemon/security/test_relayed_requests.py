@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
 from raftd.membership.peer_requests import Relays
 from raftwire import AdminError, admin
 from raftwire.admin import Request, Response
+from raftwire.errors import Outcome
 from raftwire.peer import PeerFrame, Relay
 from tests.harness.false_peer import FalsePeer
 from tests.harness.processes import Cluster, running_cluster, wait_for
@@ -85,6 +87,14 @@ def test_members_forward_few_kinds_of_requests_with_the_rights_of_the_user(
         with peer.target.client() as client:
             recorded = [event.fields for event in client.events() if event.kind == "security"]
         assert {"verb": "member_change", "uid": "4711", "via": "3"}.items() <= recorded[-1].items()
+
+
+def test_a_request_that_only_the_leader_cannot_parse_is_refused(nodes: Cluster) -> None:
+    odd = Mock(SerializeToString=lambda: b"\xff")
+    with claim(nodes, 3) as peer:
+        for _ in range(50):  # The member is not disconnected for the fault of its client.
+            error = admin.error_from_message(peer.ask(odd).error)
+            assert (error.code, error.outcome) == ("INVALID_REQUEST", Outcome.NOT_APPLIED)
 
 
 def test_refused_requests_do_not_fill_the_events(nodes: Cluster) -> None:
