@@ -30,7 +30,7 @@ from raftd.service.budget import Account
 from raftd.web.server import Connection
 from raftwire.errors import AdminError
 from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
-from raftwire.proto import PARSE_ERRORS
+from raftwire.proto import REQUEST_PARSE_ERRORS
 
 HOLD_SECONDS: Final = 15.0
 """How long a new connection waits for this node to serve. Each one that fails lengthens its
@@ -270,7 +270,7 @@ class _Stream:
         kind = self._method.request
         try:
             return kind.FromString(data)
-        except PARSE_ERRORS:
+        except REQUEST_PARSE_ERRORS:
             raise invalid(f"the request is no {kind.__name__}") from None
 
     def _count_held(self) -> None:
