@@ -6,7 +6,7 @@ import os
 import socket
 import stat
 from collections.abc import Callable, Container, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from raftd.bootstrap import is_superseded as is_superseded
@@ -25,10 +25,10 @@ from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
     IdentityError,
-    check_token,
     expect,
+    expect_token,
 )
-from raftd.storage.kvstore import ColumnFamily, StoreError
+from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreError
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
 from raftwire.errors import WireError
@@ -67,18 +67,37 @@ def check_start(config: DaemonConfig) -> list[str]:
     If the node is already running, its ports and its socket may be in use.
     """
     running = _is_running(config.data_dir)
+    token = None
+    if running and config.cluster_token:
+        # The node may delete a file while this opens it; its own check does not depend on that.
+        with suppress(StoreError), closing(RocksStore.open_read_only(config.data_dir)) as store:
+            token = stored_token(store)
     return [
         *_check_data(config, running),
+        *_check_token(config, token),
         *_check_admin_socket(config, running),
         *_check_ports(config, lambda port: running and _node_has_port(config, port)),
         *_check_process(config),
     ]
 
 
-def check_restart(running: DaemonConfig, config: DaemonConfig) -> list[str]:
+def stored_token(store: KeyValueStore) -> bytes | None:
+    """Return the mark of the first --cluster-token that the data was opened with."""
+    return store.get(ColumnFamily.META, keys.TOKEN)
+
+
+def _check_token(config: DaemonConfig, stored: bytes | None) -> Iterator[str]:
+    try:
+        expect_token(stored, config.cluster_token)
+    except (IdentityError, StoreError) as error:
+        yield str(error)
+
+
+def check_restart(running: DaemonConfig, config: DaemonConfig, token: bytes | None) -> list[str]:
     """Return the problems that this process, which runs with ``running``, would have at a restart.
 
     It is called regularly, so it examines the data only if a setting about it has changed.
+    ``token`` is the `stored_token` of its data.
     """
     problems = check_environment(config)
     if os.path.realpath(config.data_dir) != os.path.realpath(running.data_dir):
@@ -89,8 +108,7 @@ def check_restart(running: DaemonConfig, config: DaemonConfig) -> list[str]:
             )
     elif _claims_of(config) != _claims_of(running):
         problems += _check_data(config, running=True)
-    if running.cluster_token and config.cluster_token not in ("", running.cluster_token):
-        problems.append("--cluster-token is not the one that the data belongs to")
+    problems += _check_token(config, token)
     own = {split_address(address)[1] for address in _ports_of(running).values()}
     return [
         *problems,
@@ -203,8 +221,7 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
         with closing(RocksStore.open_read_only(directory)) as store:
             try:
                 expect(identity, state_machine=machine)
-                if store.get(ColumnFamily.META, keys.TOKEN) is not None:
-                    check_token(store, config.cluster_token)
+                expect_token(stored_token(store), config.cluster_token)
             except IdentityError:
                 if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
                     raise

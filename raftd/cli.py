@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import sys
 import textwrap
 from collections.abc import Iterable, Mapping
@@ -79,6 +80,11 @@ def _run(
         return
     if config_file == "":
         warnings.append("--config is empty, and names no file")
+    if not (check_config or print_config):
+        # They would kill the process until the daemon has its handlers, after the slow imports.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP, signal.SIGUSR1})
+        context = click.get_current_context()
+        context.call_on_close(lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask))
     settings: DaemonConfig | None = None
     try:
         settings = load(flags, file=Path(os.path.expanduser(config_file)) if config_file else None)

@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar
 from raft import InvariantViolation
 from raftd import open_files
 from raftd.bootstrap import StartRefused, open_member, will_join
+from raftd.check_config import stored_token
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
 from raftd.etcd.port import etcd_server
@@ -224,7 +225,8 @@ class Daemon:
         self._reloader.cluster = member.duties
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
         ports = self._set_up_services(member, admin, watchdog)
-        next_start = NextStart(self.config, self.log, partial(setattr, member, "settings_problems"))
+        report = partial(setattr, member, "settings_problems")
+        next_start = NextStart(self.config, stored_token(member.store.kv), self.log, report)
         self._reloader.on_reload = next_start.check_soon
         checking = self._loop.create_task(next_start.run(), name="next start")
         watching: asyncio.Task[None] | None = None
@@ -351,6 +353,7 @@ class Daemon:
         self._loop.add_signal_handler(signal.SIGUSR1, self._dump)
         # Also works while the loop hangs: the stacks at once, the tasks when it continues.
         faulthandler.register(signal.SIGUSR1, self._stacks, all_threads=True, chain=True)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP, signal.SIGUSR1})  # See cli.py.
 
     def _signalled(self, number: signal.Signals) -> None:
         if self._stop.is_set():

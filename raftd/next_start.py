@@ -31,15 +31,23 @@ class NextStart:
     """Checks the settings in a thread, and passes the problems to ``report`` after each check."""
 
     def __init__(
-        self, config: DaemonConfig, log: Log, report: Callable[[tuple[str, ...]], None]
+        self,
+        config: DaemonConfig,
+        token: bytes | None,
+        log: Log,
+        report: Callable[[tuple[str, ...]], None],
     ) -> None:
         self._config, self._log, self._report = config, log, report
         # A pipe, as in --config <(...), cannot be read twice.
         self._file = config.file if config.file is not None and config.file.is_file() else None
         self._asked = asyncio.Event()
+        self._token = token
+        self._checked = asyncio.Event()
 
-    def check_soon(self) -> None:
+    def check_soon(self) -> asyncio.Event:
+        """Ask for a check; return an event that is set when its result has been reported."""
         self._asked.set()
+        return self._checked
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
@@ -53,10 +61,12 @@ class NextStart:
             if not self._asked.is_set() and stamp == checked_stamp and loop.time() < due:
                 continue
             self._asked.clear()
+            checked, self._checked = self._checked, asyncio.Event()
             checked_stamp, due = stamp, loop.time() + CHECK_SECONDS
             problems = await asyncio.to_thread(self._check, copy.copy(self._config))
             problems = tuple(map(_for_status, problems[:_PROBLEMS_MAX]))
             self._report(problems)
+            checked.set()
             if problems and problems != known:
                 self._log.error("settings would prevent a start", reason="; ".join(problems))
             elif known and not problems:
@@ -73,7 +83,7 @@ class NextStart:
 
     def _check(self, running: DaemonConfig) -> tuple[str, ...]:
         try:
-            return tuple(check_restart(running, running.read_again() if self._file else running))
+            return tuple(check_restart(running, running.read_again(), self._token))
         except ConfigError as error:
             return error.problems
         except Exception as error:  # As from a plug-in; it must not stop the node that runs.

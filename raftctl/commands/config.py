@@ -106,6 +106,8 @@ def reload(session: Session) -> None:
     session.out.result(reply, human)
     # The reload has succeeded, whether or not the node answers again.
     with contextlib.suppress(CtlError):
+        for problem in session.call(admin.status()).settings_problems:
+            session.out.warn(f"the node would not start again: {problem}")
         for item in session.call(admin.config()).items:
             if item.origin == "cluster":
                 session.out.warn(

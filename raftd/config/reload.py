@@ -1,5 +1,6 @@
 """Reloads the settings while the daemon runs."""
 
+import asyncio
 import contextlib
 import copy
 from collections.abc import Callable, Mapping
@@ -33,8 +34,9 @@ class Reloader:
 
         A step whose effect cannot be undone must come after all steps that can fail.
         """
-        self.on_reload: Callable[[], None] = lambda: None
-        """Called after every reload, also one that was refused."""
+        self.on_reload: Callable[[], asyncio.Event | None] = lambda: None
+        """Begins a check after every reload, also a refused one; the event is set at its end."""
+        self._checked: asyncio.Event | None = None
         self.cluster: Cluster | None = None  # None until the node's data is open.
 
     def overrides(self) -> Mapping[str, Any]:
@@ -42,11 +44,16 @@ class Reloader:
         return self.cluster.overrides() if self.cluster else {}
 
     async def reload_and_wait(self, seconds: float) -> Adopted:
-        """Like `reload`, but on a leader wait up to ``seconds`` for the cluster-wide settings."""
+        """Like `reload`, but wait up to ``seconds`` for the check and the cluster-wide settings."""
         before = self._in_force()
         adopted = self.reload()
+        checked, end = self._checked, asyncio.get_running_loop().time() + seconds
         if self.cluster:
             await self.cluster.settle(seconds)
+        if checked is not None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(end):
+                    await checked.wait()
         changed = [
             key
             for key, value in self._in_force().items()
@@ -77,7 +84,7 @@ class Reloader:
             self._log.error("settings not reloaded", reason=str(error))
             raise
         finally:
-            self.on_reload()
+            self._checked = self.on_reload()
         self._log.info("settings reloaded", changed=adopted.changed)
         for text in found.warnings:
             self._log.warning("setting adjusted", reason=text)

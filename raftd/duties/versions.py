@@ -18,7 +18,7 @@ from raftd.state_machine.hosted import HostedMachine
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, in_lines
 from raftwire.limits import MEMBERS_MAX
 from raftwire.peer import ControlCommand
 from raftwire.proto.peer_pb2 import MachineSupport, Support
@@ -250,7 +250,7 @@ class Versions:
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
             Code.UNSUPPORTED,
-            "; ".join(f"the code of node {k} lacks {what}" for k, what in lacking.items()),
+            in_lines(*(f"the code of node {k} lacks {what}" for k, what in lacking.items())),
             hint="run the new code on every member first",
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )

@@ -183,13 +183,23 @@ def check_token(kv: KeyValueStore, token: str) -> None:
     """
     if not token:
         return
-    mark = hashlib.sha256(f"raftd token\n{token}".encode()).digest()
     sealed = kv.get(_META, keys.TOKEN)
     if sealed is None:
         batch = kv.new_batch()
-        batch.put(_META, keys.TOKEN, keys.seal(mark))
+        batch.put(_META, keys.TOKEN, keys.seal(_mark_of(token)))
         kv.write(batch)
-    elif keys.unseal(sealed, "the mark of the cluster's token") != mark:
+    expect_token(sealed, token)
+
+
+def _mark_of(token: str) -> bytes:
+    return hashlib.sha256(f"raftd token\n{token}".encode()).digest()
+
+
+def expect_token(sealed: bytes | None, token: str) -> None:
+    """Raise IdentityError if ``token`` contradicts the stored value of `keys.TOKEN`."""
+    if not token or sealed is None:
+        return
+    if keys.unseal(sealed, "the mark of the cluster's token") != _mark_of(token):
         raise IdentityError(
             "this store belongs to a cluster with another --cluster-token; its entries mean nothing"
             " in this one; give the --data-dir of that cluster, or leave a wrong token out"

@@ -1,7 +1,7 @@
 """raftctl prints each step of advice once, and one member on a line."""
 
 from tests.harness.ctl import on
-from tests.harness.processes import Cluster
+from tests.harness.processes import Cluster, wait_for
 
 
 def test_doctor_gives_the_steps_for_a_missing_volume_once():
@@ -33,3 +33,8 @@ def test_absent_members_have_a_line_each():
         lines = on(asked, "verify").err.splitlines()
         for node in absent:
             assert any(line.startswith(f"  node {node.id}") for line in lines), lines
+
+        def has_two_lines():
+            return on(asked, "wait", "healthy", "--timeout", "500ms").err.count("\n  node ") == 2
+
+        wait_for("a line for each", has_two_lines)

@@ -12,7 +12,7 @@ from raftd.service.handlers import replies
 from raftd.service.service import HandlerGroup
 from raftd.version import __version__
 from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, in_lines
 from raftwire.proto import admin_pb2 as pb
 
 
@@ -51,7 +51,7 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
 
 def _timed_out(wait: pb.WaitRequest, why: str) -> AdminError:
     name = pb.WaitRequest.What.Name(wait.what).lower() if wait.what in range(7) else "that"
-    return AdminError(Code.TIMEOUT, f"the wait for {name} timed out; {why}")
+    return AdminError(Code.TIMEOUT, in_lines(f"the wait for {name} timed out", why))
 
 
 class StatusService(HandlerGroup):
@@ -195,4 +195,4 @@ class StatusService(HandlerGroup):
         if wait.what == pb.WaitRequest.STABLE_CONFIG:
             return f"the change is {self._member.membership.phase}"
         found = self._member.health()
-        return "; ".join(reason.text for reason in found.reasons) or "it does not hold"
+        return in_lines(*(reason.text for reason in found.reasons)) or "it does not hold"

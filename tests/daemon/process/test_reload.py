@@ -3,13 +3,15 @@
 import os
 import signal
 import socket
+import subprocess
+import sys
 
 import pytest
 
 from raftwire import AdminError
 from tests.daemon.security.issuing import arguments, make_certificates
 from tests.harness.ctl import on
-from tests.harness.processes import DEADLINE, Cluster, wait_for
+from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
 
 
 def settings_of(client):
@@ -113,3 +115,36 @@ def test_doctor_suggests_that_a_start_without_data_be_refused():
         node.data_dir.rename(cluster.folder / "not mounted")
         node.start()
         assert node.wait() == 4
+
+
+def test_a_token_is_compared_with_the_data_while_the_node_runs():
+    with Cluster(1) as cluster:
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        node.arguments += ["--config", str(file)]
+        file.write_text("cluster.token = 'blue'")
+        cluster.start()
+        assert node.terminate() == 0
+        file.write_text("")
+        cluster.start()
+        check = [sys.executable, "-m", "raftd", "--check-config", "--id", "1", *node.arguments]
+        check += ["--data-dir", node.data_dir, "--admin-socket", node.socket]
+        for token, status in (("green", 2), ("blue", 0)):
+            file.write_text(f"cluster.token = '{token}'")
+            assert subprocess.run(check, env=environment(), check=False).returncode == status
+            ran = on(node, "reload")
+            assert ran.code == 0
+            assert ("would not start again" in ran.err) == bool(status)
+
+
+def test_a_reload_during_the_start_waits_for_it():
+    with Cluster(1) as cluster:
+        node = cluster[1]
+        node.customize(
+            "import os, sys\n"
+            "sys.addaudithook(lambda event, args: event == 'import' and args[0] == 'raftd.daemon'"
+            f" and os.kill(os.getpid(), {signal.SIGHUP:d}))\n"
+        )
+        node.start()
+        wait_for("the start", lambda: node.status() or not node.running)
+        assert node.running
+        wait_for("the reload", lambda: '"settings reloaded"' in node.log_path.read_text())
