@@ -36,13 +36,15 @@ class TooLong(BaseException):
 def processor_time(most: float) -> Gauge:
     """Return a gauge of seconds, which gives a step up after ``most``."""
 
-    def interrupt(*_):
-        raise TooLong
-
     def measure(step):
+        def interrupt(*_):
+            # The timer counts the time of RocksDB's threads too.
+            if time.thread_time() - started > most:
+                raise TooLong
+
         started = time.thread_time()
         signal.signal(signal.SIGPROF, interrupt)
-        signal.setitimer(signal.ITIMER_PROF, most)
+        signal.setitimer(signal.ITIMER_PROF, most, most / 10)
         try:
             step()
         finally:
