@@ -60,7 +60,7 @@ from raftd.storage.kvstore import (
     StoreWriteError,
 )
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
-from raftd.storage.rocksdb_scans import bounded_iterator, walk, walk_back
+from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
@@ -299,8 +299,7 @@ class RocksStore:
         iterator = bounded_iterator(table, end)
         if not reverse:
             return walk(iterator, fail, start, end, limit)
-        impatient = bounded_iterator(table, end, gives_up=True)
-        found = walk_back(impatient, iterator, fail, start, end)
+        found = walk_back(impatient_iterators(table, end), iterator, fail, start, end)
         return islice(found, limit or None)
 
     def view(self, *families: ColumnFamily) -> _RocksView:

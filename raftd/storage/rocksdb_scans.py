@@ -7,23 +7,28 @@ import rocksdict
 
 from raftd.storage.kvstore import StoreError
 
-_SKIPS_MAX: Final = 256
-"""Dead records that a reverse scan steps over before it asks whether its range has more."""
+_SKIP_LIMITS: Final = (4, 32, 256)
+"""Dead records that a reverse scan steps over in each attempt. A record may be a megabyte."""
 
 
 def bounded_iterator(
-    table: rocksdict.Rdict, end: bytes | None, *, gives_up: bool = False
+    table: rocksdict.Rdict, end: bytes | None, skips_max: int = 0
 ) -> rocksdict.RdictIter:
     """Return an iterator that stops before ``end``. Keep ``end`` for as long as it is used.
 
-    With ``gives_up``, a move fails once it has stepped over `_SKIPS_MAX` dead records.
+    With ``skips_max``, a move fails once it has stepped over so many dead records.
     """
     options = rocksdict.ReadOptions()
     if end is not None:
         options.set_iterate_upper_bound(end)
-    if gives_up:
-        options.set_max_skippable_internal_keys(_SKIPS_MAX)
+    if skips_max:
+        options.set_max_skippable_internal_keys(skips_max)
     return table.iter(options)
+
+
+def impatient_iterators(table: rocksdict.Rdict, end: bytes | None) -> list[rocksdict.RdictIter]:
+    """Return the iterators that `walk_back` tries first."""
+    return [bounded_iterator(table, end, skips_max) for skips_max in _SKIP_LIMITS]
 
 
 def walk(
@@ -55,7 +60,7 @@ def walk(
 
 
 def walk_back(
-    impatient: rocksdict.RdictIter,
+    impatient: list[rocksdict.RdictIter],
     patient: rocksdict.RdictIter,
     fail: Callable[[Exception], NoReturn],
     start: bytes,
@@ -63,35 +68,51 @@ def walk_back(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Like `walk`, from the last pair to the first.
 
-    There is no lower bound, so ``impatient`` gives up at a run of deleted keys. ``patient`` then
-    looks up the first key of the range, and goes back no further than that.
+    There is no lower bound, so a run of deleted keys may lie outside of the range. Once the range's
+    first key is known, the scan goes back no further than that. But that key may follow a long run
+    too, so both ends are tried in turn, with growing patience.
     """
     last = end
     try:
-        _seek_before(impatient, last)
-        while impatient.valid():
-            key: bytes = impatient.key()
-            if key < start:
-                return
-            yield key, impatient.value()
-            last = key
-            impatient.prev()
-        if not _gave_up(impatient):
-            return
-        patient.seek(start)
-        first = patient.key() if patient.valid() else None
-        if first is not None and (last is None or first < last):
-            _seek_before(patient, last)
-            while patient.valid():
-                yield (key := patient.key()), patient.value()
-                if key == first:
+        for iterator in impatient:
+            _seek_before(iterator, last)
+            while iterator.valid():
+                key: bytes = iterator.key()
+                if key < start:
                     return
-                patient.prev()
-        patient.status()
+                yield key, iterator.value()
+                last = key
+                iterator.prev()
+            if not _gave_up(iterator):
+                return
+            iterator.seek(start)
+            if not _gave_up(iterator):
+                break
+        else:
+            iterator = patient
+            iterator.seek(start)
+            iterator.status()
+        if iterator.valid():
+            yield from _back_to(patient, iterator.key(), last)
     except StoreError:
         raise
     except Exception as error:
         fail(error)
+
+
+def _back_to(
+    iterator: rocksdict.RdictIter, first: bytes, end: bytes | None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the pairs before ``end``, down to the stored key ``first``."""
+    if end is not None and first >= end:
+        return
+    _seek_before(iterator, end)
+    while iterator.valid():
+        yield (key := iterator.key()), iterator.value()
+        if key == first:
+            return
+        iterator.prev()
+    iterator.status()
 
 
 def _seek_before(iterator: rocksdict.RdictIter, key: bytes | None) -> None:

@@ -50,12 +50,40 @@ def test_a_scan_leaves_the_deleted_keys_beside_its_range_alone(store, monkeypatc
     assert found == sorted(kept, reverse=reverse)
 
 
+class Landings:
+    """A table that records the keys at which its iterators are asked for one."""
+
+    def __init__(self, inner, keys):
+        self._inner, self._keys = inner, keys
+
+    def __getattr__(self, name):
+        return getattr(self._inner, name)
+
+    def iter(self, options):
+        return Landings(self._inner.iter(options), self._keys)
+
+    def key(self):
+        self._keys.append(self._inner.key())
+        return self._keys[-1]
+
+
+@pytest.mark.parametrize("kept", [[], [b"m1", b"m2"]])
+def test_a_reverse_scan_does_not_cross_even_a_few_deleted_keys(store, monkeypatch, kept):
+    """Each may have had a large value, which RocksDB reads until it is compacted away."""
+    before, reached = [b"b%d" % n for n in range(10)], []
+    write(store, [b"a", *before, *kept], before)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "_tables", [Landings(table, reached) for table in store._tables])
+        assert [key for key, _ in store.scan(STATE, b"m", b"n", reverse=True)] == kept[::-1]
+    assert b"a" not in reached
+
+
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 9))]
 )
 def test_scans_show_their_moment_while_memory_is_reused(store, monkeypatch, seed):
     """An iterator only points to its bound; if that were freed, other keys would replace it."""
-    monkeypatch.setattr(rocksdb_scans, "_SKIPS_MAX", 3)
+    monkeypatch.setattr(rocksdb_scans, "_SKIP_LIMITS", (2, 5))
     rng, present, scans = random.Random(seed), set(), []
 
     def key(number=None):

@@ -24,11 +24,7 @@ _plant(
     "scan-past-the-start",
     "a reverse scan steps over the deleted keys before its range",
     f"{_SCANS}_alone",
-    (
-        "raftd.storage.rocksdb_scans:walk_back",
-        "first is not None and (last is None or first < last)",
-        "True",
-    ),
+    ("raftd.storage.rocksdb_scans:_back_to", "if key == first:", "if False:"),
 )
 _plant(
     "transaction-past-its-ranges",
