@@ -231,24 +231,37 @@ class History:
         self, reader: Reader, start: int, count_max: int = 1000, bytes_max: int = 256 * 1024
     ) -> Page:
         """Return records from number ``start`` on; at least one, if there is one."""
+        return next(self.pages(reader, start, count_max, bytes_max))
+
+    def pages(self, reader: Reader, start: int, count_max: int, bytes_max: int) -> Iterator[Page]:
+        """Yield what successive calls of `read` return, while the history does not change.
+
+        They share one scan, whose beginning reads a block of each table in RocksDB's level 0.
+        """
+        rest = self._from(reader, start)
+        ahead: Record | None = None
+        while True:
+            self._require_kept(start)
+            records: list[Record] = []
+            left = bytes_max
+            while (record := ahead or next(rest, None)) is not None:
+                left -= len(record.payload)
+                if records and left < 0:
+                    ahead = record
+                    break
+                ahead = None
+                records.append(record)
+                if len(records) >= count_max:
+                    break
+            start = records[-1].number + 1 if records else max(start, self.last + 1)
+            yield Page(records, start, more=start <= self.last)
+
+    def _require_kept(self, start: int) -> None:
         if start < self.first:
             raise HistoryCompacted(start, self.first)
         for before, last in self._gaps:
             if before + 1 < start <= last:
                 raise HistoryCompacted(start, last + 1, replaced=True)
-        records: list[Record] = []
-        if start > self.last:
-            return Page(records, start, more=False)
-        left = bytes_max
-        for record in self._from(reader, start):
-            left -= len(record.payload)
-            if records and left < 0:
-                break
-            records.append(record)
-            if len(records) >= count_max:
-                break
-        following = records[-1].number + 1 if records else self.last + 1
-        return Page(records, following, more=following <= self.last)
 
     def first_of_last(self, reader: Reader, count: int, end: int) -> int:
         """Return the number of the first of the last ``count`` records below ``end``."""

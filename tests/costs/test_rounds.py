@@ -8,6 +8,7 @@ import pytest
 from raftd.state_machine import loading
 from raftd.storage import rocksdb
 from raftwire import kv
+from raftwire.proto import kv_pb2 as pb
 from tests.costs.rounds import Nodes, Rounds, install_snapshot
 from tests.costs.states import Region, State
 
@@ -62,3 +63,16 @@ def test_a_transaction_reads_no_pair_outside_of_its_ranges(tmp_path, monkeypatch
         names = [*(f"a/{n}/" for n in range(20)), "a/", "a/1"]
         assert state.stage(kv.txn([], [kv.look(name, prefix=True) for name in names])) == "applied"
         assert ends == [b"a"] * len(names)
+
+
+def test_a_transaction_goes_back_through_the_history_with_one_scan(tmp_path, monkeypatch):
+    keys = Region(b"b", 100, 8, 10_240, 1, False, False, "overwritten")
+    with closing(State(tmp_path / "data", [keys], 4)) as state:
+        state.roll_back()  # Otherwise the newest records are in memory.
+        scans, scan = [], state.applier.reader.scan
+        monkeypatch.setattr(
+            state.applier.reader, "scan", lambda *bounds: scans.append(bounds) or scan(*bounds)
+        )
+        look = pb.KvCommand(range={"key": keys.key(0), "revision": 2}).SerializeToString()
+        assert state.stage(kv.txn([], [look])) == "applied"
+        assert len(scans) == 1

@@ -172,7 +172,7 @@ class Pager:
         (start, end), position, grown = span, low + 1, 0
         while position <= high:
             try:
-                page = changes_after(self._history, reader, low, position)
+                page = next(changes_after(self._history, reader, low, position))
             except CommandRefused:
                 return None
             for number, _, payload in page.records:

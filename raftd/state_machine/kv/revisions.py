@@ -59,10 +59,10 @@ def _compacted(why: str, revision: int) -> CommandRefused:
     )
 
 
-def changes_after(history: History, reader: Reader, revision: int, start: int) -> Page:
-    """Return some of the changes from ``start`` on, for a read at ``revision``."""
+def changes_after(history: History, reader: Reader, revision: int, start: int) -> Iterator[Page]:
+    """Yield pages of the changes from ``start`` on, for a read at ``revision``."""
     try:
-        return history.read(reader, start, _STEP_REVISIONS, _STEP_BYTES)
+        yield from history.pages(reader, start, _STEP_REVISIONS, _STEP_BYTES)
     except HistoryCompacted as error:
         raise _compacted(f"the history continues at {error.first}", revision) from None
 
@@ -94,7 +94,10 @@ class Rewind:
 
     def advance(self, history: History, reader: Reader) -> None:
         """Read one page of the history."""
-        page = changes_after(history, reader, self.revision, self.next)
+        self.take(next(changes_after(history, reader, self.revision, self.next)))
+
+    def take(self, page: Page) -> None:
+        """Note the changes of the page that begins at ``next``."""
         known, new = self.first_changes, []
         for revision, _, payload in page.records:
             self.bytes_read += len(payload)

@@ -44,6 +44,7 @@ from raftd.state_machine.kv.refusals import Reason, refused
 from raftd.state_machine.kv.revisions import (
     Pair,
     Rewind,
+    changes_after,
     check_revision,
     earlier_pairs,
     not_kept,
@@ -362,9 +363,10 @@ class Transaction:
         newest = store.revision
         check_revision(store.history, revision, newest)
         rewind = Rewind(revision, KEY, KEY_END, keeps_all=True)
+        pages = changes_after(store.history, self._context, revision, rewind.next)
         while rewind.next <= newest:
             revisions, changes, size = rewind.revisions_read, rewind.changes_read, rewind.bytes_read
-            rewind.advance(store.history, self._context)
+            rewind.take(next(pages))
             changes, size = rewind.changes_read - changes, rewind.bytes_read - size
             self._charge_undo(changes, size, revision)
             meter.add(

@@ -894,9 +894,9 @@ plant(
     "a watch skips the next change",
     "I13",
     (
-        "raftd.state_machine.history:History.read",
-        "following = records[-1].number + 1 if records",
-        "following = records[-1].number + 2 if records",
+        "raftd.state_machine.history:History.pages",
+        "start = records[-1].number + 1 if records",
+        "start = records[-1].number + 2 if records",
     ),
     needs=_CLOCK,
 )
