@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.commands import BRANCHES_OPERATIONS_MAX, commands_in, kind_of, translate
 from raftd.state_machine.kv.kinds import Allowed
-from raftd.state_machine.kv.parsing import parse_with_unknown
+from raftd.state_machine.kv.parsing import parse_if_known
 from raftwire.admin import Request
 from raftwire.errors import AdminError, Code
 from raftwire.limits import KEY_BYTES_MAX
@@ -164,12 +164,10 @@ def _require_within(keys: _Keys, prefix: bytes) -> None:
 def _parse(kind: type[M], data: bytes, prefix: bytes) -> M:
     """Parse a message that has no field which this version could not check."""
     try:
-        message = parse_with_unknown(kind, data)
+        message = parse_if_known(kind, data)
     except PARSE_ERRORS:
         raise _refusal(prefix, f"this is no {kind.__name__}") from None
-    size = message.ByteSize()
-    message.DiscardUnknownFields()
-    if message.ByteSize() != size:
+    if message is None:
         raise _refusal(prefix, "the request has fields that this raftd does not know")
     return message
 

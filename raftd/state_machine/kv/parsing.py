@@ -88,11 +88,17 @@ def query_parser(kind: type[M]) -> Callable[[bytes], M]:
     return kind.FromString if _IS_NATIVE else parser(kind)
 
 
-def parse_with_unknown(kind: type[M], data: bytes) -> M:
-    """Parse a request with its unknown fields, and with a limit of depth in every back end."""
-    if not _IS_NATIVE and _known_fields(kind.DESCRIPTOR, data) is None:
+def parse_if_known(kind: type[M], data: bytes) -> M | None:
+    """Parse a request, with a limit of depth in every back end; None if it has unknown fields."""
+    if _IS_NATIVE:
+        message = kind.FromString(data)
+        size = message.ByteSize()
+        message.DiscardUnknownFields()
+        return message if message.ByteSize() == size else None
+    # Pure Python keeps the sizes from before `DiscardUnknownFields`, and even encodes with them.
+    if (known := _known_fields(kind.DESCRIPTOR, data)) is None:
         raise DecodeError("the message is malformed")
-    return kind.FromString(data)
+    return kind.FromString(data) if known == data else None
 
 
 def round_trips(message: Message, data: bytes) -> bool:

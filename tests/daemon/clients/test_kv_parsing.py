@@ -3,6 +3,7 @@
 import cProfile
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
@@ -14,13 +15,14 @@ from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv.commands import parse_version_1, translate
 from raftd.state_machine.kv.parsing import parser
 from raftd.state_machine.kv.ranges import watched
-from raftwire import AdminError, LocalError, admin, compat, kv
+from raftwire import AdminError, Client, LocalError, admin, compat, kv
 from raftwire.encoding import varint
 from raftwire.errors import MessageError
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
 from tests.etcd.replay import Context
+from tests.harness.secured import Secured
 
 PUT, KEY = kv.put("k", "v"), b"\x0a\x01k"
 ZERO_IN_GROUP = b"\x5b\x00\x00\x5c"
@@ -208,3 +210,49 @@ def test_deep_requests_are_refused(pure):
 def test_deep_requests_of_a_client_with_a_prefix_are_refused(pure, depth):
     with pytest.raises(AdminError, match="this is no KvCommand"):
         pure.submit(confined, nested(PUT, depth)).result()
+
+
+UNKNOWN = b"\x58\x81\x01"
+"""As long as the scope ``k``, which a length that still counted this field would swallow."""
+
+
+def refusal_of(request):
+    try:
+        confine(admin.Request(**request), b"k", "kv")
+    except AdminError as error:
+        return error.message
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("body", "data"),
+    [
+        ("propose", PUT + UNKNOWN),
+        ("propose", field(1, KEY + UNKNOWN)),
+        ("propose", nested(field(1, KEY + UNKNOWN), 2)),
+        ("query", field(1, KEY + UNKNOWN)),
+        ("watch", KEY + UNKNOWN),
+    ],
+)
+def test_unknown_fields_of_a_client_with_a_prefix_are_refused(pure, body, data):
+    request = {body: {"data": data}}
+    assert "does not know" in refusal_of(request)
+    assert "does not know" in pure.submit(refusal_of, request).result()
+
+
+@pytest.mark.long
+def test_a_pure_node_keeps_a_client_with_a_prefix_from_the_leases_of_others():
+    with Secured(1) as cluster:
+        cluster[1].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+        cluster.start()
+        cluster.issue("k", "--read-write", "--prefix", "k")
+        with (
+            cluster.client() as owner,
+            owner.lease(60) as lease,
+            Client(cluster.url(1), **cluster.files("k")) as client,
+        ):
+            owner.kv.put("other", "v", lease=lease.id)
+            client.kv.put("k", "v")
+            with suppress(AdminError):
+                client.propose(field(6, b"\x08" + varint(lease.id) + UNKNOWN), state_machine="kv")
+            assert owner.kv.get("other") is not None
