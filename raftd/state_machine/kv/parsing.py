@@ -21,19 +21,34 @@ from google.protobuf.message import DecodeError, Message
 
 from raftwire.encoding import varint
 from raftwire.message_json import is_repeated
+from raftwire.proto.kv_pb2 import KvCommand
 
 M = TypeVar("M", bound=Message)
 
 _Tags = dict[int, "_Tags | None"]
 """The tags of a message's fields; for a field that is a message, with the tags of that."""
 
+_DEPTH_MAX: Final = 100
+
+
+def _limits_depth() -> bool:
+    """Return False if the program has lifted the limit, with ``SetAllowOversizeProtos``."""
+    groups = _DEPTH_MAX + 1
+    try:
+        KvCommand.FromString(b"\x5b" * groups + b"\x5c" * groups)
+    except DecodeError:
+        return True
+    return False
+
+
 _VERSION: Final = tuple(map(int, protobuf.__version__.split(".")[:2]))
-_IS_NATIVE: Final = api_implementation.Type() != "python"
+_IS_NATIVE: Final = api_implementation.Type() != "python" and _limits_depth()
+"""A native back end without its limit of depth is checked like the pure Python one."""
+
 _IS_REFERENCE: Final = _IS_NATIVE and _VERSION == (7, 36)
 _IS_STRICT: Final = _IS_NATIVE and (7, 34) <= _VERSION <= (7, 37)
 """It accepts nothing that 7.36 refuses. Add a version once test_kv_parsing.py passes with it."""
 
-_DEPTH_MAX: Final = 100
 _TXN_TAG: Final = b"\x1a"
 _SHALLOW_TXNS_MAX: Final = 30
 """A transaction takes two levels, and the native ``DiscardUnknownFields`` stops at level 64."""

@@ -2,8 +2,11 @@
 
 import cProfile
 import multiprocessing
+import subprocess
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -256,3 +259,19 @@ def test_a_pure_node_keeps_a_client_with_a_prefix_from_the_leases_of_others():
             with suppress(AdminError):
                 client.propose(field(6, b"\x08" + varint(lease.id) + UNKNOWN), state_machine="kv")
             assert owner.kv.get("other") is not None
+
+
+WITHOUT_LIMIT = """
+from google._upb._message import SetAllowOversizeProtos
+SetAllowOversizeProtos(True)
+from tests.daemon.clients import test_kv_parsing as tests
+for name, (data, expected) in tests.READINGS.items():
+    assert tests.read(data)[0] == expected, name
+deep = {"propose": {"data": tests.nested(tests.PUT, 2000)}}
+assert "this is no KvCommand" in tests.refusal_of(deep)
+"""
+
+
+def test_a_program_that_has_lifted_the_limit_of_depth_reads_commands_alike():
+    pytest.importorskip("google._upb._message")
+    subprocess.run([sys.executable, "-c", WITHOUT_LIMIT], check=True, cwd=Path(__file__).parents[3])
