@@ -12,7 +12,7 @@ import pytest
 
 from raftwire import AdminError, Code
 from tests.etcd.grpc_client import GrpcClient
-from tests.etcd.servers import b64, running_raftd
+from tests.etcd.servers import PlainCluster, b64, running_raftd
 from tests.harness.ctl import raftctl
 from tests.harness.needs import needs
 from tests.harness.processes import wait_for
@@ -280,3 +280,20 @@ def test_watches_end_on_a_removed_member_without_a_leader_and_at_a_stop():
 def test_the_daemon_does_not_load_http_2_before_it_is_used():
     program = "import sys, raftd.daemon; sys.exit('ngh2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
+
+
+@pytest.mark.long
+def test_a_very_deep_request_is_invalid_with_pure_python_protobuf():
+    with PlainCluster(1) as cluster:
+        cluster[1].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+        cluster[1].customize(  # Older versions have no limit of depth.
+            "from google.protobuf.internal import decoder\n"
+            "getattr(decoder, 'SetRecursionLimit', int)(10_000)\n"
+        )
+        cluster.start()
+        with GrpcClient(cluster.ports[1].address) as client:
+            txn = client.channel.unary_unary("/etcdserverpb.KV/Txn")
+            with pytest.raises(grpc.RpcError) as refused:
+                txn(b"\x5b" * 2000 + b"\x5c" * 2000, 30)
+            assert refused.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+            client.call("kv/put", key=b"k")
