@@ -18,7 +18,7 @@ from raftd.service.access import USERS_MAX, Role, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.state_machine.interface import CommandRefused
-from raftd.state_machine.kv.commands import translate
+from raftd.state_machine.kv.commands import is_unreadable, translate
 from raftd.state_machine.kv.parsing import query_parser
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
@@ -103,12 +103,20 @@ class AuditLog:
 
     Args:
         default_machine: The state machine of requests that name none.
+        cluster_version: Returns the version that decides how a command is read.
     """
 
-    def __init__(self, log: Log, loop: EventLoop, default_machine: str) -> None:
+    def __init__(
+        self,
+        log: Log,
+        loop: EventLoop,
+        default_machine: str,
+        cluster_version: Callable[[], int] = lambda: 1,
+    ) -> None:
         self._log = log
         self._loop = loop
         self._default_machine = default_machine
+        self._cluster_version = cluster_version
         self._refused = _Sampler(1, _REFUSALS_SECONDS)
         self._written = _Sampler(_WRITES_PER_SECOND, 1.0)
         self._renewed = _Sampler(1, _RENEWALS_SECONDS)
@@ -151,7 +159,8 @@ class AuditLog:
 
     def proposed(self, user: User, request: Request, recorded: str, via: int = 0) -> None:
         """Log a local user's proposal that its state machine wants logged as ``recorded``."""
-        subject = _described(request.propose.data)[1] if self._is_for_kv(request) else {}
+        data, version = request.propose.data, self._cluster_version()
+        subject = _described(data, version)[1] if self._is_for_kv(request) else {}
         facts = subject | _identity_of(user, via)
         self._log.info("admin request", verb=recorded, result="proposed", **facts)
 
@@ -235,7 +244,7 @@ class AuditLog:
         facts: dict[str, object] = {"verb": request.WhichOneof("body")}
         machine = request.state_machine or self._default_machine
         if request.HasField("propose") and machine == "kv" and not request.propose.noop:
-            verb, subject = _described(request.propose.data)
+            verb, subject = _described(request.propose.data, self._cluster_version())
             if verb:
                 facts = {"verb": verb, "revision": _parsed(KvResult, result).revision, **subject}
         elif request.HasField("propose"):
@@ -296,13 +305,13 @@ def _recorded_as(name: str) -> dict[str, object]:
     return {"recorded": name} if name else {}
 
 
-def _described(data: bytes) -> tuple[str, dict[str, object]]:
+def _described(data: bytes, cluster_version: int) -> tuple[str, dict[str, object]]:
     """Return the verb and the subject of a command of ``kv``, in the encoding of any release."""
     try:
         command, form, kind = translate(data)
     except CommandRefused:
         return "", {}
-    if not kind:
+    if not kind or (form == "old_delete_range" and is_unreadable(data, cluster_version)):
         return "", {}
     return (form or kind).removeprefix("old_"), _subject_of(getattr(command, kind))
 

@@ -37,6 +37,7 @@ from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
+from raftd.state_machine.kv.commands import is_unreadable
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
@@ -63,7 +64,9 @@ class Service(Relaying):
 
     def __init__(self, member: Member, log: Log) -> None:
         super().__init__(member, Answers(member, log))
-        self.audit = AuditLog(log, member.loop, member.identity.state_machine)
+        self.audit = AuditLog(
+            log, member.loop, member.identity.state_machine, lambda: member.versions.current
+        )
         self.gate = Gate(member, self.audit)
         self.availability = Availability(member, log)
         # In an embedded node only those of built-in state machines; see `lacks_data`.
@@ -112,10 +115,13 @@ class Service(Relaying):
     def _recorded(self, request: Request) -> str:
         """Return the name under which a state machine wants a proposal logged; empty: none."""
         propose = request.propose
-        hosted = self.member.applier.hosted.get(request.state_machine or self._machines[1])
+        hosted = self.member.applier.hosted.get(name := request.state_machine or self._machines[1])
         if hosted is None or propose.noop or not request.HasField("propose"):
             return ""
-        return hosted.machine.recorded(propose.data)
+        recorded = hosted.machine.recorded(propose.data)
+        if recorded and name == "kv" and is_unreadable(propose.data, self.member.versions.current):
+            return ""
+        return recorded
 
     def _take(self, caller: Caller, request: Request) -> None:
         body = request.WhichOneof("body")

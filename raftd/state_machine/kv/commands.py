@@ -12,7 +12,11 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv.kinds import KINDS, UNKNOWN, CommandKind
 from raftd.state_machine.kv.parsing import parser, round_trips
 from raftd.state_machine.kv.refusals import Reason, refused
-from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
+from raftd.storage.cluster_settings import (
+    KV_COMMANDS_VERSION,
+    UNREADABLE_TXN_VERSION,
+    WORK_LIMIT_VERSION,
+)
 from raftwire.encoding import varint
 from raftwire.limits import KV_TXN_DEPTH_MAX
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
@@ -143,6 +147,17 @@ def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand) -> None:
             Reason.INVALID,
             f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
         )
+
+
+def is_unreadable(data: bytes, cluster_version: int) -> bool:
+    """Return whether bytes are refused as no command, or by `refuse_unreadable_txn`."""
+    try:
+        command, form, _ = translate(data)
+        if form == "old_delete_range" and cluster_version >= UNREADABLE_TXN_VERSION:
+            refuse_unreadable_txn(data, command)
+    except CommandRefused:
+        return True
+    return False
 
 
 def _begins_as_txn(start: bytes, end: bytes) -> bool:

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from raftctl.ports import free_port
-from raftwire import kv
+from raftwire import AdminError, kv
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0, KvCompare
 from tests.harness.processes import wait_for
@@ -165,3 +165,22 @@ def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
     with posted(cluster, "slier", "kv/txn", {"success": steps}) as response:
         response.read()
     assert records(cluster, "slier", verb="range", key="all/", range_end="all0")
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_malformed_transaction_is_logged_as_a_delete_only_if_it_is_one(version):
+    truncated = kv.put("k", "secret!")[:-1]
+    command = KvCommandV0(delete_range={"key": b"\n\x01k", "range_end": truncated})
+    request = propose(command.SerializeToString())
+    with Secured(1, "--max-cluster-version", str(version)) as cluster:
+        cluster.start()
+        with cluster[1].client() as client, cluster.frames("admin") as frames:
+            wait_for("the version", lambda: client.status().versions.cluster_version == version)
+            with contextlib.suppress(AdminError):
+                client.propose(request.propose.data, state_machine="kv")
+            frames.ask(request)
+        (line,) = wait_for("the record", lambda: records(cluster, "admin", event="client request"))
+        log = cluster[1].log_path.read_text()
+    found = line["verb"], line["result"], log.count("kv_delete_range")
+    assert found == (("delete_range", "ok", 2) if version == 3 else ("propose", "REFUSED", 0))
+    assert version == 3 or "secret" not in log
