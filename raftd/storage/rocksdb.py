@@ -24,7 +24,7 @@ import shutil
 import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, pairwise
+from itertools import chain, islice, pairwise
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -297,10 +297,12 @@ class RocksStore:
         # Create the iterator now, not lazily, so that the scan shows the moment of the call.
         table, fail = self._tables[cf], self._read_failed
         iterator = bounded_iterator(table, end)
-        if not reverse:
-            return walk(iterator, fail, start, end, limit)
-        found = walk_back(impatient_iterators(table, end), iterator, fail, start, end)
-        return islice(found, limit or None)
+        if reverse:
+            found = walk_back(impatient_iterators(table, end), iterator, fail, start, end)
+            found = islice(found, limit or None)
+        else:
+            found = walk(iterator, fail, start, end, limit)
+        return found if cf is ColumnFamily.LOG else chain(self._budget.first_of(cf, found), found)
 
     def view(self, *families: ColumnFamily) -> _RocksView:
         """Return ``families`` as they are now: all iterators are made between two writes."""

@@ -1,7 +1,8 @@
 """How RocksDB is tuned. Every Options object is in raw mode: see `raftd.storage.rocksdb`."""
 
 import contextlib
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import rocksdict
@@ -22,6 +23,10 @@ _LOG_MEMTABLE_BYTES: Final = 2 * MIB
 _BUDGET_BYTES_PER_KEY: Final = 16
 _BUDGET_BYTES_MAX: Final = 16 * MIB
 """How both sizes grow with the keys of a column family."""
+_SLOW_SEEK_SECONDS: Final = 0.0002
+_WASTED_SECONDS_MAX: Final = 0.03
+_LARGE_VALUE_BYTES: Final = 256 * KIB
+"""See `MemoryBudget.first_of`."""
 _MEMTABLES_MAX: Final = 6
 """Per column family. Writes stall at this number, which only a burst or a slow disk reaches."""
 _LEVEL_0_BYTES: Final = 64 * MIB
@@ -48,9 +53,37 @@ class MemoryBudget:
     def __init__(self) -> None:
         self.caches = {family: rocksdict.Cache(_CACHE_BYTES) for family in ColumnFamily}
         self._sizes = dict.fromkeys(_LOOKED_UP, _MEMTABLE_BYTES)
+        self._cache_bytes = dict.fromkeys(ColumnFamily, _CACHE_BYTES)
+        self._wasted = dict.fromkeys(ColumnFamily, 0.0)  # Seconds of recent slow seeks.
+        self._widened: set[ColumnFamily] = set()
+
+    def first_of(
+        self, family: ColumnFamily, scan: Iterator[tuple[bytes, bytes]]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the first pair of a scan; after many slow seeks, widen the cache until `adapt`.
+
+        A seek reads a block of each table in level 0, and a block is as large as its largest value.
+        A transaction of a thousand ranges would read those megabytes a thousand times.
+        """
+        began = time.thread_time()
+        first = next(scan, None)
+        seconds = time.thread_time() - began
+        if seconds < _SLOW_SEEK_SECONDS:
+            self._wasted[family] = max(0.0, self._wasted[family] - _SLOW_SEEK_SECONDS)
+        elif first is None or len(first[1]) < _LARGE_VALUE_BYTES:
+            self._wasted[family] += seconds
+            if self._wasted[family] > _WASTED_SECONDS_MAX:
+                self._widened.add(family)
+                self.caches[family].set_capacity(_LEVEL_0_BYTES)
+        if first is not None:
+            yield first
 
     def adapt(self, tables: Sequence[rocksdict.Rdict]) -> None:
         """Double the sizes as far as the keys call for; ``tables`` is indexed by column family."""
+        self._wasted = dict.fromkeys(ColumnFamily, 0.0)
+        while self._widened:
+            family = self._widened.pop()
+            self.caches[family].set_capacity(self._cache_bytes[family])
         for family, before in self._sizes.items():
             keys = tables[family].property_int_value("rocksdb.estimate-num-keys") or 0
             size = before
@@ -58,7 +91,7 @@ class MemoryBudget:
                 size *= 2
             if size == before:
                 continue
-            self._sizes[family] = size
+            self._sizes[family] = self._cache_bytes[family] = size
             self.caches[family].set_capacity(size)
             changes = {
                 "write_buffer_size": str(size),

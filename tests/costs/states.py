@@ -129,3 +129,4 @@ class State:
     def roll_back(self) -> None:
         """Drop what was not written, and all caches."""
         self.applier.reload()
+        self._rocks.tune()

@@ -1,12 +1,14 @@
 """A scan of RocksDB ends with its range, however many deleted keys follow."""
 
+import itertools
 import random
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 import rocksdict
 
-from raftd.storage import rocksdb_scans
+from raftd.storage import rocksdb_options, rocksdb_scans
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 
@@ -103,3 +105,20 @@ def test_scans_show_their_moment_while_memory_is_reused(store, monkeypatch, seed
         scans.append((store.scan(STATE, start, end, limit=limit, reverse=reverse), expected))
     for scan, expected in scans:
         assert [each for each, _ in scan if [key() for _ in range(3)]] == expected
+
+
+@pytest.mark.parametrize(("seek_seconds", "is_kept"), [(0.002, True), (0.00002, False)])
+def test_slow_seeks_keep_large_blocks_for_a_moment(store, monkeypatch, seek_seconds, is_kept):
+    clock = SimpleNamespace(thread_time=itertools.count(step=seek_seconds).__next__)
+    monkeypatch.setattr(rocksdb_options, "time", clock)
+    for table in range(4):
+        batch = store.new_batch()
+        batch.put_all(STATE, [(b"a", b""), (b"z%d" % table, bytes(2**20))])
+        store.write(batch)
+        store.flush()
+    for number in range(50):
+        assert not list(store.scan(STATE, b"m%d" % number, b"n"))
+    cache = store._budget.caches[STATE]
+    assert (cache.get_usage() > 4 * 2**20) == is_kept
+    store.tune()
+    assert cache.get_usage() <= 2**20
