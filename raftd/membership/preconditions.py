@@ -1,6 +1,6 @@
 """The conditions that several membership requests share; each raises AdminError."""
 
-from raft.eraftpb import ConfState
+from raft.eraftpb import ConfState, member_ids
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.target import Kind
 from raftwire.errors import AdminError, Code
@@ -66,3 +66,9 @@ def not_joint(request: MemberChangeRequest, now: ConfState) -> AdminError:
         learner = min(now.awaiting_promotion)
         hint = f"to give up adding node {learner}: `raftctl member remove {learner}`"
     return AdminError(Code.NOT_JOINT, "the cluster is not between two configurations", hint=hint)
+
+
+def require_member(node_id: int, now: ConfState) -> None:
+    """Require that a node is a member."""
+    if node_id not in member_ids(now):
+        raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member")

@@ -195,3 +195,9 @@ def _validate(target: Target) -> None:
         raise AdminError(Code.INVALID_CONFIG, f"a cluster has at most {MEMBERS_MAX} members")
     if not all(0 < node_id <= NUMBER_MAX for node_id in target.ids):
         raise AdminError(Code.INVALID_CONFIG, "ids go from 1 to 2^53-1")
+
+
+def is_begun(request: MemberChangeRequest, now: ConfState) -> bool:
+    """Return whether a change is complete, or will complete without another request."""
+    awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
+    return awaited or (reached(request, now) and not (holds(request) and now.auto_leave))

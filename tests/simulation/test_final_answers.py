@@ -368,7 +368,7 @@ def test_a_former_leader_does_not_set_an_address_after_its_successor_has(cluster
     hand_over(run, 1, 3)
     done(run, 3, addr="later", **address)
     assert run.wait(30_000.0, answer.has_come)
-    assert run.world.nodes[3].membership._book.replicated[2] == "later"
+    assert run.world.nodes[3].book.replicated[2] == "later"
     assert answer.error.code == Code.CANCELLED
 
 

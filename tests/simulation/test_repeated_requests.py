@@ -115,7 +115,7 @@ LATER = [
 
 def state_of(run):
     leader = run.world.leader()
-    addresses = dict(leader.membership._book.replicated)
+    addresses = dict(leader.book.replicated)
     return leader.raft.prs.to_conf_state(), leader.planned.request, addresses
 
 

@@ -79,13 +79,13 @@ class MembershipService(HandlerGroup):
         node, change = self._node, request.member_change
         if change.kind == pb.MemberChangeRequest.ABORT and change.campaign:
             # This is for a cluster without a leader, in which nothing can be confirmed.
-            reply = self._member.membership.describe(change)
+            reply = self._member.membership.checks.describe(change)
             reply.warnings.append(f"this is the view of node {node.id}; no majority confirmed it")
             return reply
         if node.is_leader:
             await self._service.linearize(request)
         if node.is_leader:  # It may have been replaced during the read.
-            return self._member.membership.describe(change)
+            return self._member.membership.checks.describe(change)
         return await self._service.relay(caller, request)
 
     async def _until_answered(

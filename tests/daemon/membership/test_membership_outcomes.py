@@ -95,7 +95,7 @@ def test_the_expected_configuration_is_always_checked(tmp_path, monkeypatch, kin
         await record(member, kind=Change.ADD_LEARNER, id=2, addr=unused())
         request = {"kind": kind, "id": 1, "addr": unused(), "unsafe": True, "expect_config": 999}
         with pytest.raises(AdminError, match="not 999"):
-            member.membership.describe(Change(**request))
+            member.membership.checks.describe(Change(**request))
         with pytest.raises(AdminError, match="not 999"):
             await record(member, **request)
 

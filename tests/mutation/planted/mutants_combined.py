@@ -128,7 +128,11 @@ plant(
     "combined-address-outlives-the-term",
     "an address that a former leader was checking replaces a later one",
     "test",
-    (f"{_CHANGE}._set_address", "require_term(self._node, arrival.term)", "pass"),
+    (
+        "raftd.membership.given_addresses:GivenAddresses.move",
+        "require_term(self._node, term)",
+        "pass",
+    ),
     needs=_test("a_former_leader_does_not_set_an_address_after_its_successor_has"),
 )
 plant(

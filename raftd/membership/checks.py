@@ -1,0 +1,227 @@
+"""Checks a membership request against the leader's present state, and previews its result.
+
+Nothing here waits or changes anything, so a dry run and a real request share it.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from raft.eraftpb import ConfState, member_ids
+from raftd.consensus.causes import in_text
+from raftd.consensus.facts import Facts
+from raftd.consensus.loop import RaftLoop
+from raftd.consensus.sync import Lag
+from raftd.consensus.tolerance import obstacles, own_problems, repairs
+from raftd.membership.addresses import AddressBook
+from raftd.membership.given_addresses import GivenAddresses
+from raftd.membership.outcome import Outcomes
+from raftd.membership.planned import PlannedChange
+from raftd.membership.preconditions import (
+    check_expected_config,
+    require_joint,
+    require_leader,
+    require_member,
+)
+from raftd.membership.preview import (
+    configuration_message,
+    judge_outcome,
+    quorum_of,
+)
+from raftd.membership.reach import Unreachable, require_majority
+from raftd.membership.status import phase_of
+from raftd.membership.target import (
+    Kind,
+    Target,
+    holds,
+    is_begun,
+    leads_to,
+    prepares,
+    reached,
+    target_of,
+    will_reach,
+)
+from raftd.storage.entry_text import change_in_words, ids_in_words
+from raftwire.errors import AdminError, Code
+from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
+
+
+class Checks:
+    """Decides what a request would do now."""
+
+    def __init__(
+        self,
+        node: RaftLoop,
+        planned: PlannedChange,
+        book: AddressBook,
+        addresses: GivenAddresses,
+        outcomes: Outcomes,
+    ) -> None:
+        self._node = node
+        self._planned = planned
+        self._book = book
+        self._addresses = addresses
+        self._outcomes = outcomes
+
+    def describe(self, request: MemberChangeRequest) -> MemberChangeReply:
+        """Return the expected result of a change: a dry run.
+
+        Read-only clients may call this, so it changes nothing, takes no lock and probes no node.
+
+        Raises:
+            AdminError: The change is not possible, as far as this node can tell.
+        """
+        if not (request.kind == Kind.ABORT and request.campaign):
+            require_leader(self._node)
+        now = self._node.raft.prs.to_conf_state()
+        joint = bool(now.voters_outgoing)
+        ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
+        facts, proposed = self._node.cluster.facts(), frozenset[int]()
+        if request.kind == Kind.ABORT and self._planned.request and not joint:
+            check_expected_config(request, now)
+            reply = self._outcomes.with_current_state(MemberChangeReply())
+        elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
+            reply = self._outcomes.preview_end(request, self.joint_to_end(request))
+            proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
+        elif self.continues(request, now):
+            reply = self._outcomes.preview_end(request, now)
+            proposed = frozenset(now.voters)
+        elif is_begun(request, now):
+            reply = self._outcomes.with_current_state(
+                MemberChangeReply(unchanged=reached(request, now))
+            )
+        elif request.kind == Kind.SET_ADDR:
+            check_expected_config(request, now)
+            require_member(request.id, now)
+            reply = self._outcomes.with_current_state(MemberChangeReply())
+        else:
+            target = self.target(request, now)
+            addresses = self._addresses.of_newcomers(request, target.ids - member_ids(now))
+            reply = self.preview(request, now, target, facts)
+            reply.addrs.update(addresses)
+            proposed = target.voters
+        if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
+            reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
+        reply.dry_run = True
+        if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
+            reply.started = self._addresses.is_started(request.id)
+        return reply
+
+    def repeats_change(self, request: MemberChangeRequest) -> bool:
+        """Return whether a request asks for the change that is in progress."""
+        now = self._node.raft.prs.to_conf_state()
+        return self._planned.is_recorded(request) or will_reach(request, now)
+
+    def continues(self, request: MemberChangeRequest, now: ConfState) -> bool:
+        """Return whether a request only has to wait for an automatic Finalize."""
+        # A `member change` acts as a finalize, and only that can force a joint configuration.
+        if request.kind == Kind.CHANGE or request.unsafe or holds(request):
+            return False
+        ends = now.auto_leave and not self._node.unapplied("ROLLBACK")
+        return ends and will_reach(request, now) and not is_begun(request, now)
+
+    def target(self, request: MemberChangeRequest, before: ConfState) -> Target:
+        """Return the configuration that a request asks for; AdminError if it is not possible."""
+        if before.voters_outgoing:
+            raise AdminError(
+                Code.ALREADY_JOINT,
+                f"the cluster is between two configurations since entry {before.begin_index}: from "
+                f"voters {ids_in_words(before.voters_outgoing)} to {ids_in_words(before.voters)}",
+            )
+        if not self.is_in_progress(request):
+            check_expected_config(request, before)
+        target = target_of(request, before)
+        returning = sorted((target.ids - member_ids(before)) & {*before.removed})
+        if returning:
+            raise AdminError(
+                Code.REMOVED_MEMBER, f"id {returning[0]} has left the cluster and may not return"
+            )
+        return target
+
+    def preview(
+        self, request: MemberChangeRequest, before: ConfState, target: Target, facts: Facts
+    ) -> MemberChangeReply:
+        """Build the reply that previews a change; raise AdminError if it needs absent nodes."""
+        # A recorded change continues anyway, and waits for the nodes that it needs.
+        if not request.unsafe and not self._planned.is_recorded(request):
+            hint = f"{repair_missing(target.voters, facts)}; --force skips this check"
+            require_majority(target.voters, facts.missing, hint)
+            _require_new_voters(target.voters - {*before.voters}, facts)
+        reply = MemberChangeReply(
+            phase=phase_of(self._node, self._planned),
+            before=configuration_message(before),
+            after=configuration_message(target.state()),
+            leader_leaves=self._node.id not in target.voters,
+            addrs=self._book.of(target.ids),
+        )
+        judge_change(reply, request, target, facts)
+        return reply
+
+    def facts(self, probed: Collection[int], unreachable: Unreachable) -> Facts:
+        """Return this node's facts, in which the nodes ``probed`` are as the probes found them."""
+        facts = self._node.cluster.facts()
+        missing = {k: why for k, why in facts.missing.items() if k not in probed}
+        # A member that answers a probe, but not on its link, is still of no use.
+        unlinked = {k: Lag(f"is not connected: {why}") for k, why in facts.missing.items()}
+        return replace(
+            facts,
+            missing={**missing, **unreachable.reasons},
+            remedies={**facts.remedies, **unreachable.remedies},
+            lagging={**facts.lagging, **unlinked},
+        )
+
+    def is_in_progress(self, request: MemberChangeRequest) -> bool:
+        """Return whether this change is already in progress; raise AdminError if another is."""
+        planned = self._planned.request
+        if planned is None or self._planned.is_recorded(request):
+            return planned is not None
+        waits = in_text(self._planned.waits_for().values())
+        raise AdminError(
+            Code.CONF_PENDING,
+            f"another change is being carried out: {change_in_words(planned)}"
+            f"{f'; it waits: {waits}' if waits else ''}",
+            hint="wait for it with `raftctl wait stable-config`, or give it up with "
+            "`raftctl member abort`",
+            retryable=False,
+        )
+
+    def joint_to_end(self, request: MemberChangeRequest) -> ConfState:
+        """Return the joint configuration; AdminError if there is none that the request may end."""
+        now = require_joint(request, self._node.raft.prs.to_conf_state())
+        if request.kind != Kind.ABORT and prepares(self._planned.request, now):
+            self.is_in_progress(request)  # Refuses it: its record would replace the plan.
+        return now
+
+
+def judge_change(
+    reply: MemberChangeReply, request: MemberChangeRequest, target: Target, facts: Facts
+) -> None:
+    """Put into ``reply`` what the voters tolerate before and after a change."""
+    present, voters = frozenset(reply.before.voters), target.voters_after(request)
+    awaited = voters - present
+    if request.unsafe and request.kind != Kind.ADD:
+        # Nothing is known of a node that is not a member yet, and it votes at once.
+        unknown = dict.fromkeys(awaited - {*reply.before.learners}, Lag("has no entries yet"))
+        facts, awaited = replace(facts, lagging={**facts.lagging, **unknown}), frozenset()
+    elif request.kind == Kind.ADD and not request.wait:
+        awaited -= facts.missing.keys()
+    reply.quorum_before.CopyFrom(quorum_of(facts, present))
+    judge_outcome(reply, facts, voters, awaited)
+
+
+def _require_new_voters(new: Collection[int], facts: Facts) -> None:
+    """Raise UNSAFE_RECONFIG if a new voter is unreachable: the change would wait for it."""
+    missing = min(facts.missing.keys() & new, default=0)
+    if missing:
+        hint = f"start it if it is down (raftd --id {missing} --join ...), or check its address"
+        raise AdminError(
+            Code.UNSAFE_RECONFIG,
+            f"node {missing} does not answer ({facts.missing[missing]}), so it cannot become a "
+            "voter; nothing was changed",
+            hint=f"{own_problems(facts)[missing].advice or hint}; then repeat the command",
+        )
+
+
+def repair_missing(voters: Collection[int], facts: Facts) -> str:
+    """Return the advice for those of ``voters`` that do not answer."""
+    missing = facts.missing.keys() & voters
+    return repairs({k: problem for k, problem in own_problems(facts).items() if k in missing})
