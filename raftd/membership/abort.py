@@ -43,16 +43,14 @@ class Abort:
 
     async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Roll back the joint configuration, and cancel the planned change."""
-        node, log = self._node, self._node.raft.raft_log
-        last_index = log.last_index()
+        node = self._node
         self.count += 1
         # A checked request waits for its entry during a handover, or while a batch grows.
         node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
 
         def is_settled() -> bool:
-            # Any entry in flight may be the plan, whose caller has already given up waiting.
-            has_change = node.raft.prs.is_in_membership_change() or self._planned.request
-            return bool(has_change or log.applied >= last_index) and self._planned.is_settled()
+            # A Rollback needs only the old voters, and ends any plan that precedes it.
+            return node.raft.prs.is_in_membership_change() or self._planned.is_current()
 
         # From the first moment: the wait for a Begin must not end with its Finalize.
         with self._planned.holding():

@@ -140,6 +140,8 @@ class Membership:
         now = self._node.raft.prs.to_conf_state()
         if request.kind == Kind.SET_ADDR:
             return await self._addresses.move(request, now, deadline, arrival.term)
+        if not (now.voters_outgoing or self.planned.is_current()):
+            return None
         if request.kind == Kind.FINALIZE:
             return await self._finalize(request, deadline, arrival)
         return await self._change(request, now, deadline, arrival)
@@ -176,10 +178,10 @@ class Membership:
     async def _until_step_applied(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> None:
-        """Wait for the membership entry in flight: a plan after it could outlive its change."""
+        """Wait for the step or the plan in flight: a plan after it could outlive its change."""
         node = self._node
         if await node.until(
-            lambda: not node.raft.membership_log or node.leading_term != arrival.term, deadline
+            lambda: self.planned.is_current() or node.leading_term != arrival.term, deadline
         ):
             return
         raise AdminError(
@@ -192,7 +194,7 @@ class Membership:
         """Return whether the configuration or the plan is another one, or is about to be."""
         raft = self._node.raft
         is_same = raft.prs.config_index == before.config_index and self.planned.request == plan
-        return bool(raft.membership_log) or not is_same
+        return not (is_same and self.planned.is_current())
 
     async def _change(
         self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival

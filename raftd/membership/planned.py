@@ -9,6 +9,7 @@ No step that changes the voters is taken before `raftd.consensus.tolerance.obsta
 and still does after a roll call. The core's own automatic steps are off for that reason.
 """
 
+import asyncio
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -29,7 +30,7 @@ from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
 from raftwire.envelope import CONTROL, pack_origin
-from raftwire.errors import AdminError
+from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo, PlanChange
@@ -72,6 +73,8 @@ class PlannedChange:
         self._timer: Timer | None = None
         self._cleared_at = self._handed_over_at = -math.inf
         self._holders = 0
+        self._recording = 0  # The calls of `record` that wait for their entry.
+        self._abandoned = (0, 0)  # The term and the last index when one of them gave up.
         self.roll_call = RollCall(node)
         self.recorded_at = -math.inf  # When this node first saw the latest plan, in loop time.
         self._seen = (0, 0, "")  # The term that this node leads, the configuration, and the plan.
@@ -123,7 +126,7 @@ class PlannedChange:
             return
         raft = self._node.raft
         try:
-            if self.is_settled() and not self._holders and not raft.lead_transferee:
+            if self.is_current() and not self._holders and not raft.lead_transferee:
                 self._advance()
         except ConfChangeError as error:
             if error.reason in _PERMANENT:
@@ -151,7 +154,7 @@ class PlannedChange:
     def may_revive(self, request: MemberChangeRequest) -> bool:
         """Return whether recording a repeated request could undo an abort or a later change.
 
-        For the one request that the leader checks at a time: any other holder is an abort.
+        For the one request that the leader checks at a time: any holder is an abort.
         """
         if not request.repeats_after:
             return False
@@ -190,9 +193,21 @@ class PlannedChange:
     async def record(self, request: MemberChangeRequest | None, seconds: float) -> int:
         """Record a change, or cancel the planned one with None; return the entry's index."""
         hit("change.propose")
-        with self.holding():  # The entry in flight may cancel the current plan.
+        node, command = self._node, self.command(request)
+        self._recording += 1
+        try:
             # Under a later leader the configuration may no longer be the one that was checked.
-            applied = await self._node.proposals.control(self.command(request), seconds, local=True)
+            applied = await node.proposals.control(command, seconds, local=True)
+        except (AdminError, asyncio.CancelledError):
+            # The entry may outlive its request: in the log, or held back during a handover.
+            self._abandoned = node.leading_term, node.raft.raft_log.last_index()
+            if self._recording == 1:
+                gone = AdminError(Code.CANCELLED, "the request has ended")
+                node.proposals.withdraw(lambda held: held == command, gone)
+            raise
+        finally:
+            self._recording -= 1
+            node.wake()
         self._note_changes()
         self.roll_call.reset()  # Also if the same plan was recorded again.
         return applied.index
@@ -235,6 +250,13 @@ class PlannedChange:
             and not raft.has_pending_conf()
             and not raft.membership_log
         )
+
+    def is_current(self) -> bool:
+        """Return whether no entry in flight can change the configuration or the plan."""
+        node, (term, index) = self._node, self._abandoned
+        is_abandoned = term == node.leading_term and node.raft.raft_log.applied < index
+        in_flight = self._recording or is_abandoned or node.raft.membership_log
+        return self.is_settled() and not in_flight
 
     # --- the steps ------------------------------------------------------------------------------
 

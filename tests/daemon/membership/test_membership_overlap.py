@@ -12,12 +12,11 @@ import pytest
 
 from raftctl.commands import member
 from raftwire import AdminError, Client
-from raftwire.admin import MemberKind
+from raftwire.admin import MemberKind, member_change
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeReply
 from tests.daemon.membership.reshaping import (
     SECONDS,
-    change,
     ctl,
     join,
     lead,
@@ -32,19 +31,44 @@ pytestmark = pytest.mark.long
 _GATES = """
 import asyncio
 from pathlib import Path
+from raft.eraftpb import MsgAppendResponse
+from raftd.consensus.loop import RaftLoop
 from raftd.membership.abort import Abort
+from raftd.membership.change import Membership
+from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.reach import Reachability
+from raftd.service.handlers.membership import MembershipService
+from raftwire import AdminError
 
 def is_closed(gate):
     if closed := Path(gate).exists():
         Path(gate + ".reached").touch()
     return closed
 
-async def unreachable(*arguments, real=Reachability.unreachable):
-    while is_closed("probe"):
-        await asyncio.sleep(0.01)
-    return await real(*arguments)
+def gated(gate, real):
+    async def call(*arguments):
+        while is_closed(gate):
+            await asyncio.sleep(0.01)
+        return await real(*arguments)
+    return call
+
+def noted(gate, real):
+    def call(*arguments):
+        Path(gate + ".reached").touch()
+        return real(*arguments)
+    return call
+
+def receive(self, peer_id, messages, *rest, real=RaftLoop.receive):
+    if is_closed("commit"):
+        messages = [m for m in messages if m.msg_type != MsgAppendResponse]
+    real(self, peer_id, messages, *rest)
+
+async def abort(self, caller, request, end, real=MembershipService._abort):
+    if not request.no_forward and is_closed("lost"):
+        await gated("lost", asyncio.sleep)(0)
+        raise AdminError("CONNECTION_LOST_UNKNOWN", "lost")
+    return await real(self, caller, request, end)
 
 def advance(self, real=PlannedChange._advance):
     if not is_closed("joint" if self._node.raft.is_in_membership_change() else "stable"):
@@ -52,11 +76,12 @@ def advance(self, real=PlannedChange._advance):
         if not self.roll_call.running:
             Path("step.reached").touch()
 
-def as_leader(*arguments, real=Abort.as_leader):
-    Path("abort.reached").touch()
-    return real(*arguments)
-
-Reachability.unreachable, PlannedChange._advance, Abort.as_leader = unreachable, advance, as_leader
+PlannedChange._advance, RaftLoop.receive, MembershipService._abort = advance, receive, abort
+Reachability.unreachable = gated("probe", Reachability.unreachable)
+Outcomes.complete = gated("outcome", Outcomes.complete)
+Abort.as_leader = noted("abort", Abort.as_leader)
+Membership.record = noted("request", Membership.record)
+PlannedChange._poll = noted("poll", PlannedChange._poll)
 """
 
 Answer = Future[MemberChangeReply]
@@ -66,7 +91,9 @@ class Gated(Cluster):
     """Three voters, of which node 1 waits at closed gates.
 
     ``probe`` prolongs the check of a request, as a silent host does. ``stable`` and ``joint`` delay
-    the next step in such a configuration, as a lagging member does.
+    the next step in such a configuration, as a lagging member does. ``commit`` drops the followers'
+    acknowledgements. ``outcome`` lets a command miss the steps of its change, as on a member that
+    lags. ``lost`` delays an abort on its way to the leader, and then loses it.
     """
 
     def __init__(self, pool: ThreadPoolExecutor) -> None:
@@ -85,10 +112,15 @@ class Gated(Cluster):
     def reach(self, gate: str) -> None:
         wait_for(f"node 1 to reach {gate}", (self.folder / f"{gate}.reached").exists)
 
-    def ask(self, kind: MemberKind, **what: Any) -> Answer:
+    def forget(self, gate: str) -> None:
+        (self.folder / f"{gate}.reached").unlink(missing_ok=True)
+
+    def ask(
+        self, kind: MemberKind, *, at: int = 1, seconds: float = SECONDS, **what: Any
+    ) -> Answer:
         def call() -> MemberChangeReply:
-            with Client(str(self[1].socket), timeout=SECONDS, retries=False) as client:
-                return change(client, kind, **what)
+            with Client(str(self[at].socket), timeout=seconds, retries=False) as client:
+                return client.call(member_change(kind, **what))
 
         return self._pool.submit(call)
 
@@ -248,7 +280,7 @@ def test_a_change_that_waits_keeps_a_learner_that_catches_up(cluster: Gated) -> 
     cluster.catch_up()
     wait_for("node 4 to be in sync", lambda: "promoted" in member_status(cluster, 1).waits_for[4])
     cluster.open("stable")
-    (cluster.folder / "step.reached").unlink()
+    cluster.forget("step")
     cluster.reach("step")
     cluster.catch_up()
     cluster[5].start()

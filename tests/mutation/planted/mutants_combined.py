@@ -86,7 +86,7 @@ plant(
     "combined-abort-misses-the-plan",
     "an abort finds nothing while the plan is in the log, and not committed",
     "test",
-    (f"{_ABORT}.as_leader", "bool(has_change or log.applied >= last_index) and ", ""),
+    (f"{_ABORT}.as_leader", "is_current()", "is_settled()"),
     needs=_test("an_abort_finds_a_change_whose_record_is_not_committed_yet"),
 )
 plant(

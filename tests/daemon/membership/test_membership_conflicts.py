@@ -1,0 +1,73 @@
+"""Membership commands that contradict each other, or meet entries in flight, get true answers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from raftwire import AdminError
+from raftwire.admin import MemberKind
+from raftwire.errors import Code, Outcome
+from tests.daemon.membership.reshaping import (
+    phase,
+)
+from tests.daemon.membership.test_membership_overlap import Answer, Gated, cluster, refusal
+
+__all__ = ["cluster"]
+
+pytestmark = pytest.mark.long
+
+
+def outcome(answer: Answer) -> Outcome:
+    try:
+        answer.result()
+    except AdminError as error:
+        return error.outcome
+    return Outcome.APPLIED
+
+
+@contextmanager
+def timed_out(cluster: Gated, kind: MemberKind, **what: Any) -> Iterator[None]:
+    """Keep the entry of a command that has timed out in flight."""
+    cluster.shut("commit")
+    assert outcome(cluster.ask(kind, seconds=0.3, **what)) is Outcome.UNKNOWN
+    yield
+    cluster.open("commit")
+
+
+def arrived(cluster: Gated, kind: MemberKind, **what: Any) -> Answer:
+    cluster.forget("request")
+    answer = cluster.ask(kind, **what)
+    cluster.reach("request")
+    cluster[1].status()
+    return answer
+
+
+def test_a_plan_in_flight_is_not_replaced(cluster: Gated) -> None:
+    cluster.shut("stable")
+    with timed_out(cluster, "demote", member=3):
+        second = arrived(cluster, "demote", member=2, no_wait=True)
+    assert refusal(second) == Code.CONF_PENDING
+
+
+def test_no_step_follows_a_cancellation_in_flight(cluster: Gated) -> None:
+    cluster.shut("stable")
+    first = cluster.ask("remove", member=3, force=True)
+    cluster.reach("stable")
+    with timed_out(cluster, "abort"):
+        cluster.open("stable")
+        cluster.forget("poll")
+        cluster.reach("poll")
+        assert phase(cluster, 1) == "preparing"
+    assert outcome(first) is Outcome.NOT_APPLIED
+
+
+def test_a_command_after_a_cancellation_in_flight_is_checked_as_a_new_one(cluster: Gated) -> None:
+    cluster.shut("stable")
+    cluster.record("demote", member=3)
+    with timed_out(cluster, "abort"):
+        second = arrived(cluster, "demote", member=3, no_wait=True, expect_config=999)
+    assert refusal(second) == Code.PRECONDITION
