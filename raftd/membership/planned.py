@@ -25,7 +25,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import assess, obstacles, own_problems
 from raftd.failpoints import hit
 from raftd.membership.roll_call import POLL_SECONDS, RollCall
-from raftd.membership.target import Kind, Target, kept_as_learners, reached, target_of
+from raftd.membership.target import Kind, Target, holds, kept_as_learners, reached, target_of
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
@@ -169,7 +169,9 @@ class PlannedChange:
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""
         planned = self.request
-        return planned is not None and change_in_words(planned) == change_in_words(request)
+        if planned is None or holds(planned) != holds(request):
+            return False
+        return change_in_words(planned) == change_in_words(request)
 
     def target(self) -> ConfState | None:
         """Return the target configuration of the planned change; None if there is none."""

@@ -71,3 +71,10 @@ def test_a_command_after_a_cancellation_in_flight_is_checked_as_a_new_one(cluste
     with timed_out(cluster, "abort"):
         second = arrived(cluster, "demote", member=3, no_wait=True, expect_config=999)
     assert refusal(second) == Code.PRECONDITION
+
+
+def test_a_waiting_begin_does_not_become_one_that_finalizes(cluster: Gated) -> None:
+    cluster.shut("stable")
+    cluster.record("begin", voters=[1, 2])
+    second = cluster.ask("begin", voters=[1, 2], auto_finalize=True, no_wait=True)
+    assert refusal(second) == Code.CONF_PENDING
