@@ -201,6 +201,10 @@ class Membership:
     ) -> MemberChangeReply | None:
         known, former_plan = member_ids(before), self.planned.request
         if (continues := self.checks.continues(request, before)) or is_begun(request, before):
+            if not continues:
+                if not self.planned.is_current():
+                    return None
+                self.checks.require_lasting(request, before)
             for node_id, address in (await self._addresses.verify(request, known)).items():
                 await self._addresses.replicate(request, node_id, address, deadline)
             if continues:

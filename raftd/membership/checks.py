@@ -86,6 +86,7 @@ class Checks:
             reply = self._outcomes.preview_end(request, now)
             proposed = frozenset(now.voters)
         elif is_begun(request, now):
+            self.require_lasting(request, now)
             reply = self._outcomes.with_current_state(
                 MemberChangeReply(unchanged=reached(request, now))
             )
@@ -183,6 +184,16 @@ class Checks:
             "`raftctl member abort`",
             retryable=False,
         )
+
+    def require_lasting(self, request: MemberChangeRequest, now: ConfState) -> None:
+        """Refuse a request that ``now`` satisfies, if the planned change is about to undo that."""
+        if (after := self._planned.target()) is not None:
+            after.removed.extend(now.removed)
+            is_undone = not is_begun(request, after)
+        else:
+            is_undone = holds(request) and bool(now.voters_outgoing)  # By a planned finalize.
+        if is_undone:
+            self.is_in_progress(request)
 
     def joint_to_end(self, request: MemberChangeRequest) -> ConfState:
         """Return the joint configuration; AdminError if there is none that the request may end."""

@@ -95,9 +95,8 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
         return node_id in voters or node_id in now.awaiting_promotion
     if kind in (Kind.ADD, Kind.ADD_VOTER, Kind.PROMOTE):
         return node_id in voters
-    if kind == Kind.ADD_LEARNER:
-        return node_id in learners and node_id not in now.awaiting_promotion
-    return kind == Kind.DEMOTE and node_id in learners
+    stays_learner = node_id in learners and node_id not in now.awaiting_promotion
+    return kind in (Kind.ADD_LEARNER, Kind.DEMOTE) and stays_learner
 
 
 def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:

@@ -78,3 +78,23 @@ def test_a_waiting_begin_does_not_become_one_that_finalizes(cluster: Gated) -> N
     cluster.record("begin", voters=[1, 2])
     second = cluster.ask("begin", voters=[1, 2], auto_finalize=True, no_wait=True)
     assert refusal(second) == Code.CONF_PENDING
+
+
+def test_a_learner_that_awaits_promotion_is_not_called_demoted(cluster: Gated) -> None:
+    cluster.await_promotion()
+    assert outcome(cluster.ask("demote", member=4)) is Outcome.NOT_APPLIED
+
+
+def test_a_begin_is_refused_once_its_finalize_is_recorded(cluster: Gated) -> None:
+    cluster.ask("begin", voters=[1, 2]).result()
+    cluster.shut("joint")
+    cluster.record("finalize")
+    assert refusal(cluster.ask("begin", voters=[1, 2])) == Code.CONF_PENDING
+
+
+def test_a_satisfied_request_is_refused_if_the_plan_undoes_it(cluster: Gated) -> None:
+    cluster.shut("stable")
+    cluster.record("remove", member=3)
+    assert refusal(cluster.ask("change", voters=[1, 2, 3])) == Code.CONF_PENDING
+    assert refusal(cluster.ask("add", member=3, dry_run=True)) == Code.CONF_PENDING
+    assert cluster.ask("add", member=2).result().unchanged
