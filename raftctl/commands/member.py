@@ -9,12 +9,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from raftctl.command import Group, argument, command, option
+from raftctl.errors import CtlError
 from raftctl.options import ADDRESS, ADDRESSES, FROM_ONE, NODE_ID, NODE_IDS
 from raftctl.output import Styled, format_ids, format_ms
 from raftctl.session import Session
 from raftctl.text import change_text, config_label, config_text, quorum_text, yes
 from raftwire import admin
-from raftwire.errors import WireError
+from raftwire.errors import Code, WireError
 from raftwire.message_json import to_dict
 
 if TYPE_CHECKING:
@@ -356,16 +357,35 @@ def _run_change(
     if dry_run:
         _show(session, preview, extra=extra | _outcome_fields(kind, preview))
         return
-    if kind in ("begin", "change") and "learners" not in fields and preview.after.promotable:
-        # Once promoted, such a learner would be in neither list, and leave without a question.
-        fields.setdefault("expect_config", preview.before.index)
     leaving = _members(preview.before) - _members(preview.after)
     reversible = kind == "begin" and not fields["auto_finalize"]
     if leaving and not reversible:
         _confirm_leaving(session, kind, leaving)
+    if kind in ("begin", "change", "finalize"):
+        # These remove members without naming them, and the question may have taken minutes.
+        index = preview.before.index or _preview_again(session, kind, fields, leaving)
+        fields.setdefault("expect_config", index)
     with _progress(session):
         reply = _request(session, kind, **fields)
     _show(session, reply, headline, advice=advice, extra=extra | _outcome_fields(kind, reply))
+
+
+def _preview_again(
+    session: Session, kind: MemberKind, fields: dict[str, Any], confirmed: set[int]
+) -> int:
+    """Return the configuration's index; raise CtlError if more members would leave by now.
+
+    For a cluster that was never changed, whose configuration has no index to expect.
+    """
+    preview = _request(session, kind, dry_run=True, **fields)
+    if others := _members(preview.before) - _members(preview.after) - confirmed:
+        raise CtlError(
+            Code.PRECONDITION,
+            f"the members have changed meanwhile, and node {format_ids(others)} would leave too; "
+            "nothing was changed",
+            hint="see `raftctl member list`, and repeat the command if you want that",
+        )
+    return preview.before.index
 
 
 def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> None:

@@ -36,8 +36,8 @@ from raftd.membership.status import phase_of
 from raftd.membership.target import (
     Kind,
     is_begun,
-    kept_as_learners,
     leads_to,
+    left_out,
     reached,
 )
 from raftd.storage.entry_text import ids_in_words
@@ -69,7 +69,7 @@ class _Arrival(NamedTuple):
     aborts: int
     accepted_aborts: int
     repeated: MemberChangeRequest | None  # The request, if it asked for the change in progress.
-    kept: frozenset[int]  # See `kept_as_learners`.
+    left_out: frozenset[int]  # The members that it would have removed then.
 
 
 def error_of(error: Error) -> AdminError:
@@ -119,7 +119,7 @@ class Membership:
             self.abort.count,
             self.abort.accepted,
             request if repeats else None,
-            kept_as_learners(request, self._node.raft.prs.to_conf_state()),
+            left_out(request, self._node.raft.prs.to_conf_state()),
         )
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         if not repeats and self.abort.count == arrival.aborts:
@@ -221,10 +221,10 @@ class Membership:
                 end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
             return await self._finalize(end, deadline, arrival)
         target = self.checks.target(request, before)
-        if promoted := arrival.kept & {*before.voters}:
+        if unseen := left_out(request, before) - arrival.left_out:
             raise AdminError(
                 Code.PRECONDITION,
-                f"node {ids_in_words(promoted)} became a voter while this request was being "
+                f"node {ids_in_words(unseen)} was added or promoted while this request was being "
                 "checked, and would be removed by it, so it was not recorded",
                 hint="see `raftctl member list`, and name that node in --voters or --learners",
             )

@@ -64,6 +64,14 @@ def kept_as_learners(request: MemberChangeRequest | None, now: ConfState) -> fro
     return frozenset(now.awaiting_promotion) - {*request.voters}
 
 
+def left_out(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
+    """Return the members that a request removes by not naming them."""
+    if request.kind not in (Kind.BEGIN, Kind.CHANGE):
+        return frozenset()
+    learners = request.learners if request.learners or request.no_learners else now.learners
+    return frozenset(member_ids(now)) - {*request.voters, *learners}
+
+
 def holds(request: MemberChangeRequest) -> bool:
     """Return whether a request asks for a joint configuration that only an operator ends."""
     return request.kind == Kind.BEGIN and not request.auto_finalize

@@ -54,7 +54,7 @@ def test_begin_as_the_manual_writes_it(node: FakeNode, ctl: Ctl) -> None:
             Kind(kind=Kind.BEGIN, voters=[1, 3], addrs={4: "h:7004", 5: "[fd00::5]:7005"},
                  successor=3, auto_finalize=True, expect_config=980, unsafe=True),
         ),
-        ("finalize --wait", Kind(kind=Kind.FINALIZE, wait=True)),
+        ("finalize --wait", Kind(kind=Kind.FINALIZE, wait=True, expect_config=980)),
         ("abort --campaign", Kind(kind=Kind.ABORT, campaign=True)),
         ("add 4 h:7004", Kind(kind=Kind.ADD, id=4, addr="h:7004", wait=True)),
         ("add 4 --no-wait", Kind(kind=Kind.ADD, id=4)),

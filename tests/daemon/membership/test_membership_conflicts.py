@@ -8,11 +8,16 @@ from typing import Any
 
 import pytest
 
+from raftctl.commands import member
 from raftwire import AdminError
 from raftwire.admin import MemberKind
 from raftwire.errors import Code, Outcome
 from tests.daemon.membership.reshaping import (
+    ctl,
+    join,
+    member_status,
     phase,
+    same_configuration,
 )
 from tests.daemon.membership.test_membership_overlap import Answer, Gated, cluster, refusal
 
@@ -98,3 +103,36 @@ def test_a_satisfied_request_is_refused_if_the_plan_undoes_it(cluster: Gated) ->
     assert refusal(cluster.ask("change", voters=[1, 2, 3])) == Code.CONF_PENDING
     assert refusal(cluster.ask("add", member=3, dry_run=True)) == Code.CONF_PENDING
     assert cluster.ask("add", member=2).result().unchanged
+
+
+def test_a_queued_change_removes_no_node_that_another_has_promoted(cluster: Gated) -> None:
+    join(cluster, 4)
+    cluster.ask("add_learner", member=4).result()
+    cluster.shut("stable")
+    cluster.record("promote", member=4, wait=True)
+    cluster.ask_slowly("promote", member=4, wait=True)
+    queued = arrived(cluster, "change", voters=[1, 2])
+    cluster.open("stable")
+    same_configuration(cluster, (1,), voters=[1, 2, 3, 4])
+    cluster.open("probe")
+    assert refusal(queued) == Code.PRECONDITION
+
+
+@pytest.mark.parametrize("command", ["change --voters 1,2", "finalize"])
+def test_only_the_confirmed_members_leave(
+    cluster: Gated, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    def hesitate(*_: object) -> None:
+        if command == "finalize":
+            cluster.ask("abort").result()
+            cluster.ask("begin", voters=[1, 3]).result()
+        else:
+            join(cluster, 4)
+            cluster.ask("add", member=4, wait=True).result()
+
+    if command == "finalize":
+        cluster.ask("begin", voters=[1, 2]).result()
+    monkeypatch.setattr(member, "_confirm_leaving", hesitate)
+    ran = ctl(cluster, 1, "member", *command.split(), "--json")
+    assert not member_status(cluster, 1).config.removed
+    assert ran.json["error"]["code"] == Code.PRECONDITION
