@@ -41,7 +41,7 @@ from raftd.membership.target import (
     reached,
 )
 from raftd.storage.entry_text import ids_in_words
-from raftwire.errors import AdminError, Code, in_lines
+from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _CODES: Final = {
@@ -66,6 +66,7 @@ class _Arrival(NamedTuple):
     """The leader's state when it took a request, whose check can last for seconds."""
 
     term: int
+    applied: int
     aborts: int
     accepted_aborts: int
     repeated: MemberChangeRequest | None  # The request, if it asked for the change in progress.
@@ -116,6 +117,7 @@ class Membership:
         repeats = self.checks.repeats_change(request)
         arrival = _Arrival(
             self._node.leading_term,
+            self._node.cluster.applied,
             self.abort.count,
             self.abort.accepted,
             request if repeats else None,
@@ -124,11 +126,36 @@ class Membership:
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
         if not repeats and self.abort.count == arrival.aborts:
             require_leader(self._node)  # The next leader may take it as a new request.
-        async with self._checking:
-            while (reply := await self._attempt(request, deadline, arrival)) is None:
-                await self._until_step_applied(request, deadline, arrival)
-                await self._until_settled(deadline, False)
-            return reply
+        try:
+            async with self._checking:
+                while (reply := await self._attempt(request, deadline, arrival)) is None:
+                    await self._until_step_applied(request, deadline, arrival)
+                    await self._until_settled(deadline, False)
+                return reply
+        except AdminError as error:
+            denies = error.code == Code.CANCELLED and error.outcome is Outcome.NOT_APPLIED
+            if denies and repeats and not request.repeats_after:
+                await self._require_aborted(request, deadline, arrival)
+            raise
+
+    async def _require_aborted(
+        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+    ) -> None:
+        """Wait for the abort of the change that a request repeats: its entry may still be lost."""
+
+        def is_decided() -> bool:
+            leads = self._node.leading_term == arrival.term
+            goes_on = leads and self.checks.repeats_change(request)
+            return not goes_on or self.planned.was_aborted_after(arrival.applied)
+
+        await self._node.until(is_decided, deadline)
+        if not self.planned.was_aborted_after(arrival.applied):
+            raise AdminError(
+                Code.CANCELLED,
+                "an abort has ended this request, but may not have ended the change in progress",
+                hint="see `raftctl member status`",
+                outcome=Outcome.UNKNOWN,
+            )
 
     async def _attempt(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival

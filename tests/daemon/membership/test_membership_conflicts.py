@@ -136,3 +136,17 @@ def test_only_the_confirmed_members_leave(
     ran = ctl(cluster, 1, "member", *command.split(), "--json")
     assert not member_status(cluster, 1).config.removed
     assert ran.json["error"]["code"] == Code.PRECONDITION
+
+
+def test_a_rollback_that_may_be_lost_denies_no_second_command(cluster: Gated) -> None:
+    cluster.shut("stable", "joint")
+    cluster.record("demote", member=3)
+    second = cluster.ask_slowly("demote", member=3)
+    cluster.open("stable")
+    cluster.reach("joint")
+    cluster[2].kill()
+    cluster[3].kill()
+    cluster.ask("abort")
+    cluster.reach("abort")
+    cluster.open("probe")
+    assert outcome(second) is Outcome.UNKNOWN
