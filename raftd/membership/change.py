@@ -6,6 +6,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from raft import ConfChangeError, ConfChangeReason, Error, InvalidState, ProposalDropped
@@ -18,6 +19,7 @@ from raftd.consensus.tolerance import own_problems, repairs
 from raftd.membership.abort import Abort
 from raftd.membership.addresses import AddressBook
 from raftd.membership.checks import Checks, judge_change, repair_missing
+from raftd.membership.endings import may_be_finalized_after
 from raftd.membership.given_addresses import GivenAddresses
 from raftd.membership.outcome import Outcomes, superseded
 from raftd.membership.planned import PlannedChange
@@ -142,14 +144,10 @@ class Membership:
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> None:
         """Wait for the abort of the change that a request repeats: its entry may still be lost."""
-
-        def is_decided() -> bool:
-            leads = self._node.leading_term == arrival.term
-            goes_on = leads and self.checks.repeats_change(request)
-            return not goes_on or self.planned.was_aborted_after(arrival.applied)
-
-        await self._node.until(is_decided, deadline)
-        if not self.planned.was_aborted_after(arrival.applied):
+        node, goes_on = self._node, partial(self.checks.repeats_change, request)
+        await node.until(lambda: not goes_on() or node.leading_term != arrival.term, deadline)
+        is_done = request.kind != Kind.FINALIZE and reached(request, node.cluster.configuration())
+        if goes_on() or is_done or may_be_finalized_after(node, arrival.applied):
             raise AdminError(
                 Code.CANCELLED,
                 "an abort has ended this request, but may not have ended the change in progress",
@@ -348,7 +346,7 @@ class Membership:
             return reply
         self._require_not_overtaken(arrival)
         if has_ended:
-            raise superseded(now, may_be_done=True)
+            raise superseded(now)
         if self._node.unapplied("ROLLBACK"):
             raise AdminError(
                 Code.CANCELLED,

@@ -8,11 +8,16 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from raft.eraftpb import ConfState, member_ids
+from raft.eraftpb import (
+    ConfState,
+    member_ids,
+)
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import FutureClient
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
+from raftd.membership.endings import endings_after, may_be_finalized_after
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
@@ -70,7 +75,9 @@ class Outcomes:
         elif request.kind != Kind.ABORT:
             await self._until(lambda: self._is_complete(request, reply), deadline, view)
             now = self._node.cluster.configuration()
-            if not reached(request, now):
+            is_own_removal = request.kind == Kind.REMOVE and request.id == self._node.id
+            is_removed = self._node.cluster.status is MemberStatus.REMOVED
+            if not (reached(request, now) or (is_own_removal and is_removed)):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         # Otherwise the reply is about voters that nobody has waited for.
@@ -96,10 +103,14 @@ class Outcomes:
             raise superseded(now)
 
     async def aborted(
-        self, plan: MemberChangeRequest, before: ConfState, deadline: float
+        self, plan: MemberChangeRequest, before: ConfState, applied: int, deadline: float
     ) -> MemberChangeReply:
-        """Wait until ``plan`` is gone, and return the reply to an abort whose answer was lost."""
+        """Wait until ``plan`` is gone, and return the reply to an abort whose answer was lost.
+
+        ``before`` and ``applied`` are this node's configuration and index when it was asked.
+        """
         node = self._node
+        await self._catch_up(deadline)
         await self._until(
             lambda: (
                 node.cluster.outside
@@ -112,15 +123,37 @@ class Outcomes:
             raise not_joint(Kind(kind=Kind.ABORT), now)  # The promotion needs no plan.
         if reached(plan, now) or {*now.voters} != {*(before.voters_outgoing or before.voters)}:
             raise superseded(now)
+        since = before.begin_index - 1 if before.voters_outgoing else applied
+        if node.cluster.outside or may_be_finalized_after(node, since):
+            raise superseded(now)
         return self.with_current_state(MemberChangeReply())
 
     async def ended(
-        self, request: MemberChangeRequest, before: ConfState, deadline: float
+        self, request: MemberChangeRequest, before: ConfState, applied: int, deadline: float
     ) -> MemberChangeReply:
-        """Wait for a finalize or an abort to take effect, and return its reply; see `complete`."""
-        reply = self.preview_end(request, before)
+        """Wait for a finalize or an abort to take effect, and return its reply; see `aborted`."""
+        node, reply = self._node, self.preview_end(request, before)
+        await self._catch_up(deadline)
         await self.until_ended(reply, deadline)
+        if request.kind == Kind.ABORT:
+            is_sure = not may_be_finalized_after(node, applied)
+        elif (endings := endings_after(node, applied)) is None:
+            is_sure = node.cluster.status is MemberStatus.REMOVED  # Only a Finalize removes.
+        else:
+            is_sure = not endings.rolled_back
+        if not is_sure:
+            raise superseded(node.cluster.configuration())
         return reply
+
+    async def _catch_up(self, deadline: float) -> None:
+        """Apply all that is committed: a member that lags may know only of an earlier change."""
+        node, client = self._node, FutureClient()
+        try:
+            await client.result(node.read(client, 0, None, deadline - node.loop.time()))
+        except AdminError as error:
+            if not node.cluster.outside:
+                error.retryable = False  # It could end a later change.
+                raise
 
     def _has_applied(self, index: int) -> bool:
         return self._node.raft.raft_log.applied >= index
@@ -167,16 +200,22 @@ class Outcomes:
         """Raise AdminError for a change that is not in force here, unless it removed this node.
 
         A removed node may not receive the last entry of the change, so its removal is the evidence.
-        That holds only for a change that leaves this node out.
+        That holds only if the change leaves this node out, and the others are those of the change.
         """
         node, after = self._node, reply.after
         if node.cluster.status is not MemberStatus.REMOVED:
-            raise superseded(now, may_be_done=not _looks_aborted(reply, now))
-        if node.id in (*after.voters, *after.learners, *after.learners_next):
+            endings = endings_after(node, reply.index)
+            may_be_reversed = endings is None or endings.finalized + endings.promoted > 1
+            raise superseded(now, may_be_done=may_be_reversed or not _looks_aborted(reply, now))
+        members = {*now.voters}, {*now.learners, *now.learners_next}
+        if now.voters_outgoing and node.id not in member_ids(now):  # The next change has begun.
+            members = {*now.voters_outgoing}, {*now.learners_outgoing}
+        stays = node.id in (*after.voters, *after.learners, *after.learners_next)
+        if stays or members != ({*after.voters}, {*after.learners}):
             raise AdminError(
                 Code.NOT_MEMBER,
-                f"node {node.id} was removed by another request, and cannot tell whether this "
-                "change will be completed",
+                f"node {node.id} was removed, perhaps by another request, and cannot tell whether "
+                "this change will be completed",
                 hint="ask a member: raftctl member status",
                 outcome=Outcome.UNKNOWN,
                 retryable=False,
@@ -267,7 +306,7 @@ def _looks_aborted(reply: MemberChangeReply, now: ConfState) -> bool:
     }
 
 
-def superseded(now: ConfState, *, may_be_done: bool = False) -> AdminError:
+def superseded(now: ConfState, *, may_be_done: bool = True) -> AdminError:
     """Return the error for a change that another request has ended.
 
     A member may apply several changes at once, so the change ``may_be_done`` and followed by

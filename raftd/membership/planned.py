@@ -162,13 +162,6 @@ class PlannedChange:
         overtaken = request.repeats_after < changed_at and not self.is_recorded(request)
         return bool(self._holders) or overtaken
 
-    def was_aborted_after(self, index: int) -> bool:
-        """Return whether a change was surely given up after ``index``, and no step has followed."""
-        raft, aborted_at = self._node.raft, self._applier.aborted_at
-        # The applier assumes an abort at the index of each snapshot.
-        is_sure = aborted_at >= raft.raft_log.first_index()
-        return is_sure and aborted_at > index and aborted_at >= raft.prs.config_index
-
     def may_undo_address(self, request: MemberChangeRequest, node_id: int) -> bool:
         """Return whether a repeated request's address for a member could replace a later one."""
         return 0 < request.repeats_after < self._applier.address_set_at.get(node_id, 0)

@@ -107,9 +107,9 @@ class MembershipService(HandlerGroup):
                 if lost and error.code == Code.NOT_JOINT:
                     try:
                         if change.kind == _Kind.ABORT and plan and prepares:
-                            return await membership.outcomes.aborted(plan, before, end)
-                        if before.voters_outgoing:
-                            return await membership.outcomes.ended(change, before, end)
+                            return await membership.outcomes.aborted(plan, before, applied, end)
+                        if before.voters_outgoing and not prepares:
+                            return await membership.outcomes.ended(change, before, applied, end)
                     except AdminError as other_end:
                         # The first attempt may have succeeded, before a later change.
                         other_end.outcome = Outcome.UNKNOWN

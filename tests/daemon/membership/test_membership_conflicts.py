@@ -15,11 +15,13 @@ from raftwire.errors import Code, Outcome
 from tests.daemon.membership.reshaping import (
     ctl,
     join,
+    lead,
     member_status,
     phase,
     same_configuration,
 )
 from tests.daemon.membership.test_membership_overlap import Answer, Gated, cluster, refusal
+from tests.harness.processes import wait_for
 
 __all__ = ["cluster"]
 
@@ -150,3 +152,41 @@ def test_a_rollback_that_may_be_lost_denies_no_second_command(cluster: Gated) ->
     cluster.reach("abort")
     cluster.open("probe")
     assert outcome(second) is Outcome.UNKNOWN
+
+
+def test_a_change_that_was_made_and_reversed_is_not_denied(cluster: Gated) -> None:
+    lead(cluster, 2)
+    cluster.shut("outcome")
+    first = cluster.ask("demote", member=3)
+    same_configuration(cluster, (1, 2), voters=[1, 2])
+    cluster.ask("promote", at=2, member=3, wait=True).result()
+    same_configuration(cluster, (1, 2), voters=[1, 2, 3])
+    cluster.open("outcome")
+    assert outcome(first) is not Outcome.NOT_APPLIED
+
+
+def test_a_removal_by_another_change_is_no_success(cluster: Gated) -> None:
+    cluster.shut("stable", "outcome")
+    first = cluster.ask("change", voters=[2])
+    cluster.reach("outcome")
+    cluster.ask("abort", at=2).result()
+    lead(cluster, 2)
+    cluster.ask("remove", at=2, member=1).result()
+    wait_for("the removal", lambda: cluster[1].status().role == "removed")
+    cluster.open("outcome")
+    assert outcome(first) is not Outcome.APPLIED
+
+
+def test_a_lost_abort_does_not_report_the_end_of_an_earlier_change(cluster: Gated) -> None:
+    join(cluster, 4)
+    cluster.ask("add_learner", member=4).result()
+    cluster.shut("stable")
+    cluster.record("demote", member=3)
+    cluster.shut("lost")
+    abort = cluster.ask("abort")
+    cluster.reach("lost")
+    cluster.ask("abort", at=2).result()
+    cluster.open("stable")
+    cluster.ask("remove", member=4).result()
+    cluster.open("lost")
+    assert outcome(abort) is Outcome.UNKNOWN
