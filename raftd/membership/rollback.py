@@ -37,6 +37,8 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
         # Retry: others may have voted in this term already, or still follow a dead leader.
         patience = min(give_up, loop.time() + random.uniform(0.5, 1.0) * node.election_timeout)  # noqa: S311
         if not await node.until(decided, patience) and loop.time() >= give_up:
+            if raft.campaigns_for_rollback:
+                node.step_down()  # Or late votes would roll back after this refusal.
             raise _not_elected(node, old)
 
 

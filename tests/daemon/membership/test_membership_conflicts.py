@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -190,3 +191,13 @@ def test_a_lost_abort_does_not_report_the_end_of_an_earlier_change(cluster: Gate
     cluster.ask("remove", member=4).result()
     cluster.open("lost")
     assert outcome(abort) is Outcome.UNKNOWN
+
+
+def test_a_campaign_ends_with_the_abort_that_it_has_failed(cluster: Gated) -> None:
+    cluster.ask("begin", voters=[1, 3]).result()
+    cluster.catch_up()
+    cluster[3].kill()
+    wait_for("no leader", lambda: not (cluster[1].status().leader or cluster[2].status().leader))
+    cluster[2].signal(signal.SIGSTOP)
+    assert outcome(cluster.ask("abort", seconds=0.3, campaign=True)) is Outcome.NOT_APPLIED
+    assert phase(cluster, 1) == "joint"
