@@ -16,6 +16,7 @@ from raftd.consensus import health
 from raftd.member import Member
 from raftd.membership.preview import configuration_message
 from raftd.membership.status import next_step
+from raftd.membership.target import kept_as_learners
 from raftd.state_machine.registry import BUILT_IN
 from raftd.telemetry.timing import now_ms
 from raftd.version import __version__
@@ -310,6 +311,9 @@ def member_status_reply(member: Member) -> pb.MemberStatusReply:
         reply.planned.CopyFrom(configuration_message(target))
     if node.is_leader:
         reply.waits_for.update(dict.fromkeys(state.awaiting_promotion, "is about to be promoted"))
+        postponed = kept_as_learners(planned.request, state)
+        for learner in state.awaiting_promotion if state.voters_outgoing else postponed:
+            reply.waits_for[learner] = "is promoted after the change in progress"
         reply.waits_for.update({k: problem.what for k, problem in planned.waits_for().items()})
         behind = {*members.learner_ids(), *reply.waits_for}
         reply.catching_up.extend(row for row in progress_reply(member).rows if row.id in behind)

@@ -201,3 +201,10 @@ def test_a_campaign_ends_with_the_abort_that_it_has_failed(cluster: Gated) -> No
     cluster[2].signal(signal.SIGSTOP)
     assert outcome(cluster.ask("abort", seconds=0.3, campaign=True)) is Outcome.NOT_APPLIED
     assert phase(cluster, 1) == "joint"
+
+
+def test_the_status_says_that_a_promotion_waits_for_a_change(cluster: Gated) -> None:
+    cluster.await_promotion()
+    cluster.shut("stable")
+    cluster.record("change", voters=[1, 2])
+    assert "after the change" in member_status(cluster, 1).waits_for[4]
