@@ -49,7 +49,7 @@ class Abort:
         node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
 
         def is_settled() -> bool:
-            # A Rollback needs only the old voters, and ends any plan that precedes it.
+            # Entries in flight may need the new voters, which a Rollback does not.
             return node.raft.prs.is_in_membership_change() or self._planned.is_current()
 
         # From the first moment: the wait for a Begin must not end with its Finalize.
@@ -98,7 +98,12 @@ class Abort:
         if planned.request is not None:
             if not node.is_leader:
                 raise self._leadership_lost()
-            reply.index = await planned.record(None, deadline - node.loop.time())
+            try:
+                reply.index = await planned.record(None, deadline - node.loop.time())
+            except AdminError as error:
+                if before.voters_outgoing:  # Half of the abort is done.
+                    error.outcome = Outcome.UNKNOWN
+                raise
         return self._outcomes.with_current_state(reply)
 
     async def _leave_joint(self, before: ConfState, deadline: float) -> None:
@@ -112,7 +117,7 @@ class Abort:
         only_prepares = prepares(self._planned.request, before)
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
         if not (has_ended() or is_ending):
-            self._planned.roll_back()
+            node.call(node.raw.propose_rollback)
         self.accepted += 1
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
         if has_ended():

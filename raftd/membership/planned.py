@@ -222,11 +222,6 @@ class PlannedChange:
             command.plan_change.cluster_id = self._cluster_id
         return command
 
-    def roll_back(self) -> None:
-        """Append the Rollback of the joint configuration, which also ends the plan."""
-        node, context = self._node, self._context(MemberInfo(ends_plan=True))
-        node.call(lambda: node.raw.propose_rollback(context))
-
     def forget_force(self) -> None:
         """A change is being aborted: its --force must not hold for a later one."""
         self._forced = frozenset()

@@ -53,7 +53,6 @@ plant(
     "combined-abort-keeps-the-plan",
     "an abort rolls back the step that adds learners, and the change goes on",
     "abort_final",
-    ("raftd.membership.planned:PlannedChange.roll_back", "ends_plan=True", ""),
     (f"{_ABORT}._finish", "if planned.request is not None:", "if not before.voters_outgoing:"),
     needs=_with("operator"),
 )
