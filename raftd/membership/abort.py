@@ -4,9 +4,10 @@ An abort succeeds only when both the plan and the joint configuration are gone, 
 change can follow the answer.
 """
 
+import asyncio
 from typing import Final
 
-from raft.eraftpb import ConfState
+from raft.eraftpb import ConfState, MsgTimeoutNow
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
@@ -16,6 +17,7 @@ from raftd.membership.target import prepares, reached
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
+_TURN_SECONDS: Final = 0.001
 _REPEAT: Final = "see `raftctl member status`, and repeat the command if the change is still there"
 
 
@@ -113,6 +115,9 @@ class Abort:
         def has_ended() -> bool:
             return prs.config_index > before.config_index
 
+        # A successor that is told to campaign must have the whole log when that message leaves.
+        while _is_handing_over(node) and node.loop.time() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_TURN_SECONDS)
         # The step that adds a plan's newcomers as learners may end either way.
         only_prepares = prepares(self._planned.request, before)
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
@@ -140,6 +145,10 @@ class Abort:
             hint=_REPEAT,
             outcome=Outcome.UNKNOWN,
         )
+
+
+def _is_handing_over(node: RaftLoop) -> bool:
+    return any(message.msg_type == MsgTimeoutNow for message in node.raft.msgs)
 
 
 def _overtaken() -> AdminError:

@@ -455,3 +455,27 @@ def test_an_abort_that_has_rolled_back_is_not_denied(cluster):
     hand_over(run, 1, 2)
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error.outcome is Outcome.UNKNOWN
+
+
+def test_a_rollback_does_not_overtake_the_order_to_take_over(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    assert run.wait(1000.0, lambda: run.world.nodes[2].applied == run.world.checker.committed)
+    leader, real = run.world.nodes[1], run.world.nodes[1].planned.forget_force
+    leader.planned.forget_force = lambda: (real(), leader.engine.transfer_leader(2))
+    done(run, 1, kind=Change.ABORT)
+
+
+def test_a_begin_does_not_claim_a_joint_configuration_that_ends_by_itself(cluster):
+    run = cluster(delay_ms=10.0)
+    leader = run.world.nodes[1]
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.CHANGE, voters=[1, 2]))
+    assert run.wait(3000.0, lambda: leader.raft.membership_log)
+    with leader.planned.holding():
+        assert change(run, 1, kind=Change.BEGIN, voters=[1, 2]).error.code == Code.ALREADY_JOINT
+
+
+def test_a_plan_in_flight_outlives_its_command(cluster):
+    run = cluster(delay_ms=100.0)
+    assert change(run, 1, 0.02, kind=Change.DEMOTE, id=3).error.outcome is Outcome.UNKNOWN
+    assert change(run, 1, kind=Change.DEMOTE, id=2).error.code == Code.CONF_PENDING
