@@ -104,7 +104,12 @@ EXPECTED_OF_OPERATOR: Final = frozenset(
 PAIRS: Final = frozenset(f"met_{a}+{b}" for a, b in combinations(sorted(MECHANISMS), 2))
 """For each pair of mechanisms, how often one acted within two seconds of the other."""
 
-_OF_OPERATOR: Final = EXPECTED_OF_OPERATOR | {"aborted", "drill_after_done", "drill_of_abort"}
+_OF_OPERATOR: Final = EXPECTED_OF_OPERATOR | {
+    "aborted",
+    "answer_overlapped",
+    "drill_after_done",
+    "drill_of_abort",
+}
 _OF_SECTORS: Final = frozenset({"committed_entries_lost", "all_incomplete", "loss_proven"})
 _OF_WRONG: Final = frozenset({"contained", "repaired", "backup_refused", "frame_damaged"})
 

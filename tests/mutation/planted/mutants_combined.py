@@ -4,6 +4,7 @@ from tests.mutation.planted.mutants import plant
 
 _ABORT = "raftd.membership.abort:Abort"
 _CHANGE = "raftd.membership.change:Membership"
+_CHECKS = "raftd.membership.checks:Checks"
 _LOST = "raftd.consensus.lost_entries:LostEntries"
 _WITNESSES = "raftd.duties.witnesses:Witnesses"
 _SERVICE = "raftd.service.handlers.membership:MembershipService"
@@ -52,7 +53,7 @@ plant(
 plant(
     "combined-abort-keeps-the-plan",
     "an abort rolls back the step that adds learners, and the change goes on",
-    "abort_final",
+    "abort_final answer_done",
     (f"{_ABORT}._finish", "if planned.request is not None:", "if not before.voters_outgoing:"),
     needs=_with("operator"),
 )
@@ -217,4 +218,39 @@ plant(
     "I11",
     ("raftd.consensus.read_lease:ReadLease._stored_us", "0 if data is None", "0 if True"),
     needs={"profile": "unequal-timeouts"},
+)
+plant(
+    "combined-check-outlives-a-step",
+    "a plan is recorded although the configuration has changed during its check",
+    "plan_kept answer_done",
+    (f"{_CHANGE}._has_moved_on", "not (is_same and self.planned.is_current())", "False"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-finalize-replaces-the-plan",
+    "a finalize ends the step that adds learners, and with it the change",
+    "plan_kept answer_done",
+    (f"{_CHECKS}.joint_to_end", "self.is_in_progress(request)", "pass"),
+    needs=_with("operator"),
+)
+plant(
+    "combined-begin-is-not-held",
+    "a begin has nothing to do in a joint configuration that ends by itself",
+    "test",
+    ("raftd.membership.target:is_begun", " and not (holds(request) and now.auto_leave)", ""),
+    needs=_test("a_begin_does_not_claim_a_joint_configuration_that_ends_by_itself"),
+)
+plant(
+    "combined-plan-in-flight-forgotten",
+    "the entry of a command that has timed out counts for nothing",
+    "test",
+    ("raftd.membership.planned:PlannedChange.is_current", " or is_abandoned", ""),
+    needs=_test("a_plan_in_flight_outlives_its_command"),
+)
+plant(
+    "combined-nothing-to-do-against-the-plan",
+    "a request has nothing to do while the opposite change waits",
+    "answer_done",
+    (f"{_CHECKS}.require_lasting", "if is_undone:", "if False:"),
+    needs=_with("operator"),
 )

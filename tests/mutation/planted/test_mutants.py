@@ -38,7 +38,7 @@ QUICK: Final = (
     ("snapshot-without-data", 6, "I13"),
     ("transfer-to-a-lagging-node", 0, "I14"),
     ("window-not-freed", 2, "liveness"),
-    ("change-finalized-at-once", 28, "change_rollback"),
+    ("change-finalized-at-once", 62, "change_rollback"),
 )
 """At least one planted bug for each check of the simulator."""
 NEIGHBOURS: Final = 25

@@ -136,6 +136,11 @@ class FullNode(EngineNode):
         )
         return self, (self.snapshots.consider,)
 
+    async def _probe(self, node_id, address):
+        if self.world.probe_seconds:
+            await asyncio.sleep(self.world.probe_seconds)
+        await super()._probe(node_id, address)
+
     # -- Writes --------------------------------------------------------------------------------
 
     def _shadowed(self, write):
@@ -274,6 +279,8 @@ class FullWorld(World):
         """The nodes whose state has ever been wrong."""
         self.deleted = set()
         """The nodes that the operator has switched off for good."""
+        self.probe_seconds = 0.0
+        """The duration of a probe, during which the steps of a change go on."""
         self.rollout = timeouts.choice(ROLLOUTS)
         """The election timeout of the next starts; 0: each node draws its own."""
         super().__init__(settings, timeouts)

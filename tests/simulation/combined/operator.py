@@ -8,6 +8,8 @@
 ``done_final``
     After DONE the removed nodes may be deleted at once. The others then survive the loss of a
     minority and a power cut, and serve again by themselves.
+
+These need a command that runs alone. `tests.simulation.operating.answers` checks all answers.
 """
 
 from __future__ import annotations
@@ -22,11 +24,16 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.harness.checkers import FINALIZE, Conf, read_change
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.combined.mechanism import Mechanism
-from tests.simulation.operating.commands import draw_command
+from tests.simulation.operating.commands import draw_command, draw_variant
 
 _NODES_MAX = 9
 _COMMAND_SECONDS = (1.0, 6.0)
 """A command that has timed out no longer helps the cluster along."""
+_HASTY_SECONDS = (0.02, 0.1, 1.0, 6.0, 6.0, 6.0)
+"""The short ones end while the command's entry is in flight."""
+_PROBE_SECONDS = (0.0, 0.02, 0.2, 1.0)
+_RIVALS = (0, 0, 4, 12)
+"""Commands in a storm that a second operator sends just after those of the first."""
 _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
 
 
@@ -49,6 +56,7 @@ class Operator(Mechanism):
         self._unanswered = {}  # Their nodes and incarnations, by number.
         self._overlaps = False  # Whether the last of them came during another change.
         self._aborted = None  # The configuration at the last ABORTED.
+        self._rivals = 0  # How many of `_RIVALS` are left.
 
     def _conf(self):
         return self.world.checker.conf
@@ -80,10 +88,42 @@ class Operator(Mechanism):
                 command = self._change_to(Change.CHANGE, {*conf.voters, *self._newcomers(2)})
             elif newcomers and chance > 0.75:
                 command = self._move(rng.choice((Change.BEGIN, Change.CHANGE)), newcomers)
+            if self._rivals and rng.random() < 0.3:
+                command.expect_config = world.checker.conf_points[-1]
             self._send(node_id, command)
+
+    def _send_rival(self, earlier):
+        if (node := self.some_node()) is None:
+            return
+        if self.rng.random() < 0.25:
+            self._send(node.id, Change(kind=Change.ABORT))
+            self._plan_rivals(earlier)
+        else:
+            self._send(node.id, draw_variant(self.rng, earlier, self._conf()))
+
+    def _plan_rivals(self, command):
+        for _ in range(min(self._rivals, self.rng.choice((1, 2)))):
+            self._rivals -= 1
+            pause = self.rng.choice((10.0, 100.0, 300.0, 1500.0)) * self.rng.random()
+            self.later(pause, partial(self._send_rival, command))
+
+    def _add_absent_node(self, leader):
+        """Leave a promotion pending until some time in the storm. Checks probe such a node."""
+        run = self.run
+        for node_id in self._newcomers(1):
+            run.tell(f"kill {node_id}")
+            run.kill(node_id)
+            address = leader.where_all_are()[node_id]
+            self._send(leader.id, Change(kind=Change.ADD, id=node_id, addr=address))
+            run.wait(3000.0, lambda: self._conf().marked and not self.is_in_force())
+            self.later(run.between((0.0, 1500.0)), partial(run.mend, node_id))
 
     def before_storm(self):
         run, leader = self.run, self.world.leader()
+        if rivals := self.rng.choice(_RIVALS):
+            if leader in self.running() and self.rng.random() < 0.4:
+                self._add_absent_node(leader)
+            self._rivals, self.world.probe_seconds = rivals, self.rng.choice(_PROBE_SECONDS)
         if self.is_in_force() or leader not in self.running() or self.rng.random() < 0.55:
             self.later(run.between((0.0, 500.0)), self.strike)
         elif newcomers := self._newcomers(self.rng.choice((1, 2, 3))):
@@ -133,6 +173,7 @@ class Operator(Mechanism):
 
     def _send(self, node_id, command):
         flags = " --force" * command.unsafe + " --wait" * command.wait
+        flags += " --no-wait" * command.no_wait + " --auto-finalize" * command.auto_finalize
         self.run.tell(f"at node {node_id}: {change_in_words(command)}{flags}")
         if command.kind != Change.ABORT:
             self._changes += 1
@@ -140,7 +181,11 @@ class Operator(Mechanism):
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
-        seconds = self.rng.choice(_COMMAND_SECONDS)
+            self._plan_rivals(command)
+        seconds = self.rng.choice(_HASTY_SECONDS if self._rivals else _COMMAND_SECONDS)
+        if not self.world.nodes[node_id].raft.is_leader():
+            # Or it could reach the leader after its answer, and after a command that seems alone.
+            seconds = max(seconds, min(_COMMAND_SECONDS))
         # A relayed request leaves the leader 77 % of its time; the rest is for the answer's way.
         before = _Before(self._conf(), self._plan(), self.run.now + 760 * seconds)
         then = partial(self._answered, command, self._changes, before)
@@ -182,6 +227,8 @@ class Operator(Mechanism):
             timed_out = run.now > before.nearly_timed_out_at
             if refused and not timed_out and self._can_be_aborted(before):
                 raise run.violation("abort_refused", "an abort is refused, but is not too late")
+        elif command.no_wait:
+            return  # Its answer says only that the change is recorded.
         elif error is None and not self._conf().joint and self._conf().voters != before.conf.voters:
             reply = answer.response.member_change
             if {*reply.after.voters} == self._conf().voters and self.rng.random() < 0.5:
@@ -228,6 +275,7 @@ class Operator(Mechanism):
         self._aborted = None
 
     def calm(self):
+        self._rivals, self.world.probe_seconds = 0, 0.0
         conf = self._conf()
         if conf.joint and conf.new_voters - conf.voters and self.rng.random() < 0.5:
             self._drill_of_abort()

@@ -188,6 +188,7 @@ class CombinedRun(OperatorRun):
 
     def after_step(self):
         super().after_step()
+        self.world.answers.catch_up()
         checker = self.world.checker
         logged = sum(len(n.raft.membership_log) for n in self.world.nodes.values() if n.up)
         moments = (len(checker.leaders), len(checker.confs), logged)

@@ -31,15 +31,41 @@ def ask(world, node_id, seconds, then=lambda answer: None, **body):
 
     async def asking(service):
         caller = InProcessCaller(service.answers, _OPERATOR, Account(limited=False))
-        service.serve(caller, Request(id=1, deadline_ms=int(seconds * 1000), **body))
+        request, sent = Request(id=1, deadline_ms=int(seconds * 1000), **body), None
+        if request.HasField("member_change"):
+            sent = world.answers.sent(world.nodes[node_id], request.member_change)
+        service.serve(caller, request)
         try:
             answer.response = await caller.answer()
         except AdminError as error:
             answer.error = error
         then(answer)
+        if sent is not None:
+            world.answers.answered(sent, answer)
 
     world.perform(node_id, lambda node: node.run_task(asking(node.service)))
     return answer
+
+
+def draw_variant(rng, earlier, conf):
+    """Return an earlier command again, perhaps with other options; or one that contradicts it."""
+    command, chance = Change(), rng.random()
+    command.CopyFrom(earlier)
+    if chance < 0.45:
+        return command
+    if chance < 0.65:
+        command.wait, command.no_wait = rng.random() < 0.5, rng.random() < 0.3
+        if command.voters:
+            command.kind = rng.choice((Change.BEGIN, Change.BEGIN, Change.CHANGE))
+            command.auto_finalize = command.kind == Change.BEGIN and rng.random() < 0.5
+        return command
+    if chance < 0.75:
+        return Change(kind=Change.FINALIZE)
+    if chance < 0.85:
+        return Change(kind=rng.choice((Change.BEGIN, Change.CHANGE)), voters=sorted(conf.voters))
+    node_id = earlier.id or rng.choice(sorted(conf.voters ^ {*earlier.voters} or conf.voters))
+    kind = rng.choice((Change.PROMOTE, Change.DEMOTE, Change.REMOVE))
+    return Change(kind=kind, id=node_id, wait=True)
 
 
 def draw_command(rng, conf, newcomers, addresses, *, planned):

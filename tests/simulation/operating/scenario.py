@@ -28,6 +28,7 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatus
 from tests.harness.advice import read_advice
 from tests.harness.checkers import Violation
 from tests.harness.cluster import Op
+from tests.simulation.operating.answers import AnswerChecker
 from tests.simulation.operating.commands import ask, draw_command
 from tests.simulation.operating.network import HandicappedRun
 
@@ -47,6 +48,7 @@ class OperatorRun(HandicappedRun):
 
     def __init__(self, *args):
         super().__init__(*args)
+        self.world.answers = AnswerChecker(self)
         self._story = []
         self._writes = 0
         self._cut_at = self._filled_at = -2 * _NOTICE_MS
