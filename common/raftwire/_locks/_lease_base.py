@@ -43,10 +43,9 @@ class BaseLease(Generic[K]):
         return self._keeper
 
     def _begin_grant(self, keeper: K) -> None:
-        held = self._keeper
         # In a forked child the object holds nothing: that lease is the parent's.
-        others = (self._granting, None if held and held.is_inherited else held)
-        if any(other and other.is_wanted() and not other.ended for other in others):
+        others = (each for each in (self._granting, self._keeper) if each and not each.is_inherited)
+        if any(other.is_wanted() and not other.ended for other in others):
             raise RuntimeError(
                 "this object has a lease already: revoke that first, or make another object with"
                 " client.lease()"

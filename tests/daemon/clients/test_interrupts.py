@@ -579,3 +579,25 @@ print("parent", waiter.get())
 @pytest.mark.long
 def test_under_gevent_a_wait_behind_another_greenlet_is_cancelled_in_a_forked_child(single):
     assert under_gevent(GEVENT_QUEUED, single) == "child False CANCELLED\nparent holds\n"
+
+
+FORK_IN_GRANT = """
+import os, sys, raftwire
+client = raftwire.Client(sys.argv[1], timeout=60)
+lease = client.lease(60)
+
+def fork_first(*arguments):
+    del client._perform
+    if not os.fork():
+        lease.grant().revoke()
+        os._exit(0)
+    assert os.wait()[1] == 0
+    return client._perform(*arguments)
+
+client._perform = fork_first
+lease.grant().revoke()
+"""
+
+
+def test_a_forked_child_can_use_a_lease_that_its_parent_is_granting(single):
+    subprocess.run([sys.executable, "-c", FORK_IN_GRANT, single], check=True, timeout=DEADLINE)
