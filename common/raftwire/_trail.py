@@ -34,6 +34,8 @@ class Trail:
             self._birth_ms = reply.birth_ms
         elif reply.birth_ms not in (0, self._birth_ms):
             raise _made_anew("its data has another origin")
+        if isinstance(reply, QueryReply):  # It is linearizable, so its member does not lag.
+            self.check_end(reply.index)
         self._index = max(self._index, reply.index)
         return reply
 

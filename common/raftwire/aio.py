@@ -322,8 +322,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                 for item in stream.take(await self._call(stream.call, waits, None)):
                     yield item
             except AdminError as error:
-                if not stream.recovers(error):
-                    raise
+                await _sleep(self._delay_after(stream, error), waits)
 
     async def _responses(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
         """Yield the items of a request with many responses, over as many connections as needed."""

@@ -428,8 +428,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                     return
                 yield from stream.take(self._call(stream.call, waits, None))
             except AdminError as error:
-                if not stream.recovers(error):
-                    raise
+                waits.sleep(self._delay_after(stream, error))
 
     def _responses(self, stream: Stream[T], waits: Waits) -> Generator[T]:
         """Yield the items of a request with many responses, over as many connections as needed."""

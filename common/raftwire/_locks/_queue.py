@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from typing import Any
+from typing import Any, Final
 
 from raftwire import admin, kv
 from raftwire._kv_calls import read
@@ -12,6 +12,9 @@ from raftwire._trail import Trail
 from raftwire.admin import Aggregate, Call, Stream
 from raftwire.errors import AdminError, Code
 from raftwire.kv import KeyValue, KvQueryResult, KvWatchEvent, KvWatchEvents
+
+_RESTARTS_MAX: Final = 3
+"""How often the pages are read again because their revision was compacted meanwhile."""
 
 
 def _place(claim: KeyValue) -> tuple[int, bytes]:
@@ -31,6 +34,7 @@ class Contenders(Aggregate[list[KeyValue]]):
         super().__init__(read(kv.claims(name), timeout=timeout))
         self._name, self._timeout = name, timeout
         self._scans = False
+        self._restarts = 0
         self._claims: list[KeyValue] = []
 
     def _scan(self, after: bytes) -> None:
@@ -52,8 +56,13 @@ class Contenders(Aggregate[list[KeyValue]]):
         return ()
 
     def recovers(self, error: AdminError) -> bool:
-        if error.code != Code.REFUSED or self._scans:
+        if error.code != Code.REFUSED:
             return False
+        if self._scans:
+            if error.details.get("reason") != "compacted" or self._restarts == _RESTARTS_MAX:
+                return False
+            self._restarts += 1
+            self.revision, self._claims = 0, []
         self._scan(b"")
         return True
 
@@ -74,11 +83,12 @@ class Leaders(Stream[KeyValue | None]):
         self._claims: dict[bytes, KeyValue] = {}
         self._leader: KeyValue | None = None
         self._has_reported = False
+        self.trail = Trail()
         self._read_claims()
 
     def _read_claims(self) -> None:
         self._reading = Contenders(self._name, self._timeout)
-        self.trail, self.paged = Trail(), True
+        self.paged = True
         self._continue_with(self._reading.call)
 
     def _continue_with(self, call: Call[Any]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftwire._transport._attempts import (
     STREAM_FAILOVER,
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from raftwire._transport._tls import Certificates
+
+_PAGE_RETRY_S: Final = 0.2
 
 
 class BaseClient:
@@ -90,6 +92,16 @@ class BaseClient:
             retries=self.retries,
             waits_for_start=self.waits_for_restarts and not is_probe,
         )
+
+    def _delay_after(self, stream: Stream[Any], error: AdminError) -> float:
+        """Return the seconds after which a stream continues despite an error; else raise that."""
+        if stream.recovers(error):
+            return 0.0
+        # A stream that has begun outlasts an outage also while it reads pages again.
+        is_persistent = stream.has_begun and self.retries and stream.call.timeout is None
+        if stream.paged and is_persistent and error.retryable:
+            return _PAGE_RETRY_S
+        raise error
 
     def _stream_attempts(self, stream: Stream[Any]) -> StreamAttempts:
         timeout = stream.call.timeout

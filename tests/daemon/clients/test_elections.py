@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftwire import AdminError, AsyncClient, LockLost, kv
+from raftwire._locks._queue import Contenders
 from tests.harness import answers
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import DEADLINE, environment, running_cluster, wait_for
@@ -109,6 +110,61 @@ def test_an_observer_continues_after_a_compaction(client):
     claim(client, "compacted", "b")
     client.kv.compact(client.kv.put("other", "").revision)
     assert take(leaders, 1) == ["b"]
+
+
+def compact(client):
+    client.kv.put("other", "")
+    client.kv.compact(client.kv.put("other", "").revision)
+
+
+def test_a_compaction_between_pages_starts_the_list_again(client, monkeypatch):
+    leases = [claim(client, "paged", "x" * 400_000) for _ in range(30)]
+    take_page, compactions = Contenders.take, 0
+
+    def disturbed(self, reply):
+        nonlocal compactions
+        if compactions and self.revision:
+            compactions -= 1
+            client.kv.revoke(leases.pop(0))
+            compact(client)
+        return take_page(self, reply)
+
+    monkeypatch.setattr(Contenders, "take", disturbed)
+    compactions = 1
+    assert [pair.lease for pair in client.contenders("paged")] == leases
+    compactions = 1
+    assert next(client.observe("paged")).lease == leases[0]
+    compactions = 10
+    with pytest.raises(AdminError, match="can no longer be read"):
+        client.contenders("paged")
+
+
+@pytest.mark.long
+def test_an_observer_outlasts_an_outage_that_follows_a_compaction():
+    async def following(items):
+        return await asyncio.wait_for(anext(items), DEADLINE)
+
+    with (
+        running_cluster(3) as cluster,
+        cluster.client(1, timeout=DEADLINE) as client,
+        asyncio.Runner() as runner,
+        ThreadPoolExecutor() as threads,
+        client.observe("both") as leaders,
+    ):
+        other = AsyncClient.like(client)
+        awaited, limited = other.observe("both"), client.observe("both", timeout=3)
+        assert [next(leaders), next(limited), runner.run(following(awaited))] == [None] * 3
+        claim(client, "both", "a")
+        compact(client)
+        cluster[2].kill()
+        cluster[3].kill()
+        client.timeout = other.timeout = 0.5
+        waiting = [threads.submit(next, leaders), threads.submit(runner.run, following(awaited))]
+        with pytest.raises(AdminError, match=r"NO_QUORUM|TIMEOUT"):
+            next(limited)
+        cluster.start()
+        assert values(each.result(DEADLINE) for each in waiting) == ["a", "a"]
+        runner.run(other.aclose())
 
 
 def test_an_observer_has_a_timeout(client):

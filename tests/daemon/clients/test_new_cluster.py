@@ -158,3 +158,17 @@ def test_they_wait_at_a_member_that_lags_and_has_no_quorum():
                 client.kv.put(held.key, "later", lease=held.lease, idempotency_key="later")
             values = [each.result() for each in waiting] + [nexts[1](), nexts[3]()]
             assert values == [b"later"] * 4
+
+
+@pytest.mark.parametrize(("version", "old_entries"), [(4, 0), (1, 30)])
+def test_a_new_cluster_that_has_compacted_its_history_ends_an_observer(version, old_entries):
+    options = "--state-machine", "kv", "--max-cluster-version", str(version)
+    with running_cluster(1, *options) as cluster, cluster.client(timeout=DEADLINE) as client:
+        for _ in range(old_entries):
+            client.propose(b"", noop=True)
+        with readers(cluster[1]) as nexts:
+            make_anew(cluster)
+            for _ in range(4):
+                claim(client, "new")
+            client.kv.compact(client.kv.put("other", "").revision)
+            check_all_end(nexts[1::2])
