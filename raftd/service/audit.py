@@ -17,8 +17,7 @@ from raftd.consensus.context import EventLoop, Timer
 from raftd.service.access import USERS_MAX, Role, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
-from raftd.state_machine.interface import CommandRefused
-from raftd.state_machine.kv.commands import is_unreadable, translate
+from raftd.state_machine.kv.commands import read_for_audit
 from raftd.state_machine.kv.parsing import query_parser
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request, Response
@@ -32,6 +31,7 @@ from raftwire.proto.kv_pb2 import (
     KvRange,
     KvResult,
     KvTxn,
+    KvTxnV1,
     KvWatch,
 )
 
@@ -307,11 +307,8 @@ def _recorded_as(name: str) -> dict[str, object]:
 
 def _described(data: bytes, cluster_version: int) -> tuple[str, dict[str, object]]:
     """Return the verb and the subject of a command of ``kv``, in the encoding of any release."""
-    try:
-        command, form, kind = translate(data)
-    except CommandRefused:
-        return "", {}
-    if not kind or (form == "old_delete_range" and is_unreadable(data, cluster_version)):
+    command, form, kind = read_for_audit(data, cluster_version) or (None, "", "")
+    if not kind:
         return "", {}
     return (form or kind).removeprefix("old_"), _subject_of(getattr(command, kind))
 
@@ -331,7 +328,7 @@ def _subject_of(operation: Message) -> dict[str, object]:
     if isinstance(operation, KvDeny):
         names = [name[:_TEXT_MAX] for name in operation.names[:_NAMES_MAX]]
         return {"names": names, "allow": operation.allow}
-    if isinstance(operation, KvTxn):
+    if isinstance(operation, KvTxn | KvTxnV1):
         if operation.compare:  # A lock or a compare-and-swap is about this key.
             return _subject_of(operation.compare[0])
         steps = operation.success or operation.failure

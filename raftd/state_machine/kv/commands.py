@@ -6,6 +6,7 @@ current command has the same bytes; ambiguous bytes are read as a current comman
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
@@ -149,15 +150,18 @@ def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand) -> None:
         )
 
 
-def is_unreadable(data: bytes, cluster_version: int) -> bool:
-    """Return whether bytes are refused as no command, or by `refuse_unreadable_txn`."""
+def read_for_audit(data: bytes, cluster_version: int) -> Parsed | None:
+    """Read a proposal; None if it is refused as no command, or by `refuse_unreadable_txn`."""
     try:
-        command, form, _ = translate(data)
+        command, form, kind = translate(data)
         if form == "old_delete_range" and cluster_version >= UNREADABLE_TXN_VERSION:
             refuse_unreadable_txn(data, command)
     except CommandRefused:
-        return True
-    return False
+        if cluster_version < KV_COMMANDS_VERSION:  # It skips the later fields, also malformed ones.
+            with suppress(CommandRefused):
+                return parse_version_1(data)
+        return None
+    return command, form, kind
 
 
 def _begins_as_txn(start: bytes, end: bytes) -> bool:

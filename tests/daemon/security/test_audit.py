@@ -184,3 +184,18 @@ def test_a_malformed_transaction_is_logged_as_a_delete_only_if_it_is_one(version
     found = line["verb"], line["result"], log.count("kv_delete_range")
     assert found == (("delete_range", "ok", 2) if version == 3 else ("propose", "REFUSED", 0))
     assert version == 3 or "secret" not in log
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_delete_that_only_cluster_version_1_can_read_is_logged(is_nested):
+    delete = kv.delete("gone/", prefix=True)
+    command = b"\x4a\x01\xff" + (kv.txn(success=[delete]) if is_nested else delete)
+    with Secured(1, "--state-machine", "kv", "--max-cluster-version", "1") as cluster:
+        cluster.start()
+        with cluster[1].client() as client, cluster.frames("admin") as frames:
+            client.propose(command)
+            frames.ask(propose(command))
+        (line,) = wait_for("the record", lambda: records(cluster, "admin", event="client request"))
+        log = cluster[1].log_path.read_text()
+    assert line["verb"] == ("txn" if is_nested else "delete_range")
+    assert (log.count("kv_delete_range"), log.count("gone/")) == (2, 2)
