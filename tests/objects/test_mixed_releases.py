@@ -236,3 +236,14 @@ def test_changed_hooks_are_refused_if_only_an_argument_has_used_them():
         cluster.call(first, "run", first.program.enter().Id())
     with pytest.raises(Refused, match="version=2"):
         start(first, release(hooks.format(2)))
+
+
+@pytest.mark.parametrize(
+    "use", ["v / 2", "2 // v", "-v", "abs(v)", "round(v)", "v % 2", "v**2", "1 | v", "~v", "v << 1"]
+)
+def test_a_member_without_the_class_stops_at_any_operator(use):
+    cluster = Cluster(release("class Id(int): pass\nraftd.storable(Id, encode=int, decode=Id)"))
+    run(cluster, "self.put(Id(4))")
+    deploy(cluster, release(), 1)
+    cluster.call(cluster.nodes[-1], "run", f"v = self.held[0]; self.put({use})")
+    assert "the class Id" in cluster.nodes[0].failure

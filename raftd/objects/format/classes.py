@@ -517,7 +517,7 @@ class Unknown:
         object.__setattr__(self, "_raftd_notes", notes)
         object.__setattr__(self, "_raftd_damage", damage)
 
-    def _lack(self, *_: object) -> NoReturn:
+    def _lack(self, /, *_: object, **__: object) -> NoReturn:
         if self._raftd_damage:
             raise LookupError(self._raftd_damage)
         name = self._raftd_payload[0]
@@ -528,7 +528,12 @@ class Unknown:
 
     __getattr__ = __setattr__ = __bool__ = __format__ = __iter__ = __len__ = _lack
     __getitem__ = __lt__ = __le__ = __gt__ = __ge__ = __int__ = __float__ = __index__ = _lack
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __or__ = __and__ = _lack
+    __setitem__ = __delitem__ = __delattr__ = __call__ = __enter__ = __exit__ = __fspath__ = _lack
+    __neg__ = __pos__ = __abs__ = __invert__ = __round__ = __trunc__ = __next__ = _lack
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __matmul__ = __rmatmul__ = _lack
+    __truediv__ = __rtruediv__ = __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = _lack
+    __divmod__ = __rdivmod__ = __pow__ = __rpow__ = __lshift__ = __rlshift__ = __rshift__ = _lack
+    __rrshift__ = __or__ = __ror__ = __and__ = __rand__ = __xor__ = __rxor__ = _lack
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
