@@ -11,7 +11,6 @@ import threading
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects.format import classes
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying
@@ -19,7 +18,7 @@ from raftd.objects.format.tables import OBJECT
 from raftd.objects.state import private
 from raftd.objects.state.base import Place, Stateful, attributes_of, layout
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.visits import CONTAINERS, Aids, Visit, are_equal, is_large
+from raftd.objects.state.visits import Aids, Visit, are_equal, can_change, is_large
 
 _own = object.__getattribute__
 _log = logging.getLogger("raftd")
@@ -70,8 +69,7 @@ class Watch:
         for key, instance in self._used.items():
             if (before := state.untraced.get(key)) is None:
                 continue
-            values = attributes_of(instance)
-            after = (values[key[1]],) if key[1] in values else ()
+            after = _present(instance, key[1])
             if are_equal(before, after) or _serves_process(before, after):
                 state.untraced.pop(key, None)
             elif self._setter:
@@ -82,13 +80,14 @@ class Watch:
         state = self._state
         if self._hides(key):
             if not (found := self._hidden.get(key, state.untraced[key])):
-                raise AttributeError(key[1])
+                return _of_class(instance, key[1])
             return found[0] if key in self._hidden else self.visit(key, found[0])
         value = _own(instance, key[1])
         if key in self._visits and self._visits[key].value is value:
             return self.visit(key, value)
-        is_data = isinstance(value, CONTAINERS) or type(value) in classes.BY_TYPE
-        if not is_data or key in state.untraced or key[1] not in attributes_of(instance):
+        if not can_change(value) or key in state.untraced or not _present(instance, key[1]):
+            return value
+        if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
             return value
         self._used[key] = instance
         if not self._setter:
@@ -118,8 +117,7 @@ class Watch:
             self._hidden[key] = value
             return True
         if key not in self._state.untraced:
-            values = attributes_of(instance)
-            self._state.untraced[key] = (values[key[1]],) if key[1] in values else ()
+            self._state.untraced[key] = _present(instance, key[1])
             self._used[key] = instance
         return False
 
@@ -127,9 +125,28 @@ class Watch:
         return self._is_fresh and key in self._state.untraced and key not in self._used
 
 
+def _present(instance: Stateful, name: str) -> tuple[Any, ...]:
+    """Return the value, or none, of which a call gets a copy: the object's, or its class's."""
+    values = attributes_of(instance)
+    if name in values:
+        return (values[name],)
+    kind: type = type(instance)
+    return (getattr(kind, name),) if name in private.class_values(kind) else ()
+
+
+def _of_class(instance: Stateful, name: str) -> Any:
+    """Return an attribute as an object without a value of its own has it; else AttributeError."""
+    kind = type(instance)
+    found = [vars(base)[name] for base in kind.__mro__ if name in vars(base)]
+    if not found or name in layout(kind).slots:
+        raise AttributeError(name)
+    return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
+
+
 def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
     """Return whether a change is about a lock or a callback, which methods must then get."""
-    return private.holds_shared(after) or (after in ((), (None,)) and private.holds_shared(before))
+    shared = private.shared_in(after)
+    return bool(shared or after in ((), (None,))) and shared != private.shared_in(before)
 
 
 def get_attribute(instance: Stateful, name: str) -> Any:
@@ -147,7 +164,7 @@ def get_attribute(instance: Stateful, name: str) -> Any:
         if row is None and not is_scalar(own := attributes_of(instance).get(name)):
             _warn_of_callback(instance, state, (path, name), own)
     if row is None:
-        if name[:1] == "_" and (watch := _watch_of(instance, state, name)):
+        if watch := _watch_of(instance, state, name):
             return watch.get(instance, (path, name))
         if state.read_aids and (path, name) not in state.untraced:
             state.read_aids.pop((path, name), None)  # The program may change it.
@@ -197,7 +214,10 @@ def _watch_of(instance: Stateful, state: State, name: str) -> Watch | None:
     watch = _current.watch
     if watch is None or watch._state is not state or state.initial is None:
         return None
-    declared = layout(type(instance))
+    kind: type = type(instance)
+    if name[:1] != "_" and name not in private.class_values(kind):
+        return None
+    declared = layout(kind)
     return None if name in declared.local or name in declared.caches else watch
 
 

@@ -14,7 +14,7 @@ import logging
 import operator
 import re
 import sys
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
@@ -145,9 +145,9 @@ def belongs_to_process(value: Any) -> bool:
     return not issubclass(kind, (enum.Enum, Stateful)) and _is_shared(kind)
 
 
-def holds_shared(value: Any) -> bool:
-    """Return whether a value contains something that belongs to the process."""
-    return Fingerprint(value, lambda instance: True).has_shared
+def shared_in(value: Any) -> list[int]:
+    """Return the ids of the parts of a value that belong to the process."""
+    return Fingerprint(value, lambda instance: True).shared
 
 
 def note_replaced(state: State, path: str, value: Any) -> None:
@@ -386,6 +386,7 @@ class Fingerprint:
         self, value: Any, is_own: Callable[[Stateful], bool], *, identities: bool = True
     ) -> None:
         self.has_shared = self._has_data = False
+        self.shared: list[int] = []  # Ids, without the factories of defaultdicts.
         self._is_own = is_own
         self._identities = identities
         self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
@@ -424,12 +425,17 @@ class Fingerprint:
         if is_replicated:
             return kind, self._of(_contents(value))
         parts = None if issubclass(kind, Iterator) else _parts(value)
-        return self._shared(value) if parts is None else (kind, self._of(parts[1:]))
+        first = len(self.shared)
+        found = self._shared(value) if parts is None else (kind, self._of(parts[1:]))
+        if kind is defaultdict and self.shared[first : first + 1] == [id(value.default_factory)]:
+            del self.shared[first]
+        return found
 
     def _shared(self, value: Any) -> Any:
         if isinstance(value, type):  # The arguments of most objects name their class.
             return type, value
         self.has_shared = True
+        self.shared.append(id(value))
         return "shared", id(value) if self._identities else 0
 
 

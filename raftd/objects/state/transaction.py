@@ -124,7 +124,9 @@ class ObjectTransaction:
                     self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
-                    self._lend(instance, name, getattr(kind, name))
+                    with self.state.lock:  # A read may be changing it.
+                        before = self.state.untraced.get((path, name)) or (getattr(kind, name),)
+                        self._lend(instance, name, before[0])
         return instance
 
     def borrow(self, instance: Stateful, name: str) -> None:

@@ -46,6 +46,17 @@ class Aids:
     def __init__(self) -> None:
         self.stand_ins: dict[Path, _StandIn] = {}
         self.copy: Any = _ABSENT  # Of the whole value: comparing is faster than copying.
+        self._constant: Any = _ABSENT
+
+    def is_constant(self, value: tuple[Any, ...]) -> bool:
+        """Return whether nothing in a tuple can change; only the first read looks at all of it."""
+        if value is not self._constant and _is_constant(value):
+            self._constant = value
+        return value is self._constant
+
+
+def _is_constant(value: Any) -> bool:
+    return all(map(_is_constant, value)) if isinstance(value, tuple) else not can_change(value)
 
 
 class Visit:

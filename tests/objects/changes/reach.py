@@ -36,6 +36,8 @@ class Seats:
     def release(self): pass
 
 class Root(raftd.Replicated):
+    _total, _memo, memo = None, [], []
+
     def __init__(self):
         global ROOT
         ROOT = self
@@ -43,6 +45,8 @@ class Root(raftd.Replicated):
         self.lists, self.stock = collections.defaultdict(list), raftd.ReplicatedDict()
         self._number, self._items, self._stored = 0, [], []
         self._lists, self._seats = collections.defaultdict(list), Seats()
+        self._counts = collections.defaultdict(lambda: collections.defaultdict(lambda: 0))
+        self._pair, self._mixed = ([], 0), [print, []]
         items = self.items
         self._actions = {{"act": {route}}}
 
@@ -71,7 +75,8 @@ class Root(raftd.Replicated):
 
     def everything(self):
         public = self.number, self.items, self.box, self.part.items, self.lists, dict(self.stock)
-        return repr([*public, self._number, self._items, self._stored, self._lists])
+        more = list(self._counts), self._pair, self._mixed, self._total, self._memo, self.memo
+        return repr([*public, *more, self._number, self._items, self._stored, self._lists])
 
     @raftd.readonly
     def peek(self):
@@ -110,6 +115,15 @@ _CHANGES = (
     "self._items.append(1)",
     "self._lists['missing']",
     "self._seats.acquire()",
+)
+_CACHES = (
+    "self._counts['a']['b']",
+    "self._mixed[1].append(1)",
+    "self._pair[0].append(1)",
+    "self._total = self._total or 5",
+    "self._memo.append(1)",
+    "self.memo.append(1)",
+    "self._memo = [*self._memo, 1]",
 )
 _OUTSIDE = {
     "a plain read": lambda node: node.root.read(),
@@ -254,6 +268,7 @@ class Root(raftd.Replicated):
         self._index = collections.defaultdict(list, {{n: [n] for n in range(size)}})
         self._rows, self._names = [[n] for n in range(size)], set(range(size))
         self._nested = {{"counts": collections.Counter(range(size))}}
+        self._pairs = tuple((n, n) for n in range(size))
         self.table = {{str(n): [n] for n in range(size)}}
 
     @raftd.readonly
@@ -267,6 +282,7 @@ _TOUCHES = (
     "next(iter(self._table.values()))",
     "self._rows[-1], self._rows[:3]",
     "5 in self._names",
+    "self._pairs[5]",
     "self._nested['counts'][5]",
     "self._index['missing']",
     "self._table['5'].append(1)",
@@ -295,7 +311,7 @@ def trials(sizes=(2000, 20_000)):
         yield f"{name}: {change}", _in_a_call, (route, change)
     for name, route in _CAPTURED.items():
         yield name, _in_a_call, (route, _CHANGES[1])
-    for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1]):
+    for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1] + _CACHES):
         yield f"{way}: {change}", _outside_a_call, (way, change)
     yield "touched items", _touches, (sizes,)
     yield "first items", _first_items, (sizes,)
