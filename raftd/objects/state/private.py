@@ -15,14 +15,21 @@ import operator
 import re
 import sys
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType
+from types import (
+    BuiltinMethodType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+)
 from typing import Any, Final, NoReturn
 
 from raftd.objects.format import classes, standard_types
-from raftd.objects.format.codec import Unstorable
+from raftd.objects.format.codec import Unstorable, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
@@ -33,6 +40,7 @@ Own = Callable[[Stateful], Stateful | None]
 
 _PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
 _IMMUTABLE: Final = frozenset({float, complex, range, re.Pattern, *standard_types.BY_TYPE})
+_MUTABLE: Final = (dict, list, set, deque)
 _SETS: Final[dict[type, Any]] = {
     set: OrderedSet,
     frozenset: OrderedFrozenSet,
@@ -151,17 +159,57 @@ def shared_in(value: Any) -> list[int]:
 
 
 def note_replaced(state: State, path: str, value: Any) -> None:
-    """Note the containers in a value of the program that a decoded one is about to replace."""
-    if isinstance(value, (dict, list, set)) and id(value) not in state.replaced:
-        state.replaced[id(value)] = path, value
-        for item in value.values() if isinstance(value, dict) else value:
-            note_replaced(state, path, item)
+    """Note the mutable parts of a value of the program that a decoded one is about to replace."""
+    for key, part in _reachable(value, _inner_values).items():
+        if issubclass(type(part), _MUTABLE) or _is_record(part):
+            state.replaced.setdefault(key, (path, part))
+
+
+def _reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int, Any]:
+    """Return a value and all that it leads to, by their ids."""
+    found: dict[int, Any] = {}
+    waiting = [first]
+    while waiting:
+        value = waiting.pop()
+        if type(value) not in _PLAIN and id(value) not in found:
+            found[id(value)] = value
+            waiting += following(value)
+    return found
+
+
+def _is_record(value: Any) -> bool:
+    return isinstance(classes.BY_TYPE.get(type(value)), classes.Record)
+
+
+def _slots_of(record: Any) -> dict[str, Any]:
+    """Return the slots of an instance that have a value, and its ``__dict__``."""
+    members = (each for base in type(record).__mro__ for each in vars(base).values())
+    names = [each.__name__ for each in members if isinstance(each, MemberDescriptorType)]
+    return {name: getattr(record, name) for name in ("__dict__", *names) if hasattr(record, name)}
+
+
+def _inner_values(value: Any) -> Iterable[Any]:
+    if issubclass(type(value), (*_MUTABLE, tuple)):
+        return list(value.values() if isinstance(value, dict) else value)
+    return _slots_of(value).values() if _is_record(value) else ()
+
+
+def _undoing(value: Any) -> list[Callable[[], object]]:
+    """Return steps that give each part of a value its present contents again, in place."""
+    steps: list[Callable[[], object]] = []
+    for part in _reachable(value, _inner_values).values():
+        if _is_record(part):
+            steps += [partial(object.__setattr__, part, *slot) for slot in _slots_of(part).items()]
+        elif isinstance(part, _MUTABLE):
+            fill = part.extend if isinstance(part, (list, deque)) else part.update
+            steps += [part.clear, partial(fill, part.copy())]
+    return steps
 
 
 def _bound_values(callback: Any) -> Iterator[Any]:
     """Yield the objects that a callback was made with."""
     if type(callback) is partial:
-        yield from (*_bound_values(callback.func), *callback.args, *callback.keywords.values())
+        yield from (callback.func, *callback.args, *callback.keywords.values())
     elif type(callback) is FunctionType:
         yield from (*(callback.__defaults__ or ()), *(callback.__kwdefaults__ or {}).values())
         for cell in callback.__closure__ or ():
@@ -175,14 +223,15 @@ def _refusing_changes(callback: Any, where: str, containers: list[tuple[str, Any
     """Return a callback that raises if it has changed a container that is no longer the state."""
 
     def guarded(*args: Any, **kwargs: Any) -> Any:
-        before = [copy_containers(value) for _, value in containers]
+        before = [(path, value, text_of(value)) for path, value in containers]
+        undo = _undoing(containers)
         try:
             return callback(*args, **kwargs)
         finally:
-            for (path, value), old in zip(containers, before, strict=True):
-                if value != old:
-                    value.clear()
-                    value.extend(old) if isinstance(value, list) else value.update(old)
+            for path, value, text in before:
+                if text_of(value) != text:
+                    for step in undo:
+                        step()
                     raise Unstorable(
                         f"a callback in {where} changes the value that __init__ gave to {path},"
                         f" which is not the stored one; let it use self.{path} instead"
@@ -287,7 +336,8 @@ class _Copier:
         if issubclass(kind, Stateful):
             return self._replicated(value)
         if kind is MethodType or hasattr(kind, "_raftd_rebound"):
-            return self._method(value)
+            is_captured = id(value.__self__) in self._replaced
+            return self._shared(value) if is_captured else self._method(value)
         if _is_shared(kind):
             return self._shared(value)
         if self._ordered and issubclass(kind, Iterator):
@@ -300,7 +350,7 @@ class _Copier:
         if not applying.features.follows_references:
             return value
         result = self._partial(value) if type(value) is partial else value
-        bound = (self._replaced.get(id(each)) for each in _bound_values(value))
+        bound = map(self._replaced.get, list(_reachable(value, _bound_values))[1:])
         if containers := [each for each in bound if each]:
             result = _refusing_changes(result, self._where, containers)
         return self._note(value, result)

@@ -18,6 +18,7 @@ import raftd
 @dataclasses.dataclass
 class Box:
     items: list
+    def add(self): self.items.append(1)
 
 class Part(raftd.Replicated):
     def __init__(self):
@@ -47,7 +48,8 @@ class Root(raftd.Replicated):
         self._lists, self._seats = collections.defaultdict(list), Seats()
         self._counts = collections.defaultdict(lambda: collections.defaultdict(lambda: 0))
         self._pair, self._mixed = ([], 0), [print, []]
-        items = self.items
+        items, box = self.items, self.box
+        def add(): items.append(1)
         self._actions = {{"act": {route}}}
 
     def act(self):
@@ -101,6 +103,10 @@ _ROUTES = {
 _CAPTURED = {
     "method of a list": "functools.partial(self.items.append, 1)",
     "closure over a list": "lambda: items.append(1)",
+    "captured closure": "lambda: add()",
+    "captured instance": "lambda: setattr(box, 'items', [1])",
+    "captured method of an instance": "self.box.add",
+    "captured list of an instance": "functools.partial(self.box.items.append, 1)",
 }
 _CHANGES = (
     "self.number += 1",
@@ -182,6 +188,9 @@ def _in_a_call(route, change):
         except (TypeError, RuntimeError, AttributeError):
             if node.root.peek() != before:
                 raise Wrong("a refused call has changed the object") from None
+            with suppress(TypeError, RuntimeError, AttributeError):
+                cluster.call(node, "run")
+                raise Wrong("a refused call has left a trace for the next one") from None
             return
     node.start(node.program, node.checkpoint())
     name = change.split(".")[1].split()[0].split("[")[0]
