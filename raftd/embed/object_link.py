@@ -144,7 +144,8 @@ class NodeLink(ObjectRoute):
         access = self.access
         versions = access.running().versions
         # Schemas and shapes come first: they say which fields and attributes every member knows.
-        for make in (lambda *_: versions.due(self._name), shapes_command, initial_values_command):
+        due = [lambda *_: versions.due(self._name)] * 2  # The schemas, then outdated shapes.
+        for make in (*due, shapes_command, initial_values_command):
             command = make(self._state, features_at(versions.current))
             try:
                 if command is not None:

@@ -247,3 +247,32 @@ def test_a_member_without_the_class_stops_at_any_operator(use):
     deploy(cluster, release(), 1)
     cluster.call(cluster.nodes[-1], "run", f"v = self.held[0]; self.put({use})")
     assert "the class Id" in cluster.nodes[0].failure
+
+
+@pytest.mark.parametrize("value", ["{}", "raftd.ReplicatedDict(dict(a={}))"])
+@pytest.mark.parametrize(
+    "steps",  # The initial value, or 0 without the attribute; the members that get it.
+    [
+        [(1, 1), (0, 1), (2, 1)],
+        [(1, 3), (0, 3), (2, 2)],
+        [(1, 1), (2, 1)],
+        [(1, 3), (2, 3), (0, 1)],
+    ],
+)
+def test_a_shape_follows_the_initial_value_that_members_have_now(value, steps):
+    cluster = Cluster(release())
+    for number, count in steps:
+        deploy(cluster, release(part=f"self.m = {value.format(number)}" * bool(number)), count)
+        run(cluster, "self.part = Part()")
+
+
+def test_a_shape_follows_a_rollback_before_the_attribute_returns():
+    cluster = Cluster(release())
+    first = cluster.nodes[0]
+    for part in ("self.m = 1", ""):
+        deploy(cluster, release(part=part), 1)
+    first.is_up = False
+    cluster.call(cluster.nodes[-1], "run", "self.part = Part()")
+    start(first, release(part="self.m = 2"))
+    run(cluster, "self.put(1)")
+    assert first.root.part.m == 2

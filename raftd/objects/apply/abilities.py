@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import NamedTuple
 
-from raftd.objects.apply import recording
+from raftd.objects.apply import initial, recording
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
@@ -64,7 +64,8 @@ class Abilities:
             if not spec.readonly
         }
         declared = {form.feature() for form in classes.BY_NAME.values()}
-        return frozenset({*methods, *declared, *recording.features(state), BATCH_FEATURE})
+        declared |= {*recording.features(state), initial.feature(state)}
+        return frozenset({*methods, *declared, BATCH_FEATURE})
 
     def _parse(self, data: bytes) -> _Parsed:
         """Parse a command. The node asks several questions about each, so the last one is kept."""

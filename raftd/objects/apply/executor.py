@@ -42,7 +42,7 @@ from raftd.objects.format.codec import Unreadable, without_defaults
 from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.state.publish import commit, show
 from raftd.objects.state.runner import run_call
-from raftd.objects.state.shapes import is_record
+from raftd.objects.state.shapes import SHAPES, is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, CommandRefused
@@ -265,6 +265,9 @@ class Executor:
         transaction = ObjectTransaction(self._state, context.index)
         try:
             initialize(transaction, command.args)
+            if applying.features.records_schemas:
+                for path in command.kwargs.get("outdated", ()):
+                    transaction.draft(SHAPES).delete(path)
             if applying.features.records_shapes:
                 record_shapes(transaction, command.kwargs.get("shapes", ()))
         except (ValueError, TypeError, AttributeError, LookupError):

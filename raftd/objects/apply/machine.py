@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Any, Final
 
-from raftd.objects.apply import admission, recording
+from raftd.objects.apply import admission, initial, recording
 from raftd.objects.apply.abilities import Abilities
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.executor import AppliedCommand, Executor
@@ -174,7 +174,8 @@ class ObjectMachine(StateMachine):
         """Return a command that has become due, now that the members have these features."""
         if not features_at(self.cluster_version).records_schemas:
             return None
-        return recording.next_command(self.state, members)
+        state, each = self.state, list(members)
+        return recording.next_command(state, each) or initial.next_command(state, each)
 
     # --- applying -----------------------------------------------------------------------------
 

@@ -91,8 +91,9 @@ class Cluster:
         """Propose what the leader does when the code of the members has changed."""
         node.program.enter()
         due = getattr(node.machine, "_raftd_next_command", lambda _: None)
-        if command := due([each.announced for each in self.nodes]):
+        while node.is_up and (command := due([each.announced for each in self.nodes])):
             self.propose(node, command)
+            node.program.enter()
 
     def call(self, node, name, *args):
         """Return the result of a call, whose arguments were made by the node's program."""

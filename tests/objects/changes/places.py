@@ -122,5 +122,5 @@ def source(name, added="", nested=""):
         place=PLACES[name],
         returns=name == "result",
         added=assignment,
-        nested=nested and f"self.added = {ADDED[nested]}",
+        nested=nested and f"self.added, self.attempt = {ADDED[nested]}, 'ATTEMPT'",
     )

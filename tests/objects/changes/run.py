@@ -65,6 +65,8 @@ class Run:
             self._look()
             if set(self._releases.values()) != {goal}:
                 break
+            if not goal:
+                self._revise()
         if self._case.verdict == kinds.REFUSED and not self.refusals:
             raise Wrong("the change was not refused")
         return self
@@ -213,6 +215,12 @@ class Run:
             if len(set(self._releases.values())) == 1:
                 raise Wrong("initial values wait although all members have their code") from None
         self._revive()
+
+    def _revise(self):
+        """Let a release that was rolled back return with another initial value."""
+        self._sources = [source.replace("ATTEMPT", "second") for source in self._sources]
+        for node in self._cluster.nodes:  # It must not replay the calls of the first attempt.
+            self._save(node)
 
     def _save(self, node):
         node.saved = node.checkpoint()

@@ -1,0 +1,70 @@
+"""Compares what ``__init__`` makes on each member, and finds the commands that this calls for.
+
+Members announce a checksum of each initial attribute among their features.
+"""
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final
+from zlib import crc32
+
+from raftd.objects.apply import recording
+from raftd.objects.apply.recording import Features
+from raftd.objects.format.calls import initialize_command, join
+from raftd.objects.format.tables import DICT, OBJECT, STAMP, row_at
+from raftd.objects.state import shapes
+from raftd.objects.state.base import VIEWS
+from raftd.objects.state.state import State
+
+_PREFIX: Final = "initial "
+
+
+def feature(state: State) -> str:
+    tables, checksums, waiting = state.initial or state.tables, {}, [""]
+    while waiting:
+        parent = waiting.pop()
+        for name, row in tables[parent].rows.items():
+            path, checksum, skip = join(parent, name), crc32(row), STAMP.size * (row == DICT)
+            for key, item in tables[path].rows.items() if row in VIEWS else ():
+                checksum = crc32(b"%a%b" % (key, item[skip:]), checksum)
+            checksums[path] = checksum
+            if row.startswith(OBJECT):
+                waiting.append(path)
+    return _PREFIX + json.dumps(checksums, sort_keys=True, separators=(",", ":"))
+
+
+@lru_cache(256)
+def announced(member: Features) -> dict[str, int] | None:
+    """Return the checksums by path; None if the member's release announces none."""
+    for each in member:
+        if each.startswith(_PREFIX):
+            with suppress(ValueError, TypeError, AttributeError):
+                return {k: int(v) for k, v in json.loads(each.removeprefix(_PREFIX)).items()}
+    return None
+
+
+def next_command(state: State, members: Sequence[Features]) -> bytes | None:
+    """Return the command that is due, given the features of all members, this one included."""
+    each = [found for found in map(announced, members) if found is not None]
+    if not each or len(each) < len(members):
+        return None
+    # A value means the same to all members only if their classes do.
+    is_alike = all(recording.announced(one) == recording.announced(members[0]) for one in members)
+    return _shapes_command(state, each, may_replace=is_alike)
+
+
+def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bool) -> bytes | None:
+    """Forget the parts of shapes that no member has; replace those that all have changed alike."""
+    outdated, parts, tables = [], [], state.initial or {}
+    for path, recorded in sorted(shapes.recorded(state).items()):
+        checksums = {member[path] for member in each if path in member}
+        if not checksums:
+            outdated.append(path)
+        elif len(checksums) == 1 and may_replace and (row := row_at(tables, path)):
+            own = shapes.initial_value(tables, path, row).as_utf8()
+            if [own.row, own.items] != json.loads(recorded):
+                outdated.append(path)
+                parts.append(own)
+    return initialize_command([], utf8=True, shapes=parts, outdated=outdated) if outdated else None
