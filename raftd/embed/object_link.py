@@ -97,6 +97,7 @@ class NodeLink(ObjectRoute):
     def prepare(self) -> "asyncio.Task[None]":
         """Start the task that stores the initial values from ``__init__`` in the cluster."""
         self._prepared, self._machine.is_initializing = asyncio.Event(), True
+        self._state.sends_initial_values = True
         return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
 
     def _end_waiting(self) -> None:
@@ -144,7 +145,7 @@ class NodeLink(ObjectRoute):
         access = self.access
         versions = access.running().versions
         # Schemas and shapes come first: they say which fields and attributes every member knows.
-        due = [lambda *_: versions.due(self._name)] * 2  # The schemas, then outdated shapes.
+        due = [lambda *_: versions.due(self._name)] * 3  # Schemas, shapes, differing values.
         for make in (*due, shapes_command, initial_values_command):
             command = make(self._state, features_at(versions.current))
             try:
@@ -153,6 +154,7 @@ class NodeLink(ObjectRoute):
             except AdminError as error:
                 if error.code != Code.TOO_LARGE:
                     raise
+                self._state.sends_initial_values = False
                 _log.warning(
                     "the initial values of %s exceed max_entry_bytes, so they are not compared:"
                     " __init__ must make the same ones on every member",

@@ -100,6 +100,7 @@ def test_verify_notices_that_a_call_stores_differing_initial_items(value, change
     cluster = Cluster(release())
     for number, node in enumerate(cluster.nodes):
         start(node, release(root=f"self.more = raftd.{value % number}"))
+        node.machine.state.sends_initial_values = False  # As if they were too large.
     with pytest.raises(Wrong, match="verify reports a difference"):
         run(cluster, f"self.more.{change}")
 
@@ -108,6 +109,7 @@ def test_a_call_leaves_the_other_initial_values_of_a_new_object_to_the_log():
     cluster = Cluster(release())
     for number, node in enumerate(cluster.nodes):
         start(node, release(root=f"self.more = Part(); self.more.by = {number}"))
+        node.machine.state.sends_initial_values = False  # So that the call comes first.
     run(cluster, "self.more.n += 1")
     cluster.prepare(node)
     assert [(node.root.more.n, node.root.more.by) for node in cluster.nodes] == [(1, 2)] * 3
@@ -276,3 +278,35 @@ def test_a_shape_follows_a_rollback_before_the_attribute_returns():
     start(first, release(part="self.m = 2"))
     run(cluster, "self.put(1)")
     assert first.root.part.m == 2
+
+
+SIZES = "Size = raftd.storable(enum.Enum('Size', 'S {}'))"
+
+
+@pytest.mark.parametrize(
+    ("value", "use"),
+    [
+        ("raftd.ReplicatedDict(dict(by={}))", "self.more.set('k', 1)"),
+        ("raftd.ReplicatedSet([{}])", "self.more.add(9)"),
+        ("{}", "self.put(self.more)"),
+        ("Part(); self.more.n = {}", "self.more.n += 1"),
+    ],
+)
+def test_differing_initial_values_are_stored_before_a_call_while_others_wait(value, use):
+    cluster = Cluster(release(SIZES.format("")))
+    for number, node in enumerate(cluster.nodes):
+        root = f"self.s{number} = Size.M{number}; self.more = {value.format(number)}"
+        start(node, release(SIZES.format(f"M{number}"), root=root))
+    run(cluster, use)
+
+
+def test_a_call_is_refused_while_differing_initial_items_cannot_be_stored():
+    cluster = Cluster(release(SIZES.format(""), root="self.other = raftd.ReplicatedSet()"))
+    for node, name in zip(cluster.nodes, "MML", strict=True):
+        source = release(SIZES.format(name), root=f"self.more = raftd.ReplicatedSet([Size.{name}])")
+        start(node, source)
+    with pytest.raises(Refused, match=r"lacks Size\.L, for the initial value of more"):
+        cluster.call(node, "more.add", 1)
+    assert cluster.call(node, "other.add", 1)
+    deploy(cluster, source)
+    run(cluster, "assert list(self.more) == [Size.L]")

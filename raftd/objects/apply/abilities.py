@@ -30,6 +30,7 @@ from raftd.objects.format.features import (
 )
 from raftd.objects.format.nesting import is_deeper
 from raftd.objects.format.standard_types import find_zone
+from raftd.objects.format.tables import is_below
 from raftd.objects.state.base import is_built_in, layout
 from raftd.objects.state.runner import built_in_methods, describe_need, fits, is_gone
 from raftd.objects.state.state import State
@@ -108,16 +109,40 @@ class Abilities:
         for call in calls:
             if not self._has_method(call, announced) and not self._is_for_replaced(call):
                 return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
+        if not unreadable and self._may_use_unstored(calls):
+            return self._lacks_for_initial(features)
         return unreadable
+
+    def _may_use_unstored(self, calls: list[Command]) -> bool:
+        """Return whether a call may reach a value that each member has from its ``__init__``."""
+        state = self._state
+        for call in calls if state.unstored and state.sends_initial_values else ():
+            path = call.name.rpartition(".")[0]
+            if call.name in (INITIALIZE, recording.RECORD) or path not in state.objects:
+                continue
+            is_confined = is_built_in(type(state.objects[path]))
+            if not is_confined or any(is_below(at, path) for at in state.unstored):
+                return True
+        return False
+
+    def _lacks_for_initial(self, features: frozenset[str]) -> str:
+        """Return what keeps a member from taking this one's initial values instead of its own."""
+        state, both = self._state, [initial.announced(each) or {} for each in (self._own, features)]
+        for path in initial.differing(state, both) if state.schemas else ():
+            command = initial.values_command(state, [path])
+            if command and (what := self.lacks(command, features)):
+                return f"{what}, for the initial value of {path}"
+        return ""
 
     def unrecorded(self, data: bytes) -> str:
         """Return a field in the arguments of a command that its class's schema lacks so far.
 
         A member that applies the command after a rollback would not know that it is a field.
         For initial values any part counts, since a member applies them even if it lacks one.
+        A call also waits for initial values that differ between members.
         """
         try:
-            command = self._parse(data).command
+            _, command, calls = self._parse(data)
         except (RecursionError, Unreadable):
             return ""
         for _, name, part in sorted(self._new_parts(command.needs)):
@@ -125,7 +150,7 @@ class Abilities:
                 return f"the field {name}.{part}"
             if command.name == INITIALIZE:
                 return f"{name}.{part}"
-        return ""
+        return "the initial values" if self._may_use_unstored(calls) else ""
 
     def _needs_of_initial(self, command: Command) -> frozenset[Need]:
         """Return what all members need for initial values; the command has them as text.

@@ -13,7 +13,7 @@ from zlib import crc32
 from raftd.objects.apply import recording
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.tables import DICT, OBJECT, STAMP, row_at
+from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS
 from raftd.objects.state.state import State
@@ -52,7 +52,28 @@ def next_command(state: State, members: Sequence[Features]) -> bytes | None:
         return None
     # A value means the same to all members only if their classes do.
     is_alike = all(recording.announced(one) == recording.announced(members[0]) for one in members)
-    return _shapes_command(state, each, may_replace=is_alike)
+    return _shapes_command(state, each, may_replace=is_alike) or values_command(
+        state, differing(state, each)
+    )
+
+
+def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:
+    """Return the unstored attributes that all these members have, but not with one value."""
+    return [
+        path
+        for path in sorted(state.unstored if state.sends_initial_values else ())
+        if all(path in member for member in each) and len({member[path] for member in each}) > 1
+    ]
+
+
+def values_command(state: State, paths: list[str]) -> bytes | None:
+    """Return the command that stores these attributes, and the objects around them."""
+    values = [
+        shapes.initial_value(state.tables, at, state.row(at) or DELETED).as_utf8()
+        for at in sorted(state.unstored)
+        if any(is_below(path, at) or is_below(at, path) for path in paths)
+    ]
+    return initialize_command(values, utf8=True) if values else None
 
 
 def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bool) -> bytes | None:

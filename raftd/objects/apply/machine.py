@@ -168,7 +168,9 @@ class ObjectMachine(StateMachine):
 
     def _raftd_unrecorded(self, command: bytes) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
-        return self._abilities.unrecorded(command) if self.state.schemas else ""
+        return (
+            self._abilities.unrecorded(command) if self.state.schemas or self.state.unstored else ""
+        )
 
     def _raftd_next_command(self, members: Iterable[frozenset[str]]) -> bytes | None:
         """Return a command that has become due, now that the members have these features."""

@@ -48,6 +48,7 @@ class State:
         self.shadowed: dict[str, dict[str, tuple[Any, ...]]] = {}
         # Attributes that have their initial value, which is not in the node's store.
         self.unstored: set[str] = set()
+        self.sends_initial_values = False  # Its node proposes them, and they fit into an entry.
         # The state began at cluster version 1, so its program expects keys to become strings.
         self.string_keys = False
         # The recorded schemas by name; replaced, never changed in place.

@@ -56,6 +56,7 @@ class Node(Member):
 
         root = self.program.module.Root()
         root.attach(1, refuse)
+        root._as_state_machine().state.sends_initial_values = True
         return root
 
     def start(self, program, disk):
