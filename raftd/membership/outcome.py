@@ -23,7 +23,7 @@ from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
-from raftd.membership.target import Kind, reached
+from raftd.membership.target import Kind, reached, reached_from
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
@@ -77,7 +77,8 @@ class Outcomes:
             now = self._node.cluster.configuration()
             is_own_removal = request.kind == Kind.REMOVE and request.id == self._node.id
             is_removed = self._node.cluster.status is MemberStatus.REMOVED
-            if not (reached(request, now) or (is_own_removal and is_removed)):
+            former = reply.before.voters_outgoing or reply.before.voters
+            if not (reached_from(former, request, now) or (is_own_removal and is_removed)):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         # Otherwise the reply is about voters that nobody has waited for.

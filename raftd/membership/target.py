@@ -107,6 +107,12 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
     return kind in (Kind.ADD_LEARNER, Kind.DEMOTE) and stays_learner
 
 
+def reached_from(voters: Iterable[int], request: MemberChangeRequest, now: ConfState) -> bool:
+    """Like `reached`, if the former ``voters`` are known: only a voter replaces one of them."""
+    replaces_voter = request.kind == Kind.REPLACE and request.id in voters
+    return reached(request, now) and (not replaces_voter or request.new_id in now.voters)
+
+
 def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
     """Return whether ``now`` is joint, and will satisfy the request once it is finalized."""
     after = ConfState(
@@ -115,7 +121,7 @@ def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
         awaiting_promotion=now.awaiting_promotion,
     )
     after.removed.extend(member_ids(now) - member_ids(after))
-    return bool(now.voters_outgoing) and reached(request, after)
+    return bool(now.voters_outgoing) and reached_from(now.voters_outgoing, request, after)
 
 
 def prepares(plan: MemberChangeRequest | None, now: ConfState) -> bool:
