@@ -361,22 +361,39 @@ def _run_change(
     reversible = kind == "begin" and not fields["auto_finalize"]
     if leaving and not reversible:
         _confirm_leaving(session, kind, leaving)
-    if kind in ("begin", "change", "finalize"):
-        # These remove members without naming them, and the question may have taken minutes.
-        index = preview.before.index or _preview_again(session, kind, fields, leaving)
-        fields.setdefault("expect_config", index)
     with _progress(session):
-        reply = _request(session, kind, **fields)
+        if kind in ("begin", "change", "finalize") and "expect_config" not in fields:
+            reply = _request_as_previewed(session, kind, fields, preview.before.index, leaving)
+        else:
+            reply = _request(session, kind, **fields)
     _show(session, reply, headline, advice=advice, extra=extra | _outcome_fields(kind, reply))
+
+
+def _request_as_previewed(
+    session: Session, kind: MemberKind, fields: dict[str, Any], index: int, confirmed: set[int]
+) -> MemberChangeReply:
+    """Send a command that removes members without naming them; only ``confirmed`` ones may leave.
+
+    The configuration may have changed since the preview at ``index``, as by a promotion.
+    """
+    # A cluster that was never changed has no index to expect.
+    index = index or _preview_again(session, kind, fields, confirmed)
+    while True:
+        try:
+            return _request(session, kind, **fields, expect_config=index)
+        except CtlError as error:
+            # A finalize would end another change than the one that was shown.
+            if error.code != Code.PRECONDITION or kind == "finalize":
+                raise
+            refused, index = index, _preview_again(session, kind, fields, confirmed)
+            if index == refused:
+                raise
 
 
 def _preview_again(
     session: Session, kind: MemberKind, fields: dict[str, Any], confirmed: set[int]
 ) -> int:
-    """Return the configuration's index; raise CtlError if more members would leave by now.
-
-    For a cluster that was never changed, whose configuration has no index to expect.
-    """
+    """Return the configuration's index; raise CtlError if more members would leave by now."""
     preview = _request(session, kind, dry_run=True, **fields)
     if others := _members(preview.before) - _members(preview.after) - confirmed:
         raise CtlError(
