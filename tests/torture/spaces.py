@@ -8,6 +8,7 @@ nftables; `missing` says what is not there.
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import random
 import re
@@ -249,7 +250,7 @@ class SpaceScene(Scene):
             try:
                 return self.reach(path)
             except LookupError:
-                raise ConnectionRefusedError from None
+                raise ConnectionRefusedError(errno.ECONNREFUSED, "the node is down") from None
 
         return Client([InProcess(path, partial(connect, path)) for path in sockets], **options)
 
