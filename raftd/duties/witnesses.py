@@ -99,6 +99,9 @@ class Witnesses:
         self._state_id = node.incarnation
         self._witnesses = {k: _Witness(differs_at=at) for k, at in self.standing.disputes.items()}
         self.send_reports: Callable[[], None] = lambda: None
+        # While the state is a copy: the other members, and an index at which they were those.
+        self._others: set[int] = set()
+        self._others_index = 0
         self._asking = False
         self._may_ask_at = 0.0
         self._handover = _Handover({}, 0, 0.0)
@@ -110,9 +113,11 @@ class Witnesses:
     def testify(self, peer_id: int) -> Testimony:
         """Build this node's part of a report for a member."""
         standing, theirs = self.standing, self._witnesses.get(peer_id, _Witness()).applied
+        # Copies count as witnesses once all members agree, so not against a node that was removed.
+        is_member = peer_id in self._node.cluster.members.ids()
         testimony = Testimony(
-            sources=standing.sources,
-            confirmed=self.confirmed,
+            sources=standing.sources if is_member else (ANY_MEMBER,),
+            confirmed=self.confirmed if is_member else 0,
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
             state_id=self._state_id,
@@ -261,11 +266,14 @@ class Witnesses:
 
     def _is_settled(self, standing: Standing) -> bool:
         """Return whether the state that this node has copied can no longer be contradicted."""
-        index = standing.copied_at
-        if self.confirmed >= index:
+        if self.confirmed >= standing.copied_at:
             return True
         # A learner that is down counts too: it may be the only sound member.
         others = {*self._node.cluster.members.ids()} - {self._node.id}
+        if others != self._others:
+            self._others, self._others_index = others, self._applier.index
+        # All must know of a removal, or one of them would testify against the removed node.
+        index = max(standing.copied_at, self._others_index)
         witnesses = [self._witnesses.get(k, _Witness()) for k in others]
         return not standing.disputes and all(one.agreed >= index for one in witnesses)
 
@@ -415,12 +423,12 @@ class Witnesses:
         """Return whether nothing is committed without a member.
 
         Another one that lags may only have reconnected. It is counted on if the log has its
-        entries, and it takes them.
+        entries, unless it stores none and reports why. Silence alone may be a lossy link.
         """
         facts, first = self._node.cluster.facts(), self._store.first_index()
         progress, sync = self._node.raft.prs.progress, self._node.cluster.sync
         without_log = (other for other in facts.lagging if progress[other].next_idx < first)
-        stuck = filter(sync.is_stuck, progress)
+        stuck = filter(sync.is_stuck, facts.refusals)
         unable = {member, *facts.missing, *without_log, *stuck} - {self._node.id}
         return any(
             member in voters and len(voters - unable) < majority(len(voters))

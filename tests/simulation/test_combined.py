@@ -383,3 +383,20 @@ def test_a_repair_takes_no_member_that_is_in_a_dispute_for_a_part_of_the_majorit
     run.cut.clear()
     run.wait(3000.0)
     assert "nothing was changed" in run.request(4, 30.0, repair={}).error.message
+
+
+def test_a_wrong_voter_and_its_copy_do_not_outvote_the_member_that_they_remove(cluster):
+    run = cluster(voters=2, mechanisms=("wrong_members",))
+    wrong, sound = run.world.nodes[1], run.world.nodes[2]
+    wrong.mistakes = 1
+    data = run.world.encode_op("put", b"k", b"v", b"")
+    run.world.invoke(Op(b"k", "put", b"k", b"v", b"", 0, data), 1)
+    run.wait(3000.0)
+    run.world.operate(1, "compact", 0)
+    done(run, 1, kind=Change.REPLACE, id=2, new_id=4, addr="host4")
+    assert run.world.nodes[4].wrong_since()
+    run.wait(5000.0)
+    # The link to a removed node stays open for a moment, so a report may still arrive.
+    sound.conditions.heard(1, wrong.conditions.own(2))
+    assert not sound.wrong_since()
+    assert not sound.witnesses.standing.outvoted_at

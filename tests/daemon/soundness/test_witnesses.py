@@ -627,3 +627,37 @@ def test_an_opponent_whose_disk_hangs_does_not_keep_a_snapshot_from_the_third_vo
         cluster.put("later")
         with cluster[2].client(DEADLINE) as client:
             assert client.kv.get("balance").value == b"right"
+
+
+LOSES_APPENDS = """
+import os
+from raftd.consensus.loop import RaftLoop
+
+def receive(self, peer_id, messages, *rest, receive=RaftLoop.receive):
+    if os.path.exists({0!r}):
+        messages = [message for message in messages if not message.entries]
+    receive(self, peer_id, messages, *rest)
+
+RaftLoop.receive = receive
+"""
+
+
+def test_a_lossy_link_to_the_opponent_does_not_cost_the_third_voter_its_state(short_dir):
+    with Incident(suspects=(1,)) as cluster:
+        cluster[3].customize(LOSES_APPENDS.format(str(short_dir / "lossy")))
+        cluster.start_in_dispute(wrong=1)
+        for number in range(5):
+            cluster.put(f"k{number}")
+        cluster.catch_up()
+        cluster.compact(1)
+        (short_dir / "lossy").touch()
+        on(cluster[1], "--timeout", "200ms", "kv", "put", "waits", "right")
+        wait_for("writes to stall", lambda: "commit_stalled" in faulty.causes(cluster[1]))
+        cluster[2].start()
+        wait_for("a snapshot for node 2", lambda: logged(cluster[1], "snapshot made"))
+        wait_for_ticks(cluster[1], 30)
+        assert not logged(cluster[1], "snapshot sent")
+        (short_dir / "lossy").unlink()
+        faulty.wait_until_outvoted(cluster[1])
+        raftctl("repair", "--yes", node=cluster[1])
+        cluster.check_sound(balance="right")
