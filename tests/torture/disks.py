@@ -38,6 +38,7 @@ class Disks:
     def __init__(self, clocks: bool = False) -> None:
         self._clocks = clocks
         self._mounted: list[Path] = []
+        self._with_clocks: list[TorturedNode] = []
 
     def prepare(self, node: TorturedNode) -> None:
         """Give a node its disk and its clock."""
@@ -49,6 +50,7 @@ class Disks:
         )
         self._mounted.append(node.data_dir)
         if self._clocks:
+            self._with_clocks.append(node)
             clock_of(node).write_text("+0\n")
             node.variables |= {
                 "LD_PRELOAD": str(_FAKETIME[0]),
@@ -60,10 +62,13 @@ class Disks:
             }
 
     def close(self) -> None:
-        """Unmount all."""
+        """Unmount all, and remove the shared memory that libfaketime leaves after a kill."""
         for path in reversed(self._mounted):
             subprocess.run(["umount", "-l", path], check=False, capture_output=True)
         self._mounted.clear()
+        for pid in (pid for node in self._with_clocks for pid in node.pids):
+            for name in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
+                Path("/dev/shm", name).unlink(missing_ok=True)
 
 
 def clock_of(node: Node) -> Path:

@@ -40,6 +40,8 @@ class TorturedNode(Node):
     listen: str = ""
     """Where it listens; its address may be a proxy's."""
     client_port: int = field(default_factory=free_port)
+    pids: list[int] = field(default_factory=list)
+    """Of all its starts."""
 
     def start(self, *more: str) -> None:
         """Start it, or start it again."""
@@ -49,6 +51,7 @@ class TorturedNode(Node):
             more = ("--client-listen", f"127.0.0.1:{self.client_port}", "--insecure-clients", *more)
         super().start(*more)
         self.prefix = own
+        self.pids.append(self.pid)
         # The kernel shares the processors between sessions first, and this is a session of its own.
         # Somewhat nice when we are: as nice as 15 says, and on a busy machine it would never elect.
         with contextlib.suppress(OSError):
