@@ -42,6 +42,15 @@ groups:
           summary: "{{ $labels.instance }} serves nothing: its data differs from the majority's"
           description: "Find the cause; then, on that host: raftctl repair. See raftctl-repair(1)."
           runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#data-differs"
+      - alert: RaftdCodeMissing
+        # A rolling upgrade of the program causes it too, but not for long.
+        expr: raftd_health_reason{cause="code_missing"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} refuses calls: a member lacks their code"
+          description: "raftctl health names the member, and the object, method or schema."
+          runbook_url: "file:///opt/raftd/share/doc/raftd/raftd-troubleshooting.7.md#a-member-lacks-code"
       - alert: RaftdNodeDown
         expr: up{job=~"raftd.*"} == 0
         for: 5m

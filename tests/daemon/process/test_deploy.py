@@ -94,6 +94,7 @@ def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
         "RaftdDataDiffers": {'raftd_health_reason{cause="data_differs"}': "1"},
         "RaftdMemberLags": {'raftd_health_reason{cause="link_down"}': "1"},
         "RaftdSettingsInvalid": {"raftd_settings_invalid": "1"},
+        "RaftdCodeMissing": {'raftd_health_reason{cause="code_missing"}': "1"},
         "RaftdMemberFull": {'raftd_health_reason{cause="member_full"}': "1"},
         "RaftdCertificateEnds": {"raftd_tls_renewal_due": "1"},
         "RaftdDamagedFrames": {"raftd_damaged_frames_total": "0+1x60"},
