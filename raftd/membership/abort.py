@@ -13,7 +13,7 @@ from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.rollback import win_for_rollback
-from raftd.membership.target import prepares, reached
+from raftd.membership.target import prepares
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
@@ -65,7 +65,7 @@ class Abort:
                     "committed",
                 )
             before, plan = node.raft.prs.to_conf_state(), self._planned.request
-            if before.voters_outgoing or plan is None or reached(plan, before):
+            if before.voters_outgoing or plan is None or self._planned.reached(plan, before):
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
                 check_expected_config(request, before)

@@ -37,10 +37,8 @@ from raftd.membership.spread import Spread
 from raftd.membership.status import phase_of
 from raftd.membership.target import (
     Kind,
-    is_begun,
     leads_to,
     left_out,
-    reached,
 )
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code, Outcome, in_lines
@@ -146,7 +144,8 @@ class Membership:
         """Wait for the abort of the change that a request repeats: its entry may still be lost."""
         node, goes_on = self._node, partial(self.checks.repeats_change, request)
         await node.until(lambda: not goes_on() or node.leading_term != arrival.term, deadline)
-        is_done = request.kind != Kind.FINALIZE and reached(request, node.cluster.configuration())
+        now = node.cluster.configuration()
+        is_done = request.kind != Kind.FINALIZE and self.planned.reached(request, now)
         if goes_on() or is_done or may_be_finalized_after(node, arrival.applied):
             raise AdminError(
                 Code.CANCELLED,
@@ -180,7 +179,7 @@ class Membership:
         """Refuse a request after an abort, unless its change has gone on in spite of that."""
         request, now = arrival.repeated, self._node.raft.prs.to_conf_state()
         goes_on = request is not None and (
-            self.checks.repeats_change(request) or is_begun(request, now)
+            self.checks.repeats_change(request) or self.planned.is_begun(request, now)
         )
         if not goes_on or self.abort.accepted != arrival.accepted_aborts:
             self.abort.require_none_since(arrival.aborts)
@@ -225,7 +224,8 @@ class Membership:
         self, request: MemberChangeRequest, before: ConfState, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply | None:
         known, former_plan = member_ids(before), self.planned.request
-        if (continues := self.checks.continues(request, before)) or is_begun(request, before):
+        continues = self.checks.continues(request, before)
+        if continues or self.planned.is_begun(request, before):
             if not continues:
                 if not self.planned.is_current():
                     return None
@@ -238,7 +238,7 @@ class Membership:
                 reply.index = before.config_index
                 return reply
             return self.outcomes.with_current_state(
-                MemberChangeReply(unchanged=reached(request, before))
+                MemberChangeReply(unchanged=self.planned.reached(request, before))
             )
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)

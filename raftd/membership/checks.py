@@ -33,10 +33,8 @@ from raftd.membership.target import (
     Kind,
     Target,
     holds,
-    is_begun,
     leads_to,
     prepares,
-    reached,
     target_of,
     will_reach,
 )
@@ -85,10 +83,10 @@ class Checks:
         elif self.continues(request, now):
             reply = self._outcomes.preview_end(request, now)
             proposed = frozenset(now.voters)
-        elif is_begun(request, now):
+        elif self._planned.is_begun(request, now):
             self.require_lasting(request, now)
             reply = self._outcomes.with_current_state(
-                MemberChangeReply(unchanged=reached(request, now))
+                MemberChangeReply(unchanged=self._planned.reached(request, now))
             )
         elif request.kind == Kind.SET_ADDR:
             check_expected_config(request, now)
@@ -118,7 +116,7 @@ class Checks:
         if request.kind == Kind.CHANGE or request.unsafe or holds(request):
             return False
         ends = now.auto_leave and not self._node.unapplied("ROLLBACK")
-        return ends and will_reach(request, now) and not is_begun(request, now)
+        return ends and will_reach(request, now) and not self._planned.is_begun(request, now)
 
     def target(self, request: MemberChangeRequest, before: ConfState) -> Target:
         """Return the configuration that a request asks for; AdminError if it is not possible."""
@@ -189,7 +187,7 @@ class Checks:
         """Refuse a request that ``now`` satisfies, if the planned change is about to undo that."""
         if (after := self._planned.target()) is not None:
             after.removed.extend(now.removed)
-            is_undone = not is_begun(request, after)
+            is_undone = not self._planned.is_begun(request, after)
         else:
             is_undone = holds(request) and bool(now.voters_outgoing)  # By a planned finalize.
         if is_undone:

@@ -23,7 +23,7 @@ from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
-from raftd.membership.target import Kind, reached, reached_from
+from raftd.membership.target import Kind
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
@@ -77,8 +77,7 @@ class Outcomes:
             now = self._node.cluster.configuration()
             is_own_removal = request.kind == Kind.REMOVE and request.id == self._node.id
             is_removed = self._node.cluster.status is MemberStatus.REMOVED
-            former = reply.before.voters_outgoing or reply.before.voters
-            if not (reached_from(former, request, now) or (is_own_removal and is_removed)):
+            if not (self._planned.reached(request, now) or (is_own_removal and is_removed)):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         # Otherwise the reply is about voters that nobody has waited for.
@@ -122,7 +121,8 @@ class Outcomes:
         now = node.cluster.configuration()
         if plan.kind == Kind.ADD and plan.id in now.awaiting_promotion:
             raise not_joint(Kind(kind=Kind.ABORT), now)  # The promotion needs no plan.
-        if reached(plan, now) or {*now.voters} != {*(before.voters_outgoing or before.voters)}:
+        former = before.voters_outgoing or before.voters
+        if self._planned.reached(plan, now) or {*now.voters} != {*former}:
             raise superseded(now)
         since = before.begin_index - 1 if before.voters_outgoing else applied
         if node.cluster.outside or may_be_finalized_after(node, since):
@@ -168,7 +168,7 @@ class Outcomes:
         now = node.raft.prs.to_conf_state()
         if request.kind == Kind.ADD and request.wait and request.id in now.awaiting_promotion:
             return False
-        return not now.voters_outgoing or reached(request, now)
+        return not now.voters_outgoing or self._planned.reached(request, now)
 
     async def until_ended(
         self, reply: MemberChangeReply, deadline: float, view: _LastView | None = None

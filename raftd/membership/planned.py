@@ -173,6 +173,15 @@ class PlannedChange:
             return False
         return change_in_words(planned) == change_in_words(request)
 
+    def reached(self, request: MemberChangeRequest, now: ConfState) -> bool:
+        """Return whether the configuration ``now`` already satisfies a request."""
+        return reached(request, now, self._applier.removed_learners)
+
+    def is_begun(self, request: MemberChangeRequest, now: ConfState) -> bool:
+        """Return whether a change is complete, or will complete without another request."""
+        awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
+        return awaited or (self.reached(request, now) and not (holds(request) and now.auto_leave))
+
     def target(self) -> ConfState | None:
         """Return the target configuration of the planned change; None if there is none."""
         request, now = self.request, self._node.raft.prs.to_conf_state()
@@ -269,7 +278,7 @@ class PlannedChange:
         now, request = self._node.raft.prs.to_conf_state(), self.request
         if request is not None and not now.voters_outgoing:
             try:
-                if reached(request, now):
+                if self.reached(request, now):
                     self._clear_plan("")
                 else:
                     target_of(request, now)
@@ -308,7 +317,7 @@ class PlannedChange:
                 finalize = partial(self._finalize, ends_plan=asked is not None, forced=forced)
                 yield _Step(voters, finalize, forced)
             return
-        if request is not None and not reached(request, now) and self.target() is not None:
+        if request is not None and not self.reached(request, now) and self.target() is not None:
             yield self._planned_step(request, now)
         for learner in sorted({*now.awaiting_promotion} - kept_as_learners(request, now)):
             promoted = voters | {learner}

@@ -1,6 +1,6 @@
 """Computes the configuration that a membership request asks for."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from raft.eraftpb import ConfState, member_ids
@@ -83,8 +83,11 @@ def leads_to(request: MemberChangeRequest, now: ConfState) -> bool:
     return listed and {*now.learners, *now.learners_next} == learners_in(request, now)
 
 
-def reached(request: MemberChangeRequest, now: ConfState) -> bool:
-    """Return whether the configuration ``now`` already satisfies the request."""
+def reached(request: MemberChangeRequest, now: ConfState, removed_learners: Container[int]) -> bool:
+    """Return whether the configuration ``now`` already satisfies the request.
+
+    A learner counts as a replacement only for the ``removed_learners``: others may have voted.
+    """
     voters, learners = {*now.voters}, {*now.learners, *now.learners_next}
     kind, node_id = request.kind, request.id
     if holds(request):
@@ -98,19 +101,14 @@ def reached(request: MemberChangeRequest, now: ConfState) -> bool:
     if kind == Kind.REMOVE:
         return node_id in now.removed
     if kind == Kind.REPLACE:
-        return node_id in now.removed and request.new_id in voters | learners
+        replacements = voters | learners if node_id in removed_learners else voters
+        return node_id in now.removed and request.new_id in replacements
     if kind == Kind.ADD and not request.wait:
         return node_id in voters or node_id in now.awaiting_promotion
     if kind in (Kind.ADD, Kind.ADD_VOTER, Kind.PROMOTE):
         return node_id in voters
     stays_learner = node_id in learners and node_id not in now.awaiting_promotion
     return kind in (Kind.ADD_LEARNER, Kind.DEMOTE) and stays_learner
-
-
-def reached_from(voters: Iterable[int], request: MemberChangeRequest, now: ConfState) -> bool:
-    """Like `reached`, if the former ``voters`` are known: only a voter replaces one of them."""
-    replaces_voter = request.kind == Kind.REPLACE and request.id in voters
-    return reached(request, now) and (not replaces_voter or request.new_id in now.voters)
 
 
 def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
@@ -121,7 +119,7 @@ def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
         awaiting_promotion=now.awaiting_promotion,
     )
     after.removed.extend(member_ids(now) - member_ids(after))
-    return bool(now.voters_outgoing) and reached_from(now.voters_outgoing, request, after)
+    return bool(now.voters_outgoing) and reached(request, after, now.learners_outgoing)
 
 
 def prepares(plan: MemberChangeRequest | None, now: ConfState) -> bool:
@@ -173,6 +171,12 @@ def target_of(request: MemberChangeRequest, now: ConfState) -> Target:
         _require(node_id, voters | learners, "a member")
         target = Target(voters - one, learners - one, promotable - one)
     elif kind == Kind.REPLACE:
+        if node_id in now.removed and request.new_id in learners:
+            raise AdminError(
+                Code.UNKNOWN_MEMBER,
+                f"node {node_id} has already left, and node {request.new_id} is a learner",
+                hint=f"if it is to be a voter: `raftctl member promote {request.new_id} --wait`",
+            )
         _require(node_id, voters | learners, "a member")
         if request.new_id in voters or request.new_id == node_id:
             raise AdminError(Code.MEMBER_EXISTS, f"node {request.new_id} is a member already")
@@ -208,9 +212,3 @@ def _validate(target: Target) -> None:
         raise AdminError(Code.INVALID_CONFIG, f"a cluster has at most {MEMBERS_MAX} members")
     if not all(0 < node_id <= NUMBER_MAX for node_id in target.ids):
         raise AdminError(Code.INVALID_CONFIG, "ids go from 1 to 2^53-1")
-
-
-def is_begun(request: MemberChangeRequest, now: ConfState) -> bool:
-    """Return whether a change is complete, or will complete without another request."""
-    awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
-    return awaited or (reached(request, now) and not (holds(request) and now.auto_leave))

@@ -52,6 +52,7 @@ def apply_conf(
         before.learners_outgoing,
     ):
         state.aborted_at = entry.index
+    state.removed_learners |= {*before.learners_outgoing}.intersection(conf_state.removed)
     members = eraftpb.member_ids(conf_state)
     state.set_addresses(
         batch, {node: address for node, address in addresses.items() if node in members}

@@ -8,7 +8,7 @@ import pytest
 
 from raftctl.commands import member
 from raftwire.errors import Code
-from tests.daemon.membership.reshaping import ctl, join, phase, same_configuration
+from tests.daemon.membership.reshaping import ctl, join, lead, phase, same_configuration
 from tests.daemon.membership.test_membership_overlap import Gated, cluster, refusal
 from tests.harness.processes import wait_for
 
@@ -83,3 +83,21 @@ def test_a_removal_after_an_abort_is_no_replacement(cluster: Gated) -> None:
     cluster.ask("remove", at=2, member=3).result()
     cluster.open("outcome")
     assert refusal(answer) == Code.CANCELLED
+
+
+def test_a_learner_has_not_replaced_a_voter_that_was_removed(cluster: Gated) -> None:
+    add_learner(cluster)
+    cluster.ask("remove", member=3).result()
+    assert refusal(cluster.ask("replace", member=3, new_member=4)) == Code.UNKNOWN_MEMBER
+    error = ctl(cluster, 2, "member", "replace", "3", "4", "--json").json["error"]
+    assert "`raftctl member promote 4 --wait`" in error["hint"]
+    assert ctl(cluster, 2, "member", "promote", "4", "--wait").code == 0
+    assert cluster.ask("replace", member=3, new_member=4).result().unchanged
+
+
+def test_the_replacement_of_a_learner_can_be_repeated(cluster: Gated) -> None:
+    add_learner(cluster)
+    join(cluster, 5)
+    assert cluster.ask("replace", at=2, member=4, new_member=5).result().after.learners == [5]
+    lead(cluster, 3)
+    assert cluster.ask("replace", member=4, new_member=5).result().unchanged

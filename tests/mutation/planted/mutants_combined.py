@@ -237,7 +237,11 @@ plant(
     "combined-begin-is-not-held",
     "a begin has nothing to do in a joint configuration that ends by itself",
     "test",
-    ("raftd.membership.target:is_begun", " and not (holds(request) and now.auto_leave)", ""),
+    (
+        "raftd.membership.planned:PlannedChange.is_begun",
+        " and not (holds(request) and now.auto_leave)",
+        "",
+    ),
     needs=_test("a_begin_does_not_claim_a_joint_configuration_that_ends_by_itself"),
 )
 plant(

@@ -30,6 +30,7 @@ class State:
     plan: Change | None = None
     begun: Change | None = None  # The plan that this joint configuration completes.
     removed: frozenset[int] = frozenset()
+    removed_voters: frozenset[int] = frozenset()
     last_end: str = ""  # Of the last change that has ended: FINALIZE, ROLLBACK or CANCEL.
     last_joint_end: str = ""  # The same without CANCEL.
 
@@ -61,6 +62,7 @@ class State:
             plan=None if ends_plan else self.plan,
             begun=self.plan if event == BEGIN and ends_plan else None,
             removed=self.removed | leaving,
+            removed_voters=self.removed_voters | (leaving & self.conf.voters),
             last_end=event if ends_change else self.last_end,
             last_joint_end=event if ends_change else self.last_joint_end,
         )
@@ -82,7 +84,8 @@ class State:
         if kind in _LISTS:
             return _is_listed(command, conf.voters, conf.learners)
         if kind in (Change.REMOVE, Change.REPLACE):
-            return node_id in self.removed and command.new_id in {0, *conf.members()}
+            heirs = conf.voters if node_id in self.removed_voters else conf.members()
+            return node_id in self.removed and command.new_id in {0, *heirs}
         if kind in (Change.ADD_LEARNER, Change.DEMOTE):
             return node_id in conf.learners - conf.marked
         is_enough = kind == Change.ADD and not command.wait and node_id in conf.marked
