@@ -279,8 +279,9 @@ class Membership:
                 hint="see `raftctl member status`, and repeat the command if you want the change",
             )
         plan = _plan_of(request)
-        for node_id, address in addresses.items():
-            plan.addrs[node_id] = address
+        if former_plan is not None:  # Its learners may be rolled back, and then be added again.
+            plan.addrs.update({**former_plan.addrs, **request.addrs, **moved})
+        plan.addrs.update(addresses)
         reply.index = await self.planned.record(plan, _seconds_left(deadline))
         voters, present = target.voters_after(request), frozenset(before.voters)
         # What the reply promises must not rest on a member that has just frozen.

@@ -108,19 +108,27 @@ class Checks:
     def repeats_change(self, request: MemberChangeRequest) -> bool:
         """Return whether a request asks for the change that is in progress."""
         now = self._node.raft.prs.to_conf_state()
-        return self._planned.is_recorded(request) or will_reach(request, now)
+        is_joint_for_it = self._is_changing(now) and will_reach(request, now)
+        return self._planned.is_recorded(request) or is_joint_for_it
+
+    def _is_changing(self, now: ConfState) -> bool:
+        """Return whether ``now`` is the joint configuration of a change itself.
+
+        During the step that adds new voters as learners, a request is compared with the plan.
+        """
+        return bool(now.voters_outgoing) and not prepares(self._planned.request, now)
 
     def continues(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """Return whether a request only has to wait for an automatic Finalize."""
         # A `member change` acts as a finalize, and only that can force a joint configuration.
         if request.kind == Kind.CHANGE or request.unsafe or holds(request):
             return False
-        ends = now.auto_leave and not self._node.unapplied("ROLLBACK")
+        ends = self._is_changing(now) and now.auto_leave and not self._node.unapplied("ROLLBACK")
         return ends and will_reach(request, now) and not self._planned.is_begun(request, now)
 
     def target(self, request: MemberChangeRequest, before: ConfState) -> Target:
         """Return the configuration that a request asks for; AdminError if it is not possible."""
-        if before.voters_outgoing:
+        if self._is_changing(before):
             raise AdminError(
                 Code.ALREADY_JOINT,
                 f"the cluster is between two configurations since entry {before.begin_index}: from "
@@ -196,7 +204,7 @@ class Checks:
     def joint_to_end(self, request: MemberChangeRequest) -> ConfState:
         """Return the joint configuration; AdminError if there is none that the request may end."""
         now = require_joint(request, self._node.raft.prs.to_conf_state())
-        if request.kind != Kind.ABORT and prepares(self._planned.request, now):
+        if request.kind != Kind.ABORT and not self._is_changing(now):
             self.is_in_progress(request)  # Refuses it: its record would replace the plan.
         return now
 
