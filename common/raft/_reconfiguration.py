@@ -51,14 +51,16 @@ class MembershipPart(LeaderPart[StorageT]):
         self.leave_joint.transfer_tried |= not hand_over
         self._leave_joint_if_due()
 
-    def propose_rollback(self, context: bytes = b"") -> None:
+    def propose_rollback(self, context: bytes = b"", *, change_context: bytes = b"") -> None:
         """As leader, leave the joint state for C_old, with C_old's majority alone.
+
+        `context` is that of the entry, and `change_context` that of the `ConfChange` in it.
 
         Raises:
             ConfChangeError: NOT_LEADER, NOT_JOINT, FINALIZE_IN_LOG, ROLLBACK_IN_LOG.
         """
         self._require_leader()
-        change = pb.ConfChange(change_type=pb.RollbackMembershipChange)
+        change = pb.ConfChange(change_type=pb.RollbackMembershipChange, context=change_context)
         _membership.check_proposal(self, change)
         self.append_change(change, context)
         self.maybe_commit()  # Under C_old alone, earlier entries may now be committed.

@@ -193,9 +193,9 @@ class RawNode(Generic[StorageT]):
         """As leader, leave the joint state for C_new; see `Raft.propose_finalize`."""
         self.raft.propose_finalize(context, hand_over=hand_over)
 
-    def propose_rollback(self, context: bytes = b"") -> None:
+    def propose_rollback(self, context: bytes = b"", *, change_context: bytes = b"") -> None:
         """As leader, go back to the old configuration; see `Raft.propose_rollback`."""
-        self.raft.propose_rollback(context)
+        self.raft.propose_rollback(context, change_context=change_context)
 
     def campaign_for_rollback(self) -> None:
         """Campaign by the old configuration alone; see `Raft.campaign_for_rollback`."""

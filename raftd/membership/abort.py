@@ -122,7 +122,7 @@ class Abort:
         only_prepares = prepares(self._planned.request, before)
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
         if not (has_ended() or is_ending):
-            node.call(node.raw.propose_rollback)
+            self._planned.roll_back()
         self.accepted += 1
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
         if has_ended():

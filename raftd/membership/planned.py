@@ -231,6 +231,11 @@ class PlannedChange:
             command.plan_change.cluster_id = self._cluster_id
         return command
 
+    def roll_back(self) -> None:
+        """Append a Rollback that also ends the plan, so that no later leader continues it."""
+        node, context = self._node, self._context(MemberInfo(ends_plan=True))
+        node.call(lambda: node.raw.propose_rollback(change_context=context))
+
     def forget_force(self) -> None:
         """A change is being aborted: its --force must not hold for a later one."""
         self._forced = frozenset()

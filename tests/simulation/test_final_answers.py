@@ -1,6 +1,7 @@
 """Answers to the operator stay true when requests are repeated and members have an old view."""
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -306,6 +307,26 @@ def test_an_abort_ends_a_change_whose_record_waits_for_a_handover(cluster):
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
 
 
+def test_a_plan_that_waits_for_a_handover_ends_with_its_client(cluster):
+    run = cluster()
+    leader, tasks = run.world.nodes[1], []
+
+    async def client():
+        tasks.append(asyncio.current_task())
+        with contextlib.suppress(asyncio.CancelledError):
+            await leader.membership.record(Change(kind=Change.DEMOTE, id=3), 30.0)
+
+    run.freeze(2)
+    ask(run.world, 1, 10.0, transfer_leader={"id": 2})
+    assert run.wait(100.0, lambda: leader.raft.lead_transferee)
+    run.world.perform(1, lambda node: node.run_task(client()))
+    assert run.wait(100.0, lambda: leader.engine.proposals.held)
+    run.world.perform(1, lambda _: tasks[0].cancel())
+    assert done(run, 1, kind=Change.PROMOTE, id=3).unchanged
+    assert run.wait(5000.0, lambda: not leader.raft.lead_transferee)
+    assert not run.wait(1000.0, lambda: leader.planned.request is not None)
+
+
 def probe_slowly(run, node_id):
     """Stop a node, so that leader 1 probes it for 3 s; return the list of the probed nodes."""
     run.kill(node_id)
@@ -454,7 +475,8 @@ def test_an_abort_that_has_rolled_back_is_not_denied(cluster):
     assert run.wait(1000.0, lambda: leader.engine.unapplied("ROLLBACK"))
     hand_over(run, 1, 2)
     assert run.wait(30_000.0, answer.has_come)
-    assert answer.error.outcome is Outcome.UNKNOWN
+    assert answer.error is None
+    assert leader.planned.request is None
 
 
 def test_a_rollback_does_not_overtake_the_order_to_take_over(cluster):

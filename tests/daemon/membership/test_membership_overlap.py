@@ -79,6 +79,7 @@ def advance(self, real=PlannedChange._advance):
 PlannedChange._advance, RaftLoop.receive, MembershipService._abort = advance, receive, abort
 Reachability.unreachable = gated("probe", Reachability.unreachable)
 Outcomes.complete = gated("outcome", Outcomes.complete)
+PlannedChange.record = gated("record", PlannedChange.record)
 Abort.as_leader = noted("abort", Abort.as_leader)
 Membership.record = noted("request", Membership.record)
 PlannedChange._poll = noted("poll", PlannedChange._poll)
@@ -93,7 +94,8 @@ class Gated(Cluster):
     ``probe`` prolongs the check of a request, as a silent host does. ``stable`` and ``joint`` delay
     the next step in such a configuration, as a lagging member does. ``commit`` drops the followers'
     acknowledgements. ``outcome`` lets a command miss the steps of its change, as on a member that
-    lags. ``lost`` delays an abort on its way to the leader, and then loses it.
+    lags. ``lost`` delays an abort on its way to the leader, and then loses it. ``record`` delays
+    the entry that sets or cancels a plan.
     """
 
     def __init__(self, pool: ThreadPoolExecutor) -> None:

@@ -55,6 +55,7 @@ plant(
     "an abort rolls back the step that adds learners, and the change goes on",
     "abort_final answer_done",
     (f"{_ABORT}._finish", "if planned.request is not None:", "if not before.voters_outgoing:"),
+    ("raftd.membership.planned:PlannedChange.roll_back", "ends_plan=True", ""),
     needs=_with("operator"),
 )
 plant(
