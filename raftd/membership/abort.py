@@ -65,7 +65,7 @@ class Abort:
                     "committed",
                 )
             before, plan = node.raft.prs.to_conf_state(), self._planned.request
-            if before.voters_outgoing or plan is None or self._planned.reached(plan, before):
+            if before.voters_outgoing or plan is None or self._planned.is_complete():
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
                 check_expected_config(request, before)

@@ -203,10 +203,12 @@ class Membership:
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> None:
         """Wait for the step or the plan in flight: a plan after it could outlive its change."""
-        node = self._node
-        if await node.until(
-            lambda: self.planned.is_current() or node.leading_term != arrival.term, deadline
-        ):
+        node, planned = self._node, self.planned
+
+        def is_applied() -> bool:
+            return planned.is_current() and not planned.is_complete()
+
+        if await node.until(lambda: is_applied() or node.leading_term != arrival.term, deadline):
             return
         raise AdminError(
             Code.TIMEOUT_UNKNOWN if self.checks.repeats_change(request) else Code.CONF_PENDING,
@@ -245,6 +247,8 @@ class Membership:
             if not before.auto_leave:  # Otherwise this request may have begun it.
                 end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
             return await self._finalize(end, deadline, arrival)
+        if self.planned.is_complete():
+            return None
         target = self.checks.target(request, before)
         if unseen := left_out(request, before) - arrival.left_out:
             raise AdminError(

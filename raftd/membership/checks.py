@@ -179,8 +179,10 @@ class Checks:
     def is_in_progress(self, request: MemberChangeRequest) -> bool:
         """Return whether this change is already in progress; raise AdminError if another is."""
         planned = self._planned.request
-        if planned is None or self._planned.is_recorded(request):
-            return planned is not None
+        if planned is None or self._planned.is_complete():
+            return False
+        if self._planned.is_recorded(request):
+            return True
         waits = in_text(self._planned.waits_for().values())
         raise AdminError(
             Code.CONF_PENDING,

@@ -182,6 +182,11 @@ class PlannedChange:
         awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
         return awaited or (self.reached(request, now) and not (holds(request) and now.auto_leave))
 
+    def is_complete(self) -> bool:
+        """Return whether the plan only waits to be cleared, as a finalize does after its step."""
+        plan, now = self.request, self._node.raft.prs.to_conf_state()
+        return plan is not None and not now.voters_outgoing and self.reached(plan, now)
+
     def target(self) -> ConfState | None:
         """Return the target configuration of the planned change; None if there is none."""
         request, now = self.request, self._node.raft.prs.to_conf_state()
@@ -319,8 +324,7 @@ class PlannedChange:
             ending = raft.membership_log or raft.leave_joint.requested
             if (asked is not None or now.auto_leave) and not ending:
                 forced = voters == self._forced or (asked is not None and asked.unsafe)
-                finalize = partial(self._finalize, ends_plan=asked is not None, forced=forced)
-                yield _Step(voters, finalize, forced)
+                yield _Step(voters, partial(self._finalize, forced=forced), forced)
             return
         if request is not None and not self.reached(request, now) and self.target() is not None:
             yield self._planned_step(request, now)
@@ -352,7 +356,7 @@ class PlannedChange:
         change = ConfChange(change_type=AddNode, node_id=learner)
         node.call(lambda: node.raw.propose_conf_change(b"", change))
 
-    def _finalize(self, facts: Facts, *, ends_plan: bool, forced: bool) -> None:
+    def _finalize(self, facts: Facts, *, forced: bool) -> None:
         """Append Finalize, or hand over to a new voter that will."""
         node, prs = self._node, self._node.raft.prs
         new = facts.voter_sets[0]
@@ -364,8 +368,7 @@ class PlannedChange:
             # A successor that wins both majorities has shown that the new voters can elect one.
             self._hand_over(new & joint.counted)
             return
-        context = self._context(MemberInfo(ends_plan=True)) if ends_plan else b""
-        node.call(lambda: node.raw.propose_finalize(context, hand_over=forced))
+        node.call(lambda: node.raw.propose_finalize(hand_over=forced))
 
     def _hand_over(self, candidates: frozenset[int]) -> None:
         node, now = self._node, self._loop.time()

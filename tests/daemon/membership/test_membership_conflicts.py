@@ -208,3 +208,13 @@ def test_the_status_says_that_a_promotion_waits_for_a_change(cluster: Gated) -> 
     cluster.shut("stable")
     cluster.record("change", voters=[1, 2])
     assert "after the change" in member_status(cluster, 1).waits_for[4]
+
+
+def test_the_plan_of_a_change_that_is_done_refuses_no_command(cluster: Gated) -> None:
+    cluster.ask("begin", voters=[1, 2], learners=[3]).result()
+    cluster.shut("stable")
+    cluster.ask("change", voters=[1, 2], learners=[3]).result()
+    assert not cluster.ask("remove", member=3, dry_run=True).result().after.learners
+    following = arrived(cluster, "remove", member=3)
+    cluster.open("stable")
+    assert following.result().after.removed == [3]
