@@ -49,9 +49,12 @@ def addresses_in(request: MemberChangeRequest) -> dict[int, str]:
 
 def learners_in(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
     """Return a CHANGE or BEGIN request's learners; by default the current ones stay."""
+    return _learners_after(request, now.learners_outgoing if now.voters_outgoing else now.learners)
+
+
+def _learners_after(request: MemberChangeRequest, present: Iterable[int]) -> frozenset[int]:
     if request.learners or request.no_learners:
         return frozenset(request.learners)
-    present = now.learners_outgoing if now.voters_outgoing else now.learners
     return frozenset(present) - {*request.voters}
 
 
@@ -59,17 +62,14 @@ def kept_as_learners(request: MemberChangeRequest | None, now: ConfState) -> fro
     """Return the learners awaiting promotion that a request would remove if they were voters."""
     if request is None or request.kind not in (Kind.BEGIN, Kind.CHANGE):
         return frozenset()
-    if request.learners or request.no_learners:
-        return frozenset()
-    return frozenset(now.awaiting_promotion) - {*request.voters}
+    return _learners_after(request, now.awaiting_promotion) - {*request.learners}
 
 
 def left_out(request: MemberChangeRequest, now: ConfState) -> frozenset[int]:
     """Return the members that a request removes by not naming them."""
     if request.kind not in (Kind.BEGIN, Kind.CHANGE):
         return frozenset()
-    learners = request.learners if request.learners or request.no_learners else now.learners
-    return frozenset(member_ids(now)) - {*request.voters, *learners}
+    return frozenset(member_ids(now)) - {*request.voters, *_learners_after(request, now.learners)}
 
 
 def holds(request: MemberChangeRequest) -> bool:
