@@ -55,7 +55,6 @@ class MemoryBudget:
         self._sizes = dict.fromkeys(_LOOKED_UP, _MEMTABLE_BYTES)
         self._cache_bytes = dict.fromkeys(ColumnFamily, _CACHE_BYTES)
         self._wasted = dict.fromkeys(ColumnFamily, 0.0)  # Seconds of recent slow seeks.
-        self._widened: set[ColumnFamily] = set()
 
     def first_of(
         self, family: ColumnFamily, scan: Iterator[tuple[bytes, bytes]]
@@ -73,7 +72,6 @@ class MemoryBudget:
         elif first is None or len(first[1]) < _LARGE_VALUE_BYTES:
             self._wasted[family] += seconds
             if self._wasted[family] > _WASTED_SECONDS_MAX:
-                self._widened.add(family)
                 self.caches[family].set_capacity(_LEVEL_0_BYTES)
         if first is not None:
             yield first
@@ -81,9 +79,6 @@ class MemoryBudget:
     def adapt(self, tables: Sequence[rocksdict.Rdict]) -> None:
         """Double the sizes as far as the keys call for; ``tables`` is indexed by column family."""
         self._wasted = dict.fromkeys(ColumnFamily, 0.0)
-        while self._widened:
-            family = self._widened.pop()
-            self.caches[family].set_capacity(self._cache_bytes[family])
         for family, before in self._sizes.items():
             keys = tables[family].property_int_value("rocksdb.estimate-num-keys") or 0
             size = before
@@ -92,7 +87,6 @@ class MemoryBudget:
             if size == before:
                 continue
             self._sizes[family] = self._cache_bytes[family] = size
-            self.caches[family].set_capacity(size)
             changes = {
                 "write_buffer_size": str(size),
                 "level0_file_num_compaction_trigger": str(_level_0_files(size)),
@@ -101,6 +95,8 @@ class MemoryBudget:
             # and rocksdict has no narrower type for the error.
             with contextlib.suppress(Exception):
                 tables[family].set_options(changes)
+        for family, cache in self.caches.items():
+            cache.set_capacity(self._cache_bytes[family])
 
 
 def _level_0_files(memtable_bytes: int) -> int:
