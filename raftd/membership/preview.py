@@ -6,6 +6,7 @@ from raft import majority
 from raft.eraftpb import ConfState
 from raftd.consensus.facts import Facts
 from raftd.consensus.tolerance import assess
+from raftd.membership.reach import unreachable_lines
 from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, Quorum
 
 
@@ -72,4 +73,4 @@ def judge_outcome(
 
 def learner_warnings(reply: MemberChangeReply) -> list[str]:
     """Return the warnings about the new learners that did not answer the leader."""
-    return [f"node {k} does not answer: {why}" for k, why in sorted(reply.silent_learners.items())]
+    return unreachable_lines(reply.silent_learners)

@@ -9,7 +9,7 @@ from raftd.consensus.causes import Problem
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
 from raftd.transport.dial import advice_for, in_words
-from raftwire.errors import AdminError, Code, HelloRefused, RemoteError
+from raftwire.errors import AdminError, Code, HelloRefused, RemoteError, in_lines
 
 Probe = Callable[[int, str], Awaitable[object]]
 """Connects to (id, address). Raises OSError if nothing answers, RemoteError if another node does.
@@ -90,17 +90,24 @@ class Reachability:
         return Unreachable(reasons, remedies)
 
 
+def unreachable_lines(reasons: Mapping[int, str]) -> list[str]:
+    """Return a line for each node that does not answer."""
+    return [f"node {node_id} does not answer: {why}" for node_id, why in sorted(reasons.items())]
+
+
 def require_majority(voters: Collection[int], unreachable: Mapping[int, str], hint: str) -> None:
     """Raise UNSAFE_RECONFIG if no majority of ``voters`` is reachable."""
     missing = {node_id: why for node_id, why in unreachable.items() if node_id in voters}
     reachable, needed = len(voters) - len(missing), majority(len(voters))
     if reachable >= needed:
         return
-    listed = ", ".join(f"{node_id} ({why})" for node_id, why in missing.items())
     raise AdminError(
         Code.UNSAFE_RECONFIG,
-        f"the new majority is not reachable: {reachable} of {len(voters)} new voters answer, "
-        f"{needed} are needed; unreachable: {listed}",
+        in_lines(
+            f"the new majority is not reachable: {reachable} of {len(voters)} new voters answer, "
+            f"{needed} are needed",
+            *unreachable_lines(missing),
+        ),
         hint=hint,
         details={f"unreachable_{node_id}": failure_of for node_id, failure_of in missing.items()},
     )

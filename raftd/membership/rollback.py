@@ -9,8 +9,9 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
 from raftd.consensus.loop import RaftLoop
+from raftd.membership.reach import unreachable_lines
 from raftd.storage.entry_text import ids_in_words
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, in_lines
 from raftwire.proto.peer_pb2 import LogReport
 
 _CAMPAIGN_ELECTIONS: Final = 6
@@ -76,12 +77,14 @@ class StrandedRollback:
 
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
     missing = {k: why for k, why in node.cluster.missing().items() if k in old}
-    words = ", ".join(f"{k} ({why})" for k, why in missing.items()) or "none"
     others = ids_in_words({*old} - missing.keys() - {node.id})
     return AdminError(
         Code.CAMPAIGN_LOST,
-        f"node {node.id} campaigned to take the change back and was not elected: "
-        f"{majority(len(old))} votes of {ids_in_words(old)} are needed; unreachable: {words}",
+        in_lines(
+            f"node {node.id} campaigned to take the change back and was not elected: "
+            f"{majority(len(old))} votes of {ids_in_words(old)} are needed",
+            *unreachable_lines(missing),
+        ),
         hint=f"campaign at a node whose log is longer: {others}"
         if others
         else "bring back a majority of the old voters",

@@ -15,7 +15,7 @@ from raftd.membership.change import error_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
 from raftwire.admin import Request, error_from_message
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto import admin_pb2 as pb
 
 _Kind: Final = pb.MemberChangeRequest
@@ -224,10 +224,10 @@ class MembershipService(HandlerGroup):
                 )
                 return reply
         if refusals:
-            notes = "".join(f"; by the log of node {k}, {why}" for k, why in refusals.items())
+            notes = (f"by the log of node {k}, {why}" for k, why in refusals.items())
             raise AdminError(
                 failure.code,
-                failure.message + notes,
+                in_lines(failure.message, *notes),
                 hint="`raftctl member status` names the nodes to repair",
             )
         raise failure

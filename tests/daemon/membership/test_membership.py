@@ -111,7 +111,11 @@ def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:
         addrs = {7: "127.0.0.1:1", 8: "127.0.0.1:1"}
         assert "--join" in no(Code.UNKNOWN_MEMBER, "begin", voters=[1, 2, 7]).hint
         error = no(Code.UNSAFE_RECONFIG, "begin", voters=[1, 7, 8], addrs=addrs)
-        assert "1 of 3 new voters answer, 2 are needed; unreachable: 7 (" in error.message
+        summary, *causes = error.message.splitlines()
+        assert "1 of 3 new voters answer, 2 are needed" in summary
+        assert [line.split(":")[0] for line in causes] == [
+            f"node {k} does not answer" for k in addrs
+        ]
         no(Code.INVALID_CONFIG, "begin", voters=[1, 2], learners=[2])
         no(Code.INVALID_CONFIG, "begin", voters=[])
         no(Code.NOT_JOINT, "abort")
