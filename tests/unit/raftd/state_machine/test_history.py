@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import random
-from itertools import pairwise
+from itertools import islice, pairwise
 from unittest.mock import Mock
 
 import pytest
@@ -108,6 +108,12 @@ def test_the_history_depends_only_on_its_records(
                 found += page.records
                 following, more = page.next, page.more
             assert found == [each for each in model if each[0] >= start]
+            limits_of_page = rng.randrange(1, 9), rng.choice([0, 30, 100])
+            for page in islice(journal.pages(reader, start, *limits_of_page), len(found) + 2):
+                assert page == journal.read(reader, start, *limits_of_page)
+                assert page.records == [found.pop(0) for _ in page.records]
+                start = page.next
+            assert not found
             if first > 1:
                 with pytest.raises(HistoryCompacted):
                     journal.read(reader, first - 1)
