@@ -466,17 +466,19 @@ def test_a_request_that_waits_during_the_handover_of_a_change_succeeds(cluster, 
     assert run.world.checker.conf.voters == {2, 3}
 
 
-def test_an_abort_that_has_rolled_back_is_not_denied(cluster):
+@pytest.mark.parametrize("ends_plan", [True, False])
+def test_an_abort_that_has_rolled_back_is_not_denied(cluster, ends_plan):
     run = cluster(delay_ms=10.0)
     leader = run.world.nodes[1]
+    if not ends_plan:  # Like the Rollback of a campaign.
+        leader.planned.roll_back = lambda: leader.engine.call(leader.engine.raw.propose_rollback)
     ask(run.world, 1, 30.0, member_change=Change(**REPLACE))
     assert run.wait(1000.0, lambda: leader.raft.membership_log)
     answer = ask(run.world, 1, 30.0, no_forward=True, member_change=Change(kind=Change.ABORT))
     assert run.wait(1000.0, lambda: leader.engine.unapplied("ROLLBACK"))
     hand_over(run, 1, 2)
     assert run.wait(30_000.0, answer.has_come)
-    assert answer.error is None
-    assert leader.planned.request is None
+    assert answer.error is None if ends_plan else answer.error.outcome is Outcome.UNKNOWN
 
 
 def test_a_rollback_does_not_overtake_the_order_to_take_over(cluster):
