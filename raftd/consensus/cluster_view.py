@@ -14,7 +14,7 @@ from raft.eraftpb import ConfState
 from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import REMOVED_ADVICE, missing_in_words, outvoted_reason, why_no_leader
+from raftd.consensus.health import missing_in_words, outvoted_reason, removed_advice, why_no_leader
 from raftd.consensus.sync import Sync
 from raftd.consensus.tolerance import ids_in_prose
 from raftd.storage.log_store import BOOTSTRAP_INDEX
@@ -283,7 +283,11 @@ class ClusterView:
             self.reports.report_soon()
 
     def _warn_removed(self) -> None:
-        self._context.log.warning(REMOVED_EVENT, advice=REMOVED_ADVICE)
+        differs = bool(self.outvoted_at or self._differing())
+        self._context.log.warning(REMOVED_EVENT, advice=removed_advice(differs=differs))
+
+    def _differing(self) -> Sequence[int]:
+        return () if self.comparisons is None else self.comparisons.differing()
 
     def update(self) -> bool:
         """Update `outside`; return whether it has just become true."""
@@ -335,7 +339,7 @@ class ClusterView:
             lagging=self.sync.lagging(missing),
             unreached={} if reports is None else reports.unreached(),
             refusals={} if reports is None else reports.refusals(),
-            differing=() if self.comparisons is None else self.comparisons.differing(),
+            differing=self._differing(),
             outvoted=self.outvoted(),
             lacking_code=self.lacking_code(),
             stalled_index=self.sync.stalled_index(),
@@ -387,7 +391,7 @@ class ClusterView:
 
     def outvoted_error(self, outcome: Outcome = Outcome.NOT_APPLIED) -> AdminError:
         """Return the refusal of requests that need this node's data."""
-        reason = outvoted_reason(self.id, self.outvoted_at)
+        reason = outvoted_reason(self.id, self.outvoted_at, self.status)
         return AdminError(
             Code.OUTVOTED,
             reason.text,

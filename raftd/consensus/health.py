@@ -34,11 +34,17 @@ from raftwire.expiry import RENEWAL, time_left
 
 _ORDER = tuple(State)
 
-REMOVED_ADVICE: Final = (
+_REMOVED_ADVICE: Final = (
     "stop this node, and keep its data directory unless you know that the cluster has all its "
     "writes; to use the host again, add a node with a new id and a new data directory"
 )
 """A node that was replaced because its log contradicted the leader's has writes of its own."""
+
+_REMOVED_DIFFERING_ADVICE: Final = (
+    "its data differed from that of other members, and may be the only correct copy: save it with "
+    "`raftctl snapshot save --stale --force NEW_FILE`, then stop this node, keep its data "
+    "directory, and follow raftctl-repair(1)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +84,7 @@ def why_not_serving(facts: Facts) -> Problem | None:
     it, or is outvoted. A member that merely lacks a quorum may: it still answers stale reads.
     """
     if facts.node_id in facts.outvoted:
-        return outvoted_reason(facts.node_id, facts.outvoted[facts.node_id])
+        return outvoted_reason(facts.node_id, facts.outvoted[facts.node_id], facts.status)
     if facts.status is not MemberStatus.MEMBER or facts.unmet:
         return why_no_leader(facts)
     # With a majority, calls wait for the first election as for any other.
@@ -98,9 +104,19 @@ def knows_its_lag(facts: Facts) -> bool:
     return bool(_working_leader(facts)) and (lag is None or lag.blocks_commits)
 
 
-def outvoted_reason(node_id: int, index: int) -> Problem:
+def removed_advice(*, differs: bool) -> str:
+    """Return the advice for a removed node. The cluster forgets that its data ``differs``."""
+    return _REMOVED_DIFFERING_ADVICE if differs else _REMOVED_ADVICE
+
+
+def outvoted_reason(
+    node_id: int, index: int, status: MemberStatus = MemberStatus.MEMBER
+) -> Problem:
     """Return why this node serves nothing, after a majority has contradicted it at ``index``."""
-    return replace(outvoted_problem(node_id, index), cause=Cause.OUTVOTED, state=State.UNHEALTHY)
+    problem = outvoted_problem(node_id, index)
+    if status is MemberStatus.REMOVED:
+        problem = replace(problem, advice=f"this node was removed; {_REMOVED_DIFFERING_ADVICE}")
+    return replace(problem, cause=Cause.OUTVOTED, state=State.UNHEALTHY)
 
 
 def can_roll_back(facts: Facts) -> bool:
@@ -215,7 +231,7 @@ def _non_member_reason(facts: Facts) -> Problem:
             Cause.REMOVED,
             State.UNHEALTHY,
             f"node {node} has been removed from the cluster: {since}",
-            REMOVED_ADVICE,
+            removed_advice(differs=bool(facts.differing) or node in facts.outvoted),
         )
     if facts.status is MemberStatus.LEFT_OUT:
         return Problem(

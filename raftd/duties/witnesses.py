@@ -21,6 +21,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raft import ProgressState, majority
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.majority import is_majority
 from raftd.consensus.tolerance import outvoted_problem
@@ -140,6 +141,8 @@ class Witnesses:
 
     def heard(self, peer_id: int, report: Condition) -> None:
         """Compare the digests in a member's report, and draw the conclusions."""
+        if self._is_removed() and self.standing.disputes:
+            return  # The cluster forgets the dispute, so this is its only record.
         witness, testimony = self._witnesses.setdefault(peer_id, _Witness()), report.testimony
         if testimony.state_id != witness.state_id:
             witness.state_replaced(testimony.state_id)
@@ -197,6 +200,9 @@ class Witnesses:
                 self._node.log.error("data differs", peer=opponent, applied=index)
 
     # --- conclusions --------------------------------------------------------------------------
+
+    def _is_removed(self) -> bool:
+        return self._node.cluster.status is MemberStatus.REMOVED
 
     def _members(self) -> dict[int, _Witness]:
         members = self._node.raft.prs.progress
@@ -326,7 +332,10 @@ class Witnesses:
 
     def differing(self) -> list[int]:
         """Return the members that differ from this node without a majority on either side."""
-        return sorted(self.standing.disputes.keys() & self._members())
+        opponents = self.standing.disputes.keys()
+        if opponents and self._is_removed():
+            return sorted(opponents)  # One that has left too may have passed its state on.
+        return sorted(opponents & self._members())
 
     def sources_of(self, member: int) -> Collection[int]:
         """Return the members that a member's state was copied from, as far as it is in doubt."""

@@ -14,6 +14,7 @@ from typing import Final
 
 from raft.eraftpb import SnapshotMetadata
 from raftd.consensus.flush import Threads
+from raftd.consensus.health import why_no_leader
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
@@ -184,6 +185,11 @@ class Repair:
 
         await node.until(is_known, node.loop.time() + REPORT_SECONDS)
         standing = witnesses.standing
+        if node.cluster.outside and (standing.outvoted_at or witnesses.differing()):
+            reason = why_no_leader(node.cluster.facts())
+            raise AdminError(
+                Code.PRECONDITION, f"{reason.text}; only a member is repaired", hint=reason.advice
+            )
         if standing.repaired_at:
             return RepairPlan(standing.outvoted_at, witnesses.majority(), 0, None)
         if standing.outvoted_at:
