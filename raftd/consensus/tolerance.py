@@ -48,7 +48,8 @@ def obstacles(facts: Facts, proposed: Set[int]) -> dict[int, Problem]:
     """Return what makes a change to the voters ``proposed`` unsafe now; empty if it is safe.
 
     The new voters must be able to serve. Each of them that does not vote yet must add to their
-    strength, and the joint configuration must not be weaker than both of its halves.
+    strength, and the joint configuration must not be weaker than both of its halves. A smaller
+    majority must not decide a dispute.
     """
     present = facts.voter_sets[-1]
     if proposed == present:
@@ -56,6 +57,8 @@ def obstacles(facts: Facts, proposed: Set[int]) -> dict[int, Problem]:
     after = assess(facts, proposed)
     if after.spare < 0:
         return after.problems
+    if opponents := _opponents_at_risk(facts, present, proposed):
+        return opponents
     if facts.config.voters_outgoing:
         return {}  # The new voters alone tolerate at least as much as both halves together.
     staying = assess(facts, proposed & present)
@@ -63,6 +66,24 @@ def obstacles(facts: Facts, proposed: Set[int]) -> dict[int, Problem]:
         return {k: problem for k, problem in after.problems.items() if k not in staying.problems}
     joint = assess(facts, proposed, present)
     return joint.problems if joint.spare < min(after.spare, assess(facts, present).spare) else {}
+
+
+def _opponents_at_risk(facts: Facts, present: Set[int], proposed: Set[int]) -> dict[int, Problem]:
+    """Return the members that a change could outvote without a further witness.
+
+    Not those whose votes it takes: that is how an operator decides a dispute.
+    """
+    if not 1 < majority(len(proposed)) < majority(len(present)):
+        return {}
+    what = (
+        f"has data that differs from that of node {facts.node_id}, and a smaller majority could "
+        "outvote it"
+    )
+    return {
+        member: _of(member, Cause.DATA_DIFFERS, what, DISPUTE_ADVICE)
+        for member in facts.differing
+        if member not in present - proposed
+    }
 
 
 def own_problems(facts: Facts) -> dict[int, Problem]:

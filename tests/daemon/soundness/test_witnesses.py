@@ -661,3 +661,18 @@ def test_a_lossy_link_to_the_opponent_does_not_cost_the_third_voter_its_state(sh
         faulty.wait_until_outvoted(cluster[1])
         raftctl("repair", "--yes", node=cluster[1])
         cluster.check_sound(balance="right")
+
+
+def test_a_demotion_does_not_turn_a_tie_into_a_majority():
+    with Incident(4, suspects=(1,)) as cluster:
+        faulty.prepare(cluster[2], like=cluster[1])
+        cluster.start()
+        cluster.lead(1)
+        cluster.spoil(1, on=3)
+        wait_for("both opponents", lambda: reasons(cluster[1]).count("neither has") == 2)
+        ran = on(cluster[1], "--timeout", "3s", "member", "demote", "4", "--yes")
+        assert "a smaller majority could outvote it" in ran.err
+        assert "no majority" in raftctl("verify", node=cluster[3], expect=9)["message"]
+        raftctl("member", "abort", "--yes", node=cluster[1])
+        raftctl("member", "demote", 4, "--force", "--yes", node=cluster[1])
+        faulty.wait_until_outvoted(cluster[3])
