@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
@@ -11,6 +11,9 @@ from raftwire.errors import MessageError
 from raftwire.proto import PARSE_ERRORS
 
 M = TypeVar("M", bound=Message)
+
+TXN_TAG: Final = b"\x1a"
+"""The first byte of a transaction in a ``KvCommand``."""
 
 
 def parse(kind: type[M], data: bytes, problem: str) -> M:

@@ -11,7 +11,7 @@ from operator import attrgetter, index
 from typing import NamedTuple, SupportsIndex
 
 from raftwire.compat import both_forms
-from raftwire.encoding import parse
+from raftwire.encoding import TXN_TAG, parse
 from raftwire.errors import LocalError, LockLost, MessageError
 from raftwire.limits import KV_TXN_DEPTH_MAX
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
@@ -33,8 +33,6 @@ KvPut = pb.KvPut
 KvRange = pb.KvRange
 
 _NOT_KV = "the answer is not the key-value state machine's: see `state_machine` in the status"
-
-_TXN_TAG = 0x1A
 
 # Bound once: looking up an attribute of a message class takes longer than parsing a short message.
 _parse_result = KvResult.FromString
@@ -175,7 +173,7 @@ def txn(
             (added := branch.add()).MergeFromString(command)
             is_nested = is_nested or added.HasField("txn")
     data = KvCommand(txn=request).SerializeToString()
-    if is_nested and data.count(_TXN_TAG) > KV_TXN_DEPTH_MAX and _depth(request) > KV_TXN_DEPTH_MAX:
+    if is_nested and data.count(TXN_TAG) > KV_TXN_DEPTH_MAX and _depth(request) > KV_TXN_DEPTH_MAX:
         raise LocalError(f"at most {KV_TXN_DEPTH_MAX} transactions can be inside each other")
     return data
 

@@ -37,9 +37,9 @@ from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
-from raftd.state_machine.kv.commands import audit_name, read_for_audit
+from raftd.state_machine.kv.commands import recorded_at
 from raftd.state_machine.registry import BUILT_IN
-from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, NAMED_MACHINES_VERSION
+from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
@@ -118,11 +118,9 @@ class Service(Relaying):
         hosted = self.member.applier.hosted.get(name := request.state_machine or self._machines[1])
         if hosted is None or propose.noop or not request.HasField("propose"):
             return ""
-        recorded, version = hosted.machine.recorded(propose.data), self.member.versions.current
-        if name == "kv" and (recorded or version < KV_COMMANDS_VERSION):
-            parsed = read_for_audit(propose.data, version)
-            return "" if parsed is None or parsed[2] == "put" else recorded or audit_name(parsed[0])
-        return recorded
+        if name == "kv":
+            return recorded_at(propose.data, self.member.versions.current)
+        return hosted.machine.recorded(propose.data)
 
     def _take(self, caller: Caller, request: Request) -> None:
         body = request.WhichOneof("body")

@@ -18,7 +18,7 @@ from raftd.storage.cluster_settings import (
     UNREADABLE_TXN_VERSION,
     WORK_LIMIT_VERSION,
 )
-from raftwire.encoding import varint
+from raftwire.encoding import TXN_TAG, varint
 from raftwire.limits import KV_TXN_DEPTH_MAX
 from raftwire.proto import PARSE_ERRORS, kv_pb2 as pb
 
@@ -37,8 +37,7 @@ BRANCHES_OPERATIONS_MAX: Final = 10_000
 """Commands and comparisons in all branches of a transaction that a node looks at before it proposes
 it. About a longer one it assumes the worst."""
 
-_TXN_TAG: Final = b"\x1a"
-_WRITE_TAGS: Final = (b"\x0a", b"\x12", _TXN_TAG)
+_WRITE_TAGS: Final = (b"\x0a", b"\x12", TXN_TAG)
 """The first byte of a put, a delete and a transaction. No key that is text begins with one."""
 
 _KEY_TAG: Final = b"\x0a"
@@ -129,19 +128,19 @@ def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
     return known.ByteSize() == 2 * (len(compares) + len(txn.success) + len(txn.failure))
 
 
-def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand) -> None:
+def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand, cluster_version: int) -> None:
     """Refuse bytes that were read as a delete of 0.1a, but have the outline of a transaction.
 
     Its comparison would be the start of the range, and its command the end.
     """
     wanted = translated.delete_range
-    if wanted.prefix:
+    if wanted.prefix or cluster_version < UNREADABLE_TXN_VERSION:
         return
     end = wanted.range_end
     ends_with_command = end.startswith(_WRITE_TAGS) and any(
         end[1:body] == varint(len(end) - body) for body in range(2, min(len(end), 6))
     )
-    is_too_deep = end.startswith(_TXN_TAG) and end.count(_TXN_TAG) >= KV_TXN_DEPTH_MAX
+    is_too_deep = end.startswith(TXN_TAG) and end.count(TXN_TAG) >= KV_TXN_DEPTH_MAX
     has_more_fields = data != pb.KvCommandV0(delete_range=wanted).SerializeToString()
     if ends_with_command or is_too_deep or has_more_fields or _begins_as_txn(wanted.key, end):
         raise refused(
@@ -154,8 +153,8 @@ def read_for_audit(data: bytes, cluster_version: int) -> Parsed | None:
     """Read a proposal; None if it is refused as no command, or by `refuse_unreadable_txn`."""
     try:
         command, form, kind = translate(data)
-        if form == "old_delete_range" and cluster_version >= UNREADABLE_TXN_VERSION:
-            refuse_unreadable_txn(data, command)
+        if form == "old_delete_range":
+            refuse_unreadable_txn(data, command, cluster_version)
     except CommandRefused:
         if cluster_version < KV_COMMANDS_VERSION:  # It skips the later fields, also malformed ones.
             with suppress(CommandRefused):
@@ -280,6 +279,12 @@ def needs_no_space(command: pb.KvCommand) -> bool:
     """Return whether a command is accepted while the disks are full."""
     commands = commands_in(command)
     return commands is not None and not any(kind_of(each).needs_space for each in commands)
+
+
+def recorded_at(data: bytes, cluster_version: int) -> str:
+    """Return the `audit_name` of a proposal, as a cluster version reads it."""
+    parsed = read_for_audit(data, cluster_version)
+    return "" if parsed is None or parsed[2] == "put" else audit_name(parsed[0])
 
 
 def audit_name(command: pb.KvCommand) -> str:

@@ -63,7 +63,6 @@ from raftd.state_machine.loading import Loader
 from raftd.storage.cluster_settings import (
     KV_COMMANDS_VERSION,
     STORED_REVOCATIONS_VERSION,
-    UNREADABLE_TXN_VERSION,
 )
 from raftd.storage.kvstore import CorruptionError
 from raftwire.limits import KIB
@@ -130,11 +129,8 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         current = context.settings.cluster_version >= KV_COMMANDS_VERSION
         parsed, form, kind = translate(command) if current else parse_version_1(command)
         if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
-            if (
-                form == "old_delete_range"
-                and context.settings.cluster_version >= UNREADABLE_TXN_VERSION
-            ):
-                commands.refuse_unreadable_txn(command, parsed)
+            if form == "old_delete_range":
+                commands.refuse_unreadable_txn(command, parsed, context.settings.cluster_version)
             in_steps = kind == "lease_revoke" or (
                 kind == "delete_range" and _in_steps(parsed, context)
             )
@@ -344,11 +340,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def recorded(self, command: bytes) -> str:
         """Name the commands that delete many keys, forget changes, or refuse clients."""
-        try:
-            parsed, _, kind = translate(command)
-        except CommandRefused:
-            return ""
-        return "" if kind == "put" else commands.audit_name(parsed)
+        return commands.recorded_at(command, KV_COMMANDS_VERSION)
 
     def cluster_version_needed(self, command: bytes) -> int:
         """Return the lowest cluster version that reads ``command`` as its client means it."""

@@ -19,7 +19,7 @@ from google import protobuf
 from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError, Message
 
-from raftwire.encoding import varint
+from raftwire.encoding import TXN_TAG, varint
 from raftwire.message_json import is_repeated
 from raftwire.proto.kv_pb2 import KvCommand
 
@@ -49,7 +49,6 @@ _IS_REFERENCE: Final = _IS_NATIVE and _VERSION == (7, 36)
 _IS_STRICT: Final = _IS_NATIVE and (7, 34) <= _VERSION <= (7, 37)
 """It accepts nothing that 7.36 refuses. Add a version once test_kv_parsing.py passes with it."""
 
-_TXN_TAG: Final = b"\x1a"
 _SHALLOW_TXNS_MAX: Final = 30
 """A transaction takes two levels, and the native ``DiscardUnknownFields`` stops at level 64."""
 
@@ -84,7 +83,7 @@ def parser(kind: type[M], *, is_well_formed: bool = False) -> Callable[[bytes], 
             return checked(data)
 
     def checked_if_odd(data: bytes) -> M:
-        if data.count(_TXN_TAG) > _SHALLOW_TXNS_MAX:
+        if data.count(TXN_TAG) > _SHALLOW_TXNS_MAX:
             return checked(data)
         message = checked_if_refused(data)
         message.DiscardUnknownFields()
