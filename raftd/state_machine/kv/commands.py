@@ -160,6 +160,11 @@ def read_for_audit(data: bytes, cluster_version: int) -> Parsed | None:
             with suppress(CommandRefused):
                 return parse_version_1(data)
         return None
+    if cluster_version < KV_COMMANDS_VERSION and kind != "put" and version_needed(data) == 1:
+        # It merges the two parts of a command that a later field separates.
+        with suppress(CommandRefused):
+            if audit_name((merged := parse_version_1(data))[0]):
+                return merged
     return command, form, kind
 
 

@@ -187,9 +187,11 @@ def test_a_malformed_transaction_is_logged_as_a_delete_only_if_it_is_one(version
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_a_delete_that_only_cluster_version_1_can_read_is_logged(is_nested):
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_delete_that_only_cluster_version_1_can_read_is_logged(is_nested, is_split):
     delete = kv.delete("gone/", prefix=True)
-    command = b"\x4a\x01\xff" + (kv.txn(success=[delete]) if is_nested else delete)
+    first, last = (kv.txn(success=[delete]), kv.txn()) if is_nested else (delete, b"\x12\x00")
+    command = first + b"\x4a\x00" + last if is_split else b"\x4a\x01\xff" + first
     with Secured(1, "--state-machine", "kv", "--max-cluster-version", "1") as cluster:
         cluster.start()
         with cluster[1].client() as client, cluster.frames("admin") as frames:
