@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from copy import copy
 from itertools import groupby
 from typing import Any, Final
 
@@ -142,4 +143,4 @@ class Leaders(Stream[KeyValue | None]):
         leader = min(self._claims.values(), key=_place, default=None)
         if leader != self._leader or not self._has_reported:
             self._leader, self._has_reported = leader, True
-            yield leader
+            yield copy(leader)  # The reader may change it.

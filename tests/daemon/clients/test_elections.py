@@ -245,3 +245,12 @@ def test_raftctl_lists_follows_and_proclaims(client, single):
     rows = run_ctl(*listing, "--json").json["data"]["contenders"]
     assert [row["kv"]["value"] for row in rows] == ["b", "a"]
     assert run_ctl(*listing, "--follow").code == 2
+
+
+def test_a_reader_may_change_the_pair_that_it_has_observed(client):
+    lease = claim(client, "edited", "a")
+    with client.observe("edited", timeout=DEADLINE) as leaders:
+        leader = next(leaders)
+        leader.key = leader.key.removeprefix(b"edited/")
+        client.kv.revoke(lease)
+        assert next(leaders) is None
