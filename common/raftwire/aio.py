@@ -312,21 +312,27 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             waits.detach()
 
     async def _items(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
+        reading: StreamAttempts | None = None
         while not stream.done:
             try:
                 if not stream.paged:
-                    async with aclosing(self._responses(stream, waits)) as items:
+                    reading = self._stream_attempts(stream, reading)
+                    async with aclosing(self._responses(stream, reading, waits)) as items:
                         async for item in items:
                             yield item
                     return
-                for item in stream.take(await self._call(stream.call, waits, None)):
+                timeout = reading.page_timeout(stream.call) if reading else None
+                for item in stream.take(await self._call(stream.call, waits, timeout)):
                     yield item
+                    reading = None  # The next item has its own timeout.
             except AdminError as error:
                 await _sleep(self._delay_after(stream, error), waits)
 
-    async def _responses(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
+    async def _responses(
+        self, stream: Stream[T], reading: StreamAttempts, waits: Waits
+    ) -> AsyncGenerator[T]:
         """Yield the items of a request with many responses, over as many connections as needed."""
-        reading, scope = self._stream_attempts(stream), scope_of(stream.call)
+        scope = scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
             pool, may_share = self._pool(), stream.resumable and stream.call.body == "watch"

@@ -421,18 +421,23 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             waits.detach()
 
     def _items(self, stream: Stream[T], waits: Waits) -> Generator[T]:
+        reading: StreamAttempts | None = None
         while not stream.done:
             try:
                 if not stream.paged:
-                    yield from self._responses(stream, waits)
+                    reading = self._stream_attempts(stream, reading)
+                    yield from self._responses(stream, reading, waits)
                     return
-                yield from stream.take(self._call(stream.call, waits, None))
+                timeout = reading.page_timeout(stream.call) if reading else None
+                for item in stream.take(self._call(stream.call, waits, timeout)):
+                    yield item
+                    reading = None  # The next item has its own timeout.
             except AdminError as error:
                 waits.sleep(self._delay_after(stream, error))
 
-    def _responses(self, stream: Stream[T], waits: Waits) -> Generator[T]:
+    def _responses(self, stream: Stream[T], reading: StreamAttempts, waits: Waits) -> Generator[T]:
         """Yield the items of a request with many responses, over as many connections as needed."""
-        reading, scope = self._stream_attempts(stream), scope_of(stream.call)
+        scope = scope_of(stream.call)
         while True:
             endpoint = self._route.pick(scope, reading.attempts.failures)
             try:

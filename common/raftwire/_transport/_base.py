@@ -103,11 +103,14 @@ class BaseClient:
             return _PAGE_RETRY_S
         raise error
 
-    def _stream_attempts(self, stream: Stream[Any]) -> StreamAttempts:
+    def _stream_attempts(
+        self, stream: Stream[Any], earlier: StreamAttempts | None
+    ) -> StreamAttempts:
+        """Return the attempts of a stream, whose wait for an item may have begun in ``earlier``."""
         timeout = stream.call.timeout
         # A longer timeout of the stream's own also covers the wait for a member.
         seconds = max(self.timeout, timeout) if timeout and self.retries else self.timeout
-        return StreamAttempts(
+        reading = StreamAttempts(
             lambda: self._attempts(stream.call, monotonic() + seconds),
             resumable=stream.resumable,
             has_choice=self._route.has_choice,
@@ -116,6 +119,9 @@ class BaseClient:
             has_begun=stream.has_begun and self.retries,
             timeout=self.timeout if timeout is None and not stream.endless else timeout,
         )
+        if earlier is not None:
+            reading.deadline = earlier.deadline
+        return reading
 
     def _failover(
         self, call: Call[Any], scope: Scope, timeout: float, attempts: Attempts | None

@@ -4,12 +4,13 @@ import asyncio
 import json
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from raftwire import AdminError, AsyncClient, LockLost, kv
-from raftwire._locks._queue import Contenders
+from raftwire._locks._queue import Contenders, Leaders
 from tests.harness import answers
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import DEADLINE, environment, running_cluster, wait_for
@@ -254,3 +255,21 @@ def test_a_reader_may_change_the_pair_that_it_has_observed(client):
         leader.key = leader.key.removeprefix(b"edited/")
         client.kv.revoke(lease)
         assert next(leaders) is None
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_compactions_do_not_restart_the_timeout_of_an_observer(client, monkeypatch, is_async):
+    take_reply, give_up_at = Leaders.take, time.monotonic() + DEADLINE
+
+    def disturbed(self, reply):
+        assert time.monotonic() < give_up_at
+        compact(client)
+        return take_reply(self, reply)
+
+    async def follow():
+        async with AsyncClient.like(client) as other:
+            return [leader async for leader in other.observe("unchanged", timeout=1)]
+
+    monkeypatch.setattr(Leaders, "take", disturbed)
+    with pytest.raises(AdminError, match="TIMEOUT"):
+        asyncio.run(follow()) if is_async else list(client.observe("unchanged", timeout=1))
