@@ -25,6 +25,9 @@ RETRY_S: Final = 0.2
 _RENEWAL_FIRST_S: Final = 1.5
 """Timeout of a renewal before another node is tried; it doubles with each consecutive timeout."""
 
+_GRANTS_MAX: Final = 2
+"""One outage can delay the answer to a grant until its lease has expired; another is then made."""
+
 _RELEASE_S: Final = 5.0
 
 _WITHDRAW_S: Final = 1.0
@@ -92,12 +95,14 @@ class Tenure:
 
     def grant(self, timeout: float | None) -> Steps[None]:
         """Create the lease. If that fails it has no keys, and may be left to expire."""
-        grant = self._new_grant()
-        yield grant._replace(timeout=timeout)
-        # The grant may have waited for an election, and the holder should have most of its lease.
-        if not (yield from self._renew_if_due(timeout)) or self.lease.left <= 0:
-            raise self._too_slow()
-        self._grant = grant
+        for _ in range(_GRANTS_MAX):
+            grant = self._new_grant()
+            yield grant._replace(timeout=timeout)
+            # It may have waited for an election, and the holder should have most of its lease.
+            if (yield from self._renew_if_due(timeout)) and self.lease.left > 0:
+                self._grant = grant
+                return
+        raise self._too_slow()
 
     def _new_grant(self) -> Call[KvResult]:
         """Start the clock of a new lease, and return the call that grants it."""

@@ -173,3 +173,15 @@ def test_the_holder_knows_of_a_loss_before_its_keys_are_gone():
             assert lease.remaining == 0
             assert lease.lost.wait(DEADLINE)
             node.signal(signal.SIGCONT)
+
+
+def test_a_lease_that_expires_before_its_grant_is_answered_is_replaced(client):
+    def answered_late(*arguments):
+        del client._ask
+        answer = client._ask(*arguments)
+        outlive(client, 3)
+        return answer
+
+    client._ask = answered_late
+    with client.lease(3) as lease:
+        client.kv.put("late", "", lease=lease)
