@@ -80,7 +80,7 @@ class AsyncLock(BaseLock[AsyncKeeper]):
             self._abandon_block(turn)
             await keeper.withdrawn(interrupt)
             raise
-        raise self._busy()
+        raise self._busy(turn)
 
     @watched
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:

@@ -98,7 +98,7 @@ class Lock(BaseLock[Keeper]):
             turn.keeper.abandoned = True
             self._abandon_block(turn)
             raise
-        raise self._busy()
+        raise self._busy(turn)
 
     @watched
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:

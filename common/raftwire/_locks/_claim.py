@@ -59,6 +59,8 @@ class Claim(Tenure):
         self.token = 0
         #: Another client was seen to hold the lock.
         self.waited = False
+        #: Why the latest check of the queue has failed; None if it has not.
+        self.outage: AdminError | None = None
         self._value = value
         self._request_timeout = request_timeout
         self._restarts = 0
@@ -100,6 +102,7 @@ class Claim(Tenure):
                 if (yield from self._advance()) and self._pid == getpid():
                     return True
             except AdminError as error:
+                self.outage = error
                 reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
@@ -121,6 +124,10 @@ class Claim(Tenure):
                     hint="use a longer ttl, and do not delete the keys below the lock's name",
                 )
         raise self.inherited()
+
+    def require_cluster(self, *, is_late: bool) -> Steps[None]:
+        """Raise the cause if the queue cannot be read; ``is_late``: a timeout has passed."""
+        yield from holder(self.name, min(self._request_timeout, _REQUEST_MIN_S if is_late else inf))
 
     def inherited(self) -> AdminError:
         """Return the error that ends a parent's wait in its child."""
@@ -146,6 +153,7 @@ class Claim(Tenure):
         if not (revision and (yield from self._renew_if_due(self._timeout()))):
             self._start_again()
             return False
+        self.outage = None
         if self._predecessor is None:
             if self.lease.left <= 0:
                 raise self._too_slow()

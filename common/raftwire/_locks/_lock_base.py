@@ -22,7 +22,7 @@ from raftwire._locks._lease import RENEWALS, checked_ttl
 from raftwire._transport._attempts import POLL_STEP_S
 from raftwire._transport._waits import Waits
 from raftwire.admin import Pause, Steps
-from raftwire.errors import AdminError, LocalError, LockLost
+from raftwire.errors import AdminError, Code, LocalError, LockLost
 from raftwire.kv import Fence
 
 K = TypeVar("K", bound=BaseKeeper)
@@ -68,6 +68,13 @@ class Turn(Generic[K]):
         """Wait for the lock in the cluster, for the rest of the timeout."""
         seconds = self._seconds and max(self.left, _LEAST_WAIT_S)
         return self.claim.acquire(seconds, reached=reached)
+
+    def time_out_after(self, first: Turn[K]) -> Steps[None]:
+        """Raise the cause if the first turn waits for the cluster, and not for a holder."""
+        if first.claim.waited:
+            self.claim.outage = first.claim.outage
+        elif not first.claim.token:
+            yield from self.claim.require_cluster(is_late=bool(self._seconds))
 
 
 class BaseLock(Generic[K]):
@@ -158,7 +165,7 @@ class BaseLock(Generic[K]):
             # The turns are those of the parent, for which this process waits in the cluster.
             self._pid, self._held, self._turns = pid, None, no_turns
         self._turns.append(turn)
-        with suppress(AdminError):
+        try:
             while not turn.keeper.is_inherited and (first := self._turns[0]) is not turn:
                 if not first.keeper.is_wanted():  # Interrupts may have kept it from leaving.
                     self._end_hold(first)
@@ -166,7 +173,11 @@ class BaseLock(Generic[K]):
                 elif (left := turn.left) > 0:
                     yield Pause(min(left, POLL_STEP_S))
                 else:
+                    yield from turn.time_out_after(first)
                     break
+        except AdminError as error:
+            if error.code != Code.CANCELLED:
+                raise
         turn.waits.check()
         if turn.keeper.is_inherited:  # Under gevent a forked child has the waiter too.
             raise turn.claim.inherited()
@@ -229,5 +240,12 @@ class BaseLock(Generic[K]):
             " for itself: locks are not reentrant"
         )
 
-    def _busy(self) -> TimeoutError:
+    def _busy(self, turn: Turn[K]) -> TimeoutError:
+        if (outage := turn.claim.outage) is not None:
+            error = TimeoutError(
+                f"the lock {self.name!r} was held by another client, and then could not be"
+                f" checked: {outage}"
+            )
+            error.__cause__ = outage
+            return error
         return TimeoutError(f"the lock {self.name!r} is held by another client")

@@ -13,7 +13,7 @@ import pytest
 import raftd
 import raftd.testing
 from raftctl.ports import free_port
-from raftwire import AdminError, AsyncClient, Client, Code, Outcome
+from raftwire import AdminError, AsyncClient, Client, Code, Outcome, kv
 from tests.harness.ctl import on
 from tests.harness.processes import DEADLINE, Cluster, running_cluster, wait_for
 
@@ -317,3 +317,39 @@ def test_a_member_that_starts_alone_has_the_last_write_of_an_idle_cluster():
         node.start()
         with node.client(DEADLINE) as alone:
             assert alone.kv.get("k", consistency="stale").value == b"last write"
+
+
+@pytest.mark.parametrize("seconds", [0, 0.1])
+def test_a_waiter_after_another_user_of_its_lock_object_names_the_outage(short_dir, seconds):
+    async def tasks():
+        async with AsyncClient.like(client) as other:
+            shared = other.lock("free")
+            first = asyncio.create_task(shared.acquire(timeout=DEADLINE))
+            await asyncio.sleep(0)
+            with pytest.raises(AdminError, match="CONNECT"):
+                await shared.acquire(timeout=seconds)
+            first.cancel()
+
+    with ThreadPoolExecutor() as threads, Client(short_dir / "none", timeout=0.3) as client:
+        shared = client.lock("free")
+        threads.submit(shared.acquire, timeout=DEADLINE)
+        wait_for("the first thread", lambda: shared._turns)
+        with pytest.raises(AdminError, match="CONNECT"):
+            shared.acquire(timeout=seconds)
+        asyncio.run(tasks())
+
+
+def test_a_waiter_whose_cluster_dies_does_not_say_that_the_lock_is_still_held():
+    with running_cluster(1) as cluster, cluster.client(timeout=DEADLINE) as client:
+        lease = client.kv.grant(60)
+        client.kv.put(kv.claim_key("held", lease), "", lease=lease)
+
+        def die_first(*arguments):
+            del client._poll
+            cluster[1].kill()
+            return client._poll(*arguments)
+
+        client._poll = die_first
+        with pytest.raises(TimeoutError, match=r"was held.*CONNECT") as raised:
+            client.lock("held", timeout=TIMEOUT).__enter__()
+        assert raised.value.__cause__.code == Code.CONNECT
