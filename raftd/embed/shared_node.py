@@ -4,8 +4,9 @@ import asyncio
 import os
 import random
 import threading
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Self, Unpack
 
@@ -21,7 +22,7 @@ from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
-from raftwire._transport._waits import new_rlock
+from raftwire._transport._waits import Waits, new_rlock, run_uninterrupted, start_thread
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
@@ -106,7 +107,7 @@ class SharedNode(ClientMethods):
         self._standby: threading.Thread | None = None
         self._hosting = False
         self._holder: int | None = None  # The process that had the data directory at the last try.
-        self._stopping = threading.Event()
+        self._stopping = Waits()
         self._lifecycle_lock = new_rlock()
 
     def __enter__(self) -> Self:
@@ -133,26 +134,36 @@ class SharedNode(ClientMethods):
         host.notice_fork()
         host.check_may_start()
         with self._lifecycle_lock:
-            if self._standby is not None:
+            if self._standby is not None and not self._stopping.ended:
                 return
-            host.watch_exit()
-            self._stopping = stopping = threading.Event()
-            self._objects._expects_node = True
-            if not self._joins:  # A node that joins may wait for long.
-                self._try_to_host()
-                self._warn_of_older_code()
-            self._standby = threading.Thread(
-                target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
-            )
-            self._standby.start()
-            host.after_fork[self], host.at_exit[self] = self._forked, self.close
+            try:
+                if self._standby is not None:  # A close() was interrupted.
+                    self.close()
+                self._start()
+            except BaseException:
+                self.close()
+                raise
+
+    def _start(self) -> None:
+        host.watch_exit()
+        self._stopping = stopping = Waits()
+        self._objects._expects_node = True
+        if not self._joins:  # A node that joins may wait for long.
+            # An interrupt of the check would leave the directory locked, for all processes.
+            self._try_to_host(partial(run_uninterrupted, self._check_unlocked))
+            self._warn_of_older_code()
+        self._standby = standby = threading.Thread(
+            target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
+        )
+        start_thread(standby)
+        host.after_fork[self], host.at_exit[self] = self._forked, self.close
 
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""
         host.notice_fork()
         with self._lifecycle_lock:
-            standby, self._standby = self._standby, None
-            self._stopping.set()
+            standby = self._standby
+            self._stopping.end()
             while standby is not None and standby.is_alive():
                 self._node.close()  # Also ends a start that waits.
                 standby.join(_POLL_SECONDS)
@@ -161,13 +172,17 @@ class SharedNode(ClientMethods):
             self._objects._expects_node = False
             self._objects.disconnect()
             host.at_exit.pop(self, None)
+            self._standby = None
             host.after_fork.pop(self, None)
 
-    def _try_to_host(self) -> None:
+    def _check_unlocked(self) -> None:
+        if self._directory.is_dir():
+            DirectoryLock(self._directory).release()
+
+    def _try_to_host(self, check_unlocked: Callable[[], None]) -> None:
         self._holder = None
         try:
-            if self._directory.is_dir():
-                DirectoryLock(self._directory).release()  # Cheaper than a start that fails.
+            check_unlocked()  # Cheaper than a start that fails.
             self._node.start()
         except LockedError as error:
             self._holder = error.pid
@@ -192,31 +207,31 @@ class SharedNode(ClientMethods):
                 advice="calls run the methods as they were before the edit, until it ends",
             )
 
-    def _pause(self, stopping: threading.Event) -> bool:
+    def _pause(self, stopping: Waits) -> bool:
         """Wait for the next check; return whether this process still stands by."""
         # At random times: two processes that always poll together could each see the other's lock.
         # After a fork without Python's hooks, the module's own generator is the same in all.
         seconds = random.SystemRandom().uniform(0.5, 1.5) * _POLL_SECONDS
         with reloaders.asking_parent(self._directory, self._holder):
-            return not stopping.wait(seconds)
+            return not _ends_within(stopping, seconds)
 
-    def _stand_by(self, stopping: threading.Event) -> None:
+    def _stand_by(self, stopping: Waits) -> None:
         # Under gevent a forked child has this thread too, but another event.
         while self._pause(stopping) and stopping is self._stopping and not host.is_exiting():
             try:
                 if not self._hosting:
-                    self._try_to_host()
+                    self._try_to_host(self._check_unlocked)
                 elif self._node._handed_over:
                     self._hosting = False
                     return  # Between two children, it would run its old code again.
                 elif self._node.failure is not None:
                     self._hosting = False
                     self._node.close()
-                    stopping.wait(_RESTART_SECONDS)
+                    _ends_within(stopping, _RESTART_SECONDS)
             except Exception as error:
-                if not stopping.is_set():
+                if not stopping.ended:
                     self._log.error("the node cannot be started", reason=str(error))
-                stopping.wait(_RESTART_SECONDS)
+                _ends_within(stopping, _RESTART_SECONDS)
 
     @property
     def is_host(self) -> bool:
@@ -254,7 +269,7 @@ class Terms:
         self._node = shared._node._node
 
     def __iter__(self) -> Iterator[Term]:
-        while not self._stopping.wait(_POLL_SECONDS):
+        while not _ends_within(self._stopping, _POLL_SECONDS):
             if self._shared.is_host:
                 try:
                     yield from self._node._leadership.blocking_terms()
@@ -264,12 +279,19 @@ class Terms:
                         raise
 
     async def __aiter__(self) -> AsyncIterator[Term]:
-        while not self._stopping.is_set():
+        while not self._stopping.ended:
             if self._shared.is_host:
                 with suppress(Exception):
                     async for term in self._node.leadership():
                         yield term
             await asyncio.sleep(_POLL_SECONDS)
+
+
+def _ends_within(waits: Waits, seconds: float) -> bool:
+    """Wait like ``Event.wait``, whose mutex an interrupt can leave locked."""
+    with suppress(AdminError):
+        waits.sleep(seconds)
+    return waits.ended
 
 
 def _hosted_copy(machine: Machine) -> Machine:

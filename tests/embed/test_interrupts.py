@@ -135,6 +135,25 @@ with raftd.SharedNode(1, {1: sys.argv[1]}, **options) as shared:
         pass
 """
 
+SHARED_START_AND_CLOSE = """
+import time
+
+with raftd.SharedNode(1, {1: sys.argv[1]}, **options) as shared:
+    pass
+for call in (shared.start, shared.close):
+    for number in itertools.count():
+        if call == shared.close:
+            shared.start()
+        was_reached = handled_at(number, call)
+        with shared:
+            assert shared._standby.is_alive(), (call, number)
+            while not shared.is_host:
+                time.sleep(0.01)
+        if not was_reached:
+            break
+    assert number > 10
+"""
+
 READS = """
 import signal
 
@@ -178,6 +197,12 @@ def test_at_each_point_of_a_call(short_dir):
 @pytest.mark.timeout(900)
 def test_at_each_point_of_starting_and_closing(short_dir):
     run(START_AND_CLOSE, short_dir)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_at_each_point_of_starting_and_closing_a_shared_node(short_dir):
+    run(SHARED_START_AND_CLOSE, short_dir)
 
 
 def test_a_handler_may_close_the_node_within_a_read(short_dir):

@@ -117,17 +117,22 @@ def start_thread(thread: threading.Thread) -> None:
     An exception inside ``Thread.start`` can leave a mutex locked for which the new thread then
     waits for ever, and can be replaced by an error of the cleanup.
     """
+    run_uninterrupted(thread.start)
+
+
+def run_uninterrupted(function: Callable[[], object]) -> None:
+    """Call a function in a bare thread. A signal handler can end only the wait for it."""
     done, errors = Wakeup(), list[BaseException]()
 
-    def start() -> None:
+    def run() -> None:
         try:
-            thread.start()
+            function()
         except BaseException as error:
             errors.append(error)
         finally:
             done.set()
 
-    _thread.start_new_thread(start, ())
+    _thread.start_new_thread(run, ())
     done.wait(inf)
     if errors:
         raise errors.pop()
