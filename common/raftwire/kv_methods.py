@@ -72,8 +72,8 @@ def _delete(
 
     The result's ``deleted`` is their number. Up to 10,000 keys are deleted atomically, or fewer
     if they are very large. More are deleted in batches, in key order: readers see the intermediate
-    states, and a key that is put after the first batch stays; below cluster version 3 it may be
-    deleted. The result's ``parts`` then has an item for each batch.
+    states, and a key that is put after the first batch stays. The result's ``parts`` then has an
+    item for each batch.
 
     Args:
         key, end, prefix: The key or the range to delete.
