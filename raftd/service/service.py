@@ -38,6 +38,7 @@ from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
 from raftd.state_machine.interface import MachineError
 from raftd.state_machine.kv.commands import recorded_at
+from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
@@ -115,10 +116,10 @@ class Service(Relaying):
     def _recorded(self, request: Request) -> str:
         """Return the name under which a state machine wants a proposal logged; empty: none."""
         propose = request.propose
-        hosted = self.member.applier.hosted.get(name := request.state_machine or self._machines[1])
+        hosted = self.member.applier.hosted.get(request.state_machine or self._machines[1])
         if hosted is None or propose.noop or not request.HasField("propose"):
             return ""
-        if name == "kv":
+        if type(hosted.machine) is KvMachine:  # A program's own machine may have its name.
             return recorded_at(propose.data, self.member.versions.current)
         return hosted.machine.recorded(propose.data)
 
