@@ -279,9 +279,9 @@ class StreamAttempts:
         """Return the timeout of a page that is read during the wait for the next item."""
         if self.timeout is None:
             return None
-        if (left := self.deadline - monotonic()) <= 0:
+        if (left := self.deadline - GRACE_S - monotonic()) <= 0:
             raise timed_out(call, self.timeout)
-        return max(left - GRACE_S, min(self.timeout, GRACE_S))
+        return max(left, GRACE_S)
 
     def after(self, error: AdminError, now: float) -> float:
         """Return how long to wait before the next connection, seconds; raise if there is none."""

@@ -8,6 +8,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftwire._transport._attempts import (
+    GRACE_S,
     STREAM_FAILOVER,
     TRY_ANOTHER_MEMBER,
     Attempts,
@@ -120,7 +121,8 @@ class BaseClient:
             timeout=self.timeout if timeout is None and not stream.endless else timeout,
         )
         if earlier is not None:
-            reading.deadline = earlier.deadline
+            # With no time to connect, the timeout would be reported as a failure of the node.
+            reading.deadline = max(earlier.deadline, monotonic() + GRACE_S)
         return reading
 
     def _failover(
