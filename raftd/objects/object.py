@@ -11,7 +11,15 @@ from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
 from raftd.objects.state import access
-from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, built_in, layout
+from raftd.objects.state.base import (
+    Place,
+    Scope,
+    Stateful,
+    attributes_of,
+    built_in,
+    dict_of,
+    layout,
+)
 
 
 @built_in
@@ -91,7 +99,7 @@ class Replicated(StateMachineMethods):
             if type(binding) is Place and not vars(binding.state):
                 object.__setattr__(self, name, value)  # ``copy`` or ``pickle`` is filling a slot.
                 return
-            if isinstance(value, Stateful) and vars(self).get(name) is value:
+            if isinstance(value, Stateful) and dict_of(self).get(name) is value:
                 return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
             if access.intercept(self, name, value):
                 return
@@ -119,7 +127,7 @@ class Replicated(StateMachineMethods):
 def _guard(kind: type) -> None:
     """Route the reads of attributes through `access`, unless the class has a route of its own."""
     hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
-    own = (hook for hook in hooks if hook not in (None, access.get_attribute))
+    own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
 
 

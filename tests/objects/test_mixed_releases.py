@@ -54,20 +54,54 @@ def run(cluster, statement):
     assert all(node.records() == cluster.nodes[0].records() for node in cluster.nodes)
 
 
+def take(cluster):
+    """Have a built-in method move a value to another row."""
+    assert cluster.call(cluster.nodes[-1], "more._take")
+    run(cluster, "self.put(1)")
+
+
 def test_a_member_without_the_class_rewrites_an_older_value_alike():
     cluster = Cluster(release(job("z: int")))
-    run(cluster, "self.put(Job(1))")
+    run(cluster, "self.more = raftd.ReplicatedQueue([Job(1)])")
     deploy(cluster, release(job("z: int; b: int = 2")))
     deploy(cluster, release(), 1)
-    run(cluster, "self.put(1)")
+    take(cluster)
 
 
 def test_a_member_without_the_class_rewrites_renumbered_flags_alike():
     flags = "Rights = raftd.storable(enum.Flag('Rights', '{}'))"
     cluster = Cluster(release(flags.format("A B")))
-    deploy(cluster, release(flags.format("B A"), root="self.more = [Rights.A]"))
+    deploy(cluster, release(flags.format("B A"), part="self.m = [Rights.A]"))
+    run(cluster, "self.more = raftd.ReplicatedQueue([Rights.A])")
     deploy(cluster, release(), 1)
-    run(cluster, "self.more.append(1)")
+    run(cluster, "self.part = Part()")
+    take(cluster)
+
+
+@pytest.mark.parametrize(
+    "statement", ["self.more = []; self.more.append(1)", "del self.more", "vars(self).pop('x', 0)"]
+)
+def test_a_member_without_the_class_applies_calls_that_do_not_get_the_value(statement):
+    cluster = Cluster(release(job("z: int"), root="self.more = [Job(1)]"))
+    deploy(cluster, release(), 1)
+    run(cluster, statement)
+
+
+def test_a_carried_field_needs_no_class():
+    cluster = Cluster(release(job("z: int")))
+    deploy(cluster, release(SIZES.format("M") + "\n" + job("z: int; size: Size = Size.S")))
+    run(cluster, "self.put(Job(1)); self.put(Job(2, Size.M))")
+    deploy(cluster, release(job("z: int")), 1)
+    run(cluster, "self.held += [dataclasses.replace(each, z=3) for each in self.held]")
+
+
+def test_a_class_with_its_own_lookup_gets_no_placeholder():
+    hook = "    def __getattribute__(self, name): return object.__getattribute__(self, name)"
+    cluster = Cluster(release(job("z: int"), root="self.more = Job(1)") + hook)
+    deploy(cluster, release() + hook, 1)
+    run(cluster, "self.put(1)")
+    cluster.call(cluster.nodes[-1], "run", "self.put(type(self.more).__name__)")
+    assert "the class Job" in cluster.nodes[0].failure
 
 
 def model(fields, options=""):

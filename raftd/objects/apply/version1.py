@@ -16,7 +16,7 @@ from raftd.objects.format.calls import parse_command
 from raftd.objects.format.codec import decode, encode, is_typed
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DICT, STAMP, Table
-from raftd.objects.state.base import VIEWS, Scope, Stateful, layout
+from raftd.objects.state.base import VIEWS, Scope, Stateful, dict_of, layout
 from raftd.objects.state.runner import LOCAL_FAULTS, find_method
 from raftd.objects.state.state import State
 
@@ -78,7 +78,7 @@ def apply_call(
     added = {key: value for key, value in json.loads(first).items() if key not in values}
     instance: Stateful = object.__new__(kind)
     scope = Scope(lambda _, missing: _refuse_collection(state, missing), lambda: "")
-    vars(instance).update(values | deepcopy(added), _raftd=scope)
+    dict_of(instance).update(values | deepcopy(added), _raftd=scope)
     outer, applying.version = applying.version, 1
     try:
         if not getattr(getattr(kind, name, None), "is_replicated", False):
@@ -87,7 +87,7 @@ def apply_call(
         if isinstance(method, BoundMethod):  # Python's errors name the callee's module.
             method = MethodType(method.__func__, instance)
         answer = [json.dumps(method(*args, **kwargs)), ""]
-        public = {key: value for key, value in sorted(vars(instance).items()) if key[0] != "_"}
+        public = {key: value for key, value in sorted(dict_of(instance).items()) if key[0] != "_"}
         changed = {k: v for k, v in public.items() if k not in added or v != added[k]}
         record = json.dumps(changed).encode()
     except LOCAL_FAULTS:

@@ -9,7 +9,7 @@ from raftd.objects.format.calls import ObjectCall, failure, join, outcome, parse
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
-from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
+from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.private import duplicate, note_initial_private, note_replaced
 from raftd.objects.state.publish import commit
@@ -28,7 +28,7 @@ def place_of(instance: Stateful) -> Place:
         state = State(instance)
         state.tables[""] = Table()
         state.link = LocalLink(state)
-        place = vars(instance).setdefault("_raftd", Place(state, ""))
+        place = dict_of(instance).setdefault("_raftd", Place(state, ""))
     if not isinstance(place, Place):
         raise RuntimeError("this cannot be done inside a replicated method")
     return place

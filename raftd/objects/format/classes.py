@@ -503,8 +503,8 @@ class Model(Record):
 class Unknown:
     """A stored value that this program cannot make: it lacks the class, or a member of an enum.
 
-    Older code can keep and move it, as it keeps attributes that it does not know. Any other use
-    reports the missing code.
+    Older code keeps it, as it keeps attributes that it does not know. Its operators report the
+    missing code to readers, and to methods below cluster version 4; see `placeholders`.
     """
 
     __slots__ = ("_raftd_damage", "_raftd_notes", "_raftd_payload")

@@ -30,7 +30,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects.format import carried, classes, instances, standard_types
+from raftd.objects.format import carried, classes, instances, placeholders, standard_types
 from raftd.objects.format.features import OUTSIDE, applying, using
 from raftd.objects.format.instances import CARRIED, EXACT, NAMES, VERSION, Stored
 from raftd.objects.format.nesting import nesting, parse_without_stack
@@ -657,7 +657,9 @@ class _Decoder:
             elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data
                 stored = stored._replace(data=data)
-            if form is not None:
+            # A hook would make another value of a placeholder than other members get.
+            is_hooked = schema is not None and isinstance(form, classes.Hooks)
+            if form is not None and not (is_hooked and placeholders.find(data) is not None):
                 return self._read(form, stored, schema)
         except (RecursionError, MemoryError):
             raise
@@ -670,6 +672,7 @@ class _Decoder:
                     raise Unreadable(f"a decode= of {name} that can read it ({error!r})") from None
             elif isinstance(error, instances.Damaged):
                 return classes.Unknown(payload, stored.notes, str(error))
+        applying.has_placeholders = True
         return classes.Unknown(payload, stored.notes)
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:

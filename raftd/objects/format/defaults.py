@@ -13,6 +13,7 @@ from typing import Any, Final
 from raftd.objects.format import classes
 from raftd.objects.format.codec import decode, own_schema, text_of
 from raftd.objects.format.features import applying
+from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import Schema
 
 _MODEL_FACTORIES: Final = (
@@ -75,11 +76,13 @@ def _wrap_constructor(form: classes.Record) -> None:
             return original(first, *args, **kwargs)
         given = {*list(signature.parameters)[: len(args)], *kwargs}
         arguments = [name for name in defaults if form.is_argument(name)]
-        kwargs |= {name: decode(defaults[name]) for name in arguments if name not in given}
+        kwargs |= {
+            name: hand_over(decode(defaults[name])) for name in arguments if name not in given
+        }
         result = original(first, *args, **kwargs)
         for name in defaults.keys() - arguments:
             if _has_own_default(form, first, name):
-                object.__setattr__(first, name, decode(defaults[name]))
+                object.__setattr__(first, name, hand_over(decode(defaults[name])))
         return result
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
@@ -103,9 +106,9 @@ def _setting_defaults(original: Callable[..., Any]) -> Callable[..., Any]:
                 for name, text in {} if id(model) in given else _in_effect(type(model)).items():
                     if name in model.__private_attributes__:
                         if _has_own_default(classes.BY_TYPE[type(model)], model, name):
-                            model.__pydantic_private__[name] = decode(text)
+                            model.__pydantic_private__[name] = hand_over(decode(text))
                     elif name not in model.model_fields_set:
-                        vars(model)[name] = decode(text)
+                        vars(model)[name] = hand_over(decode(text))
         return result
 
     return construct

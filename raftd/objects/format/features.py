@@ -65,6 +65,9 @@ class _Applying(threading.local):
     transaction: Any = None
     """That of the replicated method that this thread runs."""
 
+    has_placeholders = False
+    """This thread has once decoded a value that it could not make; until then none is searched."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 

@@ -8,15 +8,18 @@ private attribute is hidden from calls and linearizable reads.
 
 import logging
 import threading
-from functools import lru_cache
+from collections.abc import Callable
+from functools import lru_cache, partial, wraps
 from typing import Any, Final
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying
+from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import OBJECT
 from raftd.objects.state import private
-from raftd.objects.state.base import Place, Stateful, attributes_of, layout
+from raftd.objects.state.attributes import Attributes
+from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, layout
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import Aids, Visit, are_equal, can_change, is_large
 
@@ -152,6 +155,8 @@ def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
 def get_attribute(instance: Stateful, name: str) -> Any:
     """The ``__getattribute__`` of the program's own classes."""
     place = _own(instance, "_raftd")
+    if type(place) is Scope and place.unreadable:
+        return _readable(place, name, _own(instance, name))
     if type(place) is not Place or name.startswith(("__", "_raftd")):
         return _own(instance, name)
     state, path = place
@@ -177,6 +182,26 @@ def get_attribute(instance: Stateful, name: str) -> Any:
             return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
+
+
+def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
+    """Keep placeholders from the methods of a class that has a ``__getattribute__`` of its own."""
+
+    @wraps(hook)
+    def get(instance: Stateful, name: str) -> Any:
+        scope, value = _own(instance, "_raftd"), hook(instance, name)
+        return _readable(scope, name, value) if type(scope) is Scope and scope.unreadable else value
+
+    return get
+
+
+def _readable(scope: Scope, name: str, value: Any) -> Any:
+    """Return an attribute of a working copy; CannotApply if this member lacks a class in it."""
+    if name == "__dict__":
+        return Attributes(
+            value, partial(list, value), lambda key: _readable(scope, key, value[key])
+        )
+    return hand_over(value) if name in scope.unreadable else value
 
 
 def intercept(instance: Stateful, name: str, *value: Any) -> bool:

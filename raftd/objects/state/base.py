@@ -44,6 +44,7 @@ class Scope:
     invalidated: set[str] = field(default_factory=set)  # It has tried to remove these.
     # For the attributes that are copies of the process's own: what to compare them with.
     borrowed: dict[str, Any] = field(default_factory=dict)
+    unreadable: tuple[str, ...] = ()  # The attributes that need a class which this member lacks.
 
 
 class Stateful:
@@ -106,7 +107,7 @@ class ItemTable:
             if state.initial is None:
                 # Without a node the program may change it, as in the set-up of a test.
                 items = Items(listing.value()) if self.marker == DICT else listing.value()
-                return vars(instance).setdefault(self._name, items)
+                return dict_of(instance).setdefault(self._name, items)
             table.snapshot = listing  # The next change of the table removes this.
         snapshot = (FrozenItems if self.marker == DICT else FrozenList)(listing.value())
         with state.lock:
@@ -162,9 +163,15 @@ def _inspect(kind: type) -> Layout:
     return found
 
 
+def dict_of(instance: Stateful) -> dict[str, Any]:
+    """Return the ``__dict__`` of an object; ``vars`` gives the guarded one of the program."""
+    values: dict[str, Any] = object.__getattribute__(instance, "__dict__")
+    return values
+
+
 def attributes_of(instance: Stateful) -> dict[str, Any]:
     """Return an object's instance attributes, including those in slots."""
-    found = vars(instance).copy()
+    found = dict_of(instance).copy()
     found.pop("_raftd", None)
     found.pop("__orig_class__", None)  # Set by ``ReplicatedDict[int]()``.
     for name, slot in layout(type(instance)).slots.items():
@@ -179,7 +186,7 @@ def assignment(instance: Stateful, name: str, value: Any) -> tuple[Any, ...]:
     """Return a built-in function and its arguments, which set an attribute without any hook."""
     slot = layout(type(instance)).slots.get(name)
     if slot is None:
-        return vars(instance).__setitem__, name, value
+        return dict_of(instance).__setitem__, name, value
     return slot.__set__, instance, value
 
 
@@ -191,7 +198,7 @@ def assign(instance: Stateful, name: str, value: Any) -> None:
 def removal(instance: Stateful, name: str) -> tuple[Any, ...]:
     """Like `assignment`, but for removing an attribute that the object has by then."""
     slot = layout(type(instance)).slots.get(name)
-    return (vars(instance).pop, name, None) if slot is None else (slot.__delete__, instance)
+    return (dict_of(instance).pop, name, None) if slot is None else (slot.__delete__, instance)
 
 
 def class_at(state: State, path: str, marker: bytes) -> type[Stateful]:

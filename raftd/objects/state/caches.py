@@ -6,7 +6,7 @@ invalidates the attribute of its working copy, the program's object loses its va
 
 from typing import Any
 
-from raftd.objects.state.base import layout
+from raftd.objects.state.base import dict_of, layout
 from raftd.objects.state.private import belongs_to_process
 from raftd.objects.state.state import State
 
@@ -38,7 +38,7 @@ def note_initial_caches(state: State) -> None:
     state.initial_caches = {
         (path, name)
         for path, instance in state.objects.items()
-        for name in layout(type(instance)).caches & vars(instance).keys()
+        for name in layout(type(instance)).caches & dict_of(instance).keys()
     }
 
 

@@ -23,6 +23,7 @@ from raftd.objects.state.base import (
     assignment,
     attributes_of,
     class_at,
+    dict_of,
     layout,
     removal,
 )
@@ -214,7 +215,9 @@ class _Update:
         """Return the value that an attribute has after the steps so far, or none."""
         if (id(instance), name) in self._values:
             return self._values[id(instance), name]
-        values = attributes_of(instance) if name in layout(type(instance)).slots else vars(instance)
+        values = (
+            attributes_of(instance) if name in layout(type(instance)).slots else dict_of(instance)
+        )
         return (values[name],) if name in values else ()
 
     def prune(self, path: str) -> None:
@@ -279,7 +282,7 @@ class _Update:
         rows = state.tables[path].rows
         self._unshadow(path, rows if state.objects.get(path) is instance else ())
         state.objects[path] = instance
-        vars(instance)["_raftd"] = Place(state, path)
+        dict_of(instance)["_raftd"] = Place(state, path)
         for name in attributes_of(instance):
             if name[0] != "_" and name not in rows:
                 self._set(instance, name)

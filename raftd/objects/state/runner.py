@@ -10,6 +10,7 @@ from raftd.objects.format.calls import Command, MethodSpec, join
 from raftd.objects.format.codec import decode, encode_result
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Listing, Part
+from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DELETED, OBJECT, is_below
@@ -162,6 +163,9 @@ def _run(transaction: ObjectTransaction, command: Command) -> bytes:
     if applying.features.fixed_limits:
         decimal.setcontext(DECIMAL_CONTEXT.copy())
     try:
+        if not is_built_in(type(transaction.state.objects[path])):
+            transaction.needs_classes = applying.features.records_schemas
+            hand_over((command.args, command.kwargs))
         result = method(transaction.working_copy(path), *command.args, **command.kwargs)
         applying.version = outer
         encoded = encode_result(result, f"the result of {command.name}")

@@ -6,8 +6,9 @@ from the program's objects, as copies.
 
 from typing import Any
 
+from raftd.objects.format import placeholders
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import decode, hashable
+from raftd.objects.format.codec import decode, hashable, is_tagged
 from raftd.objects.format.features import applying
 from raftd.objects.format.keys import key_of
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, SET, STAMP, Draft, Table, is_below
@@ -20,6 +21,7 @@ from raftd.objects.state.base import (
     Stateful,
     assign,
     attributes_of,
+    dict_of,
     layout,
 )
 from raftd.objects.state.lazy import Loan
@@ -35,7 +37,12 @@ class ObjectTransaction:
 
     Args:
         revision: The object's revision after the call, if it changes anything.
+
+    Attributes:
+        needs_classes: Its method must get no placeholder. Those of built-in classes only move them.
     """
+
+    needs_classes = False
 
     def __init__(self, state: State, revision: int) -> None:
         self.state = state
@@ -98,7 +105,7 @@ class ObjectTransaction:
         scope, declared = Scope(self.borrow, self._unique_id, path), layout(kind)
         if declared.caches:
             object.__setattr__(instance, "__dict__", caches.WatchedAttributes(scope.invalidated))
-        values, slots = vars(instance), declared.slots
+        values, slots = dict_of(instance), declared.slots
         values["_raftd"] = scope
         rows, prefix = self.state.tables[path].rows, f"{path}." if path else ""
         for name, row in rows.items():
@@ -110,12 +117,14 @@ class ObjectTransaction:
                 continue
             else:
                 value = decode(row)
+                if self.needs_classes and is_tagged(row) and placeholders.find(value) is not None:
+                    scope.unreadable += (name,)
             if name in slots:
                 slots[name].__set__(instance, value)
             else:
                 values[name] = value
         # Private attributes are copied on first access, but a class attribute would hide these.
-        for name in list(vars(original)):
+        for name in list(dict_of(original)):
             if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
                 self.borrow(instance, name)
         if applying.features.tracks_private:

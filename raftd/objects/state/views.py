@@ -5,6 +5,7 @@ from typing import Any, Final, NoReturn
 from weakref import WeakSet
 
 from raftd.objects.format.codec import ItemView, decode, encode_row, is_scalar, string_key
+from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import STAMP, Draft
 
 _STAMP_BYTES: Final = STAMP.size
@@ -72,14 +73,14 @@ class RowView(ItemView):
                 moment.held[key] = self._read(key, row)
 
     def _decode(self, row: bytes) -> Any:
-        return decode(row[self._prefix_bytes :])
+        return hand_over(decode(row[self._prefix_bytes :]))
 
     def _read(self, key: str, row: bytes) -> Any:
         if key in self._mutable:
             return self._mutable[key]
         value = decode(row[self._prefix_bytes :])
         if not is_scalar(value):
-            self._mutable[key] = value
+            self._mutable[key] = hand_over(value)
         return value
 
     def _write(self, key: str, prefix: bytes, value: Any) -> None:
