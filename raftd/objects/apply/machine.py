@@ -24,7 +24,8 @@ from raftd.objects.format.features import ROWS_VERSION, applying, features_at, u
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
 from raftd.objects.state.base import VIEWS, Stateful, attributes_of
 from raftd.objects.state.caches import note_initial_caches
-from raftd.objects.state.private import note_initial_private, note_replaced
+from raftd.objects.state.captured import forget_unused, note_replaced
+from raftd.objects.state.private import note_initial_private
 from raftd.objects.state.publish import replace
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
@@ -108,9 +109,8 @@ class ObjectMachine(StateMachine):
             note_initial_private(state)
             note_initial_caches(state)
             for path, instance in state.objects.items():
-                for name, value in attributes_of(instance).items():
-                    if name in state.tables[path].rows:
-                        note_replaced(state, join(path, name), value)
+                for name in state.tables[path].rows:
+                    note_replaced(state, join(path, name), attributes_of(instance).get(name))
             recording.note_mangled(state)
             state.initial = state.tables
         self._recent_commands.clear()
@@ -119,6 +119,7 @@ class ObjectMachine(StateMachine):
             self._load(reader, is_new)
         except RecursionError:  # Earlier releases had no limit on nesting.
             run_deep(lambda: self._load(reader, is_new))
+        forget_unused(state)
 
     def _load(self, reader: Reader, is_new: bool) -> None:
         state = self.state

@@ -10,8 +10,9 @@ from raftd.objects.format.features import applying
 from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
+from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.link import ObjectRoute, Pause
-from raftd.objects.state.private import duplicate, note_initial_private, note_replaced
+from raftd.objects.state.private import duplicate, note_initial_private
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state.state import State
@@ -46,9 +47,12 @@ def capture(state: State) -> None:
             absorb(transaction, state.objects[""], "")
             for path, name in transaction.written:
                 owner = transaction.adopted.get(path, state.objects.get(path))
-                if owner is not None and name not in layout(type(owner)).item_tables:
+                if owner is not None:
                     note_replaced(state, join(path, name), attributes_of(owner).get(name))
             commit(transaction, transaction.changed_drafts(), announce=False)
+            if transaction.written:
+                transaction.release()
+                forget_unused(state)
 
 
 def clone(instance: R) -> R:

@@ -167,7 +167,7 @@ def get_attribute(instance: Stateful, name: str) -> Any:
         if is_new or (row is not None and not row.startswith(OBJECT)):
             return getattr(copy, name)
         if row is None and not is_scalar(own := attributes_of(instance).get(name)):
-            _warn_of_callback(instance, state, (path, name), own)
+            _note_use_by_callback(instance, state, (path, name), own)
     if row is None:
         if watch := _watch_of(instance, state, name):
             return watch.get(instance, (path, name))
@@ -215,7 +215,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         if is_stored or name[0] != "_":
             setattr(copy, name, *value) if value else delattr(copy, name)
             return True
-        _warn_of_callback(instance, state, (path, name), *value)
+        _note_use_by_callback(instance, state, (path, name), *value)
     if name[0] != "_" or state.initial is None:
         return False
     if is_stored:
@@ -250,9 +250,12 @@ def _where(state: State, path: str, name: str) -> str:
     return f"{type(state.objects['']).__name__}.{join(path, name)}"
 
 
-def _warn_of_callback(instance: Stateful, state: State, key: Attribute, value: Any = None) -> None:
+def _note_use_by_callback(
+    instance: Stateful, state: State, key: Attribute, value: Any = None
+) -> None:
     if key[1][:1] != "_" or key[1] in layout(type(instance)).local or isinstance(value, Stateful):
         return
+    applying.transaction.share(_where(state, *key), value)
     if private.belongs_to_process(value):
         private.warn_if_guessed(_where(state, *key), type(value))
     else:

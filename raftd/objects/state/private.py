@@ -19,17 +19,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from types import (
-    BuiltinMethodType,
-    FunctionType,
     MemberDescriptorType,
     MethodType,
-    MethodWrapperType,
     ModuleType,
 )
 from typing import Any, Final, NoReturn
 
 from raftd.objects.format import classes, standard_types
-from raftd.objects.format.codec import Unstorable, text_of
+from raftd.objects.format.codec import Unstorable
 from raftd.objects.format.features import applying
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
@@ -40,14 +37,13 @@ Own = Callable[[Stateful], Stateful | None]
 
 _PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
 _IMMUTABLE: Final = frozenset({float, complex, range, re.Pattern, *standard_types.BY_TYPE})
-_MUTABLE: Final = (dict, list, set, deque)
 _SETS: Final[dict[type, Any]] = {
     set: OrderedSet,
     frozenset: OrderedFrozenSet,
     OrderedSet: OrderedSet,
     OrderedFrozenSet: OrderedFrozenSet,
 }
-_SHARED_PACKAGES: Final = frozenset(
+SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
     " datadog loguru opentelemetry prometheus_client raftwire statsd structlog".split()
@@ -76,7 +72,7 @@ def warn_of_guess(where: str, why: str) -> None:
 
 def warn_if_guessed(where: str, kind: type) -> None:
     package = kind.__module__.partition(".")[0]
-    is_known = package in sys.stdlib_module_names or package in {*_SHARED_PACKAGES, "raftd"}
+    is_known = package in sys.stdlib_module_names or package in {*SHARED_PACKAGES, "raftd"}
     if not is_known and not issubclass(kind, (enum.Enum, type)):
         warn_of_guess(where, f"holds a {kind.__name__}")
 
@@ -90,7 +86,7 @@ def _is_shared(kind: type) -> bool:
         return False
     names = {name for base in kind.__mro__ for name in vars(base)}
     return (
-        any(base.__module__.partition(".")[0] in _SHARED_PACKAGES for base in kind.__mro__)
+        any(base.__module__.partition(".")[0] in SHARED_PACKAGES for base in kind.__mro__)
         or any(names.issuperset(protocol) for protocol in _SHARED_PROTOCOLS)
         or ("__del__" in names and "__next__" not in names)  # A copy would release what it holds.
     )
@@ -158,14 +154,22 @@ def shared_in(value: Any) -> list[int]:
     return Fingerprint(value, lambda instance: True).shared
 
 
-def note_replaced(state: State, path: str, value: Any) -> None:
-    """Note the mutable parts of a value of the program that a decoded one is about to replace."""
-    for key, part in _reachable(value, _inner_values).items():
-        if issubclass(type(part), _MUTABLE) or _is_record(part):
-            state.replaced.setdefault(key, (path, part))
+@lru_cache(1024)
+def is_data(kind: type) -> bool:
+    """Return whether something in an instance may change, and it does not serve the process."""
+    if issubclass(kind, (dict, list, set, deque)):
+        return True
+    is_constant = kind in _PLAIN or kind in _IMMUTABLE or kind is object
+    return not (is_constant or issubclass(kind, (Stateful, Iterator)) or _is_shared(kind))
 
 
-def _reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int, Any]:
+def mutable_parts(value: Any) -> dict[int, Any]:
+    """Return the parts of a value that can be changed in place, by their ids; outer ones first."""
+    kinds: Any = ((key, part, type(part)) for key, part in reachable(value, _inner_values).items())
+    return {k: part for k, part, kind in kinds if is_data(kind) and kind not in (tuple, frozenset)}
+
+
+def reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int, Any]:
     """Return a value and all that it leads to, by their ids."""
     found: dict[int, Any] = {}
     waiting = [first]
@@ -177,67 +181,29 @@ def _reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[in
     return found
 
 
-def _is_record(value: Any) -> bool:
-    return isinstance(classes.BY_TYPE.get(type(value)), classes.Record)
+@lru_cache(1024)
+def slots_of(kind: type) -> list[Any]:
+    """Return the descriptors of the slots of a class, and that of its ``__dict__``."""
+    return [
+        member
+        for base in kind.__mro__
+        for name, member in vars(base).items()
+        if name == "__dict__" or isinstance(member, MemberDescriptorType)
+    ]
 
 
-def _slots_of(record: Any) -> dict[str, Any]:
-    """Return the slots of an instance that have a value, and its ``__dict__``."""
-    members = (each for base in type(record).__mro__ for each in vars(base).values())
-    names = [each.__name__ for each in members if isinstance(each, MemberDescriptorType)]
-    return {name: getattr(record, name) for name in ("__dict__", *names) if hasattr(record, name)}
-
-
-def _inner_values(value: Any) -> Iterable[Any]:
-    if issubclass(type(value), (*_MUTABLE, tuple)):
-        return list(value.values() if isinstance(value, dict) else value)
-    return _slots_of(value).values() if _is_record(value) else ()
-
-
-def _undoing(value: Any) -> list[Callable[[], object]]:
-    """Return steps that give each part of a value its present contents again, in place."""
-    steps: list[Callable[[], object]] = []
-    for part in _reachable(value, _inner_values).values():
-        if _is_record(part):
-            steps += [partial(object.__setattr__, part, *slot) for slot in _slots_of(part).items()]
-        elif isinstance(part, _MUTABLE):
-            fill = part.extend if isinstance(part, (list, deque)) else part.update
-            steps += [part.clear, partial(fill, part.copy())]
-    return steps
-
-
-def _bound_values(callback: Any) -> Iterator[Any]:
-    """Yield the objects that a callback was made with."""
-    if type(callback) is partial:
-        yield from (callback.func, *callback.args, *callback.keywords.values())
-    elif type(callback) is FunctionType:
-        yield from (*(callback.__defaults__ or ()), *(callback.__kwdefaults__ or {}).values())
-        for cell in callback.__closure__ or ():
-            with suppress(ValueError):  # It is empty.
-                yield cell.cell_contents
-    elif isinstance(callback, (BuiltinMethodType, MethodType, MethodWrapperType)):
-        yield callback.__self__
-
-
-def _refusing_changes(callback: Any, where: str, containers: list[tuple[str, Any]]) -> Any:
-    """Return a callback that raises if it has changed a container that is no longer the state."""
-
-    def guarded(*args: Any, **kwargs: Any) -> Any:
-        before = [(path, value, text_of(value)) for path, value in containers]
-        undo = _undoing(containers)
-        try:
-            return callback(*args, **kwargs)
-        finally:
-            for path, value, text in before:
-                if text_of(value) != text:
-                    for step in undo:
-                        step()
-                    raise Unstorable(
-                        f"a callback in {where} changes the value that __init__ gave to {path},"
-                        f" which is not the stored one; let it use self.{path} instead"
-                    )
-
-    return guarded
+def _inner_values(value: Any) -> Iterator[Any]:
+    kind: Any = type(value)
+    if not is_data(kind):
+        return
+    if issubclass(kind, dict):
+        yield from list(dict.values(value))
+    for base in (dict, list, tuple, set, frozenset, deque):
+        if issubclass(kind, base):
+            yield from list(base.__iter__(value))
+    for slot in slots_of(kind):
+        with suppress(AttributeError):
+            yield slot.__get__(value)
 
 
 def _contents(instance: Stateful) -> dict[str, Any]:
@@ -285,24 +251,24 @@ def duplicate(
     own: Own,
     *,
     ordered: bool = True,
-    replaced: Mapping[int, tuple[str, Any]] | None = None,
+    sharing: Callable[[str, Any], None] | None = None,
 ) -> Any:
     """Return a copy of a value that shares only what belongs to the process.
 
     Args:
         ordered: The copy is for a replicated method, so its sets have a fixed order.
-        replaced: See `State.replaced`.
+        sharing: Is called with ``where`` and each part that is not copied.
     """
     if type(value) in _PLAIN:
         return value
-    return _Copier(where, own, ordered, replaced or {}).copy(value)
+    return _Copier(where, own, ordered, sharing).copy(value)
 
 
 class _Copier:
     def __init__(
-        self, where: str, own: Own, ordered: bool, replaced: Mapping[int, tuple[str, Any]]
+        self, where: str, own: Own, ordered: bool, sharing: Callable[[str, Any], None] | None = None
     ) -> None:
-        self._replaced = replaced
+        self._sharing = sharing
         self._where = where
         self._own = own
         self._ordered = ordered
@@ -336,8 +302,9 @@ class _Copier:
         if issubclass(kind, Stateful):
             return self._replicated(value)
         if kind is MethodType or hasattr(kind, "_raftd_rebound"):
-            is_captured = id(value.__self__) in self._replaced
-            return self._shared(value) if is_captured else self._method(value)
+            if self._sharing:
+                self._sharing(self._where, value)
+            return self._method(value)
         if _is_shared(kind):
             return self._shared(value)
         if self._ordered and issubclass(kind, Iterator):
@@ -349,11 +316,9 @@ class _Copier:
             warn_if_guessed(self._where, type(value))
         if not applying.features.follows_references:
             return value
-        result = self._partial(value) if type(value) is partial else value
-        bound = map(self._replaced.get, list(_reachable(value, _bound_values))[1:])
-        if containers := [each for each in bound if each]:
-            result = _refusing_changes(result, self._where, containers)
-        return self._note(value, result)
+        if self._sharing:
+            self._sharing(self._where, value)
+        return self._note(value, self._partial(value) if type(value) is partial else value)
 
     def _partial(self, value: "partial[Any]") -> Any:
         """Bind a partial to the stand-ins of the object and its methods."""

@@ -60,8 +60,10 @@ class State:
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
-        # By id: the path and value of containers that ``__init__`` made, and that rows replaced.
+        # By id: the path and value of objects that ``__init__`` made, and that rows replaced.
         self.replaced: dict[int, tuple[str, Any]] = {}
+        # By id: an object of the process, and the ids of those that it leads to.
+        self.holders: dict[int, tuple[Any, list[int]]] = {}
         self._waiters: set[Callable[[], object]] = set()
         _STATES.add(self)
 
@@ -117,11 +119,11 @@ class State:
                 f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
                 " other processes reach it with raftd.ObjectClient"
             )
-        uncopied = "lock", "_waiters", "replaced", "schemas"
+        uncopied = "lock", "_waiters", "replaced", "holders", "schemas"
         return {k: v for k, v in vars(self).items() if k not in uncopied}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
-        vars(self).update(attributes, lock=new_rlock(), _waiters=set(), replaced={})
+        vars(self).update(attributes, lock=new_rlock(), _waiters=set(), replaced={}, holders={})
         self.schemas = dict(applying.schemas)
         _STATES.add(self)
 

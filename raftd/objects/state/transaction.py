@@ -24,6 +24,7 @@ from raftd.objects.state.base import (
     dict_of,
     layout,
 )
+from raftd.objects.state.captured import Originals
 from raftd.objects.state.lazy import Loan
 from raftd.objects.state.state import State
 from raftd.objects.state.views import RowView
@@ -43,6 +44,7 @@ class ObjectTransaction:
     """
 
     needs_classes = False
+    originals: Originals | None = None
 
     def __init__(self, state: State, revision: int) -> None:
         self.state = state
@@ -169,9 +171,15 @@ class ObjectTransaction:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         where = self.where(join(scope.path, name))
-        copy = private.duplicate(value, where, self.stand_in, replaced=self.state.replaced)
+        copy = private.duplicate(value, where, self.stand_in, sharing=self.share)
         scope.borrowed[name] = private.Fingerprint(copy, self.is_own).parts
         assign(instance, name, copy)
+
+    def share(self, where: str, value: Any) -> None:
+        """Note that the method gets an object of the process itself, rather than a copy."""
+        if self.state.replaced and applying.features.follows_references:
+            self.originals = self.originals or Originals(self.state)
+            self.originals.watch(where, value)
 
     def is_own(self, instance: Stateful) -> bool:
         return private.is_in(self.state, instance)

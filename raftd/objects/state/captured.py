@@ -1,0 +1,142 @@
+"""Refuses a call that changes a value which ``__init__`` made, and which rows have replaced.
+
+A callback or a helper may still hold such an original. Once a call gets something that is shared
+with the process, all originals that this leads to are compared at the end of the call.
+"""
+
+import copy
+import gc
+import sys
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from types import FrameType, FunctionType, ModuleType, WrapperDescriptorType
+from typing import Any, Final
+
+from raftd.objects.format import classes
+from raftd.objects.format.codec import text_of
+from raftd.objects.format.features import OUTSIDE, using
+from raftd.objects.state import private
+from raftd.objects.state.base import Stateful
+from raftd.objects.state.state import State
+
+_HOLDERS_MAX: Final = 1024
+"""Number of shared objects for which the search for originals is remembered."""
+
+
+def note_replaced(state: State, path: str, value: Any) -> None:
+    """Note the mutable parts of a value of the program that a decoded one is about to replace."""
+    for key, part in private.mutable_parts(value).items():
+        state.replaced.setdefault(key, (path, part))
+    state.holders.clear()
+
+
+def forget_unused(state: State) -> None:
+    """Drop the originals that nothing else holds; in most programs that leaves none."""
+    unused = _references(("", object()))
+    for key in list(state.replaced):  # A value comes before its parts, and holds them.
+        if _references(state.replaced[key]) == unused:
+            del state.replaced[key]
+    state.holders.clear()
+
+
+def _references(entry: tuple[str, Any]) -> int:
+    return sys.getrefcount(entry[1])
+
+
+def _held_by(state: State, holder: Any) -> list[int]:
+    """Return the ids of the outermost originals that an object leads to."""
+    if id(holder) not in state.holders:
+        if len(state.holders) >= _HOLDERS_MAX:
+            state.holders.clear()
+        replaced = state.replaced
+        found = private.reachable(holder, lambda each: () if id(each) in replaced else _held(each))
+        state.holders[id(holder)] = holder, [key for key in found if key in replaced]
+    return state.holders[id(holder)][1]
+
+
+def _held(value: Any) -> Iterable[Any]:
+    """Return what an object refers to, except the ways that lead to the whole process."""
+    kind: Any = type(value)
+    if kind is FunctionType:
+        return value.__closure__, value.__defaults__, value.__kwdefaults__, vars(value)
+    if issubclass(kind, weakref.ref):
+        return (weakref.ref.__call__(value),)
+    return () if _ends_search(kind) else gc.get_referents(value)
+
+
+@lru_cache(1024)
+def _ends_search(kind: type) -> bool:
+    package = str(kind.__module__).partition(".")[0]
+    is_known = package == "raftd" or package in private.SHARED_PACKAGES
+    return is_known or issubclass(kind, (type, ModuleType, FrameType, Stateful))
+
+
+class Originals:
+    """The originals that one call can reach, as they were before."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._saved: dict[int, tuple[str, Any, list[Callable[[], object]]]] = {}
+
+    def watch(self, where: str, holder: Any) -> None:
+        """Save those that ``holder``, a part of the attribute ``where``, leads to."""
+        for key in _held_by(self._state, holder):
+            if key not in self._saved:
+                value = self._state.replaced[key][1]
+                parts = private.mutable_parts(value).values()
+                steps = [step for part in parts for step in _undoing(part)]
+                self._saved[key] = where, _contents(value), steps
+
+    def undo(self) -> str:
+        """Take back all changes; return the reason to refuse the call, if there were any."""
+        reason = ""
+        for key, (where, before, steps) in reversed(self._saved.items()):
+            path, value = self._state.replaced[key]
+            if _contents(value) != before:
+                for step in steps:
+                    with suppress(Exception):  # A class may forbid it.
+                        step()
+                reason = (
+                    f"{where} changes the value that __init__ gave to {path}, which is not the"
+                    f" stored one; let it use self.{path} instead, or give it a copy"
+                )
+        return reason
+
+
+def _contents(value: Any) -> Any:
+    """Return what would be stored of a value, so that a cache in it does not count."""
+    with using(OUTSIDE):
+        try:
+            return text_of(value) or private.Fingerprint(value, lambda _: True).parts
+        except classes.HOST_FAULTS:
+            raise
+        except Exception:  # A change has made its hook fail.
+            return None
+
+
+def _undoing(part: Any) -> Iterator[Callable[[], object]]:
+    """Yield steps that give one object its present contents again, in place.
+
+    A member that has restarted must find the same change in the next call as one that has not.
+    """
+    kind: Any = type(part)
+    if isinstance(part, (list, deque)):
+        yield from (part.clear, partial(part.extend, list(part)))
+    elif isinstance(part, dict):
+        yield from (part.clear, partial(part.update, dict(part)))
+    elif isinstance(part, set):
+        yield from (part.clear, partial(part.update, list(part)))
+    else:  # Its contents may be in C, as those of an array or a `random.Random`.
+        with suppress(Exception):
+            if isinstance(getattr(kind, "__setitem__", None), WrapperDescriptorType):
+                yield partial(part.__setitem__, slice(None), copy.copy(part))
+            else:
+                yield partial(part.__setstate__, part.__reduce_ex__(4)[2])
+    for slot in private.slots_of(kind):
+        try:
+            yield partial(slot.__set__, part, slot.__get__(part))
+        except AttributeError:
+            yield partial(slot.__delete__, part)
