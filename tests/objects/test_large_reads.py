@@ -189,11 +189,9 @@ def test_a_read_compares_only_the_items_that_it_uses(member):
     compared = []
 
     class Item(list):
-        def __eq__(self, other):
+        def __iter__(self):
             compared.append(self)
-            return super().__eq__(other)
-
-        __hash__ = None
+            return super().__iter__()
 
     one = member(lambda: Tables(lambda: {n: Item([n]) for n in range(100)}, "_table"), 4)
     for _ in range(2):

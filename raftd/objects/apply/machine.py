@@ -22,6 +22,7 @@ from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
 from raftd.objects.format.features import ROWS_VERSION, applying, features_at, using_schemas
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
+from raftd.objects.state.aliases import note_aliases
 from raftd.objects.state.base import VIEWS, Stateful, attributes_of
 from raftd.objects.state.caches import note_initial_caches
 from raftd.objects.state.captured import forget_unused, note_replaced
@@ -108,6 +109,7 @@ class ObjectMachine(StateMachine):
             state.initial_private.clear()
             note_initial_private(state)
             note_initial_caches(state)
+            note_aliases(state)
             for path, instance in state.objects.items():
                 for name in state.tables[path].rows:
                     note_replaced(state, join(path, name), attributes_of(instance).get(name))

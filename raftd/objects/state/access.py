@@ -8,20 +8,24 @@ private attribute is hidden from calls and linearizable reads.
 
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable
 from functools import lru_cache, partial, wraps
 from typing import Any, Final
 
+from raftd.objects.format import classes
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import OBJECT
-from raftd.objects.state import private
+from raftd.objects.state import aliases, private
 from raftd.objects.state.attributes import Attributes
-from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, layout
+from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, layout
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.visits import Aids, Visit, are_equal, can_change, is_large
+from raftd.objects.state.visits import Aids, Saved, Visit, are_equal, can_change, is_large
+
+_Fetch = Callable[[Stateful, str], Any]
 
 _own = object.__getattribute__
 _log = logging.getLogger("raftd")
@@ -42,7 +46,16 @@ class Watch:
         setter: The name of the property, for a warning.
     """
 
-    __slots__ = ("_hidden", "_is_fresh", "_outer", "_setter", "_state", "_used", "_visits")
+    __slots__ = (
+        "_groups",
+        "_hidden",
+        "_is_fresh",
+        "_outer",
+        "_setter",
+        "_state",
+        "_used",
+        "_visits",
+    )
 
     def __init__(self, state: State, *, is_fresh: bool = False, setter: str = "") -> None:
         self._state = state
@@ -51,6 +64,8 @@ class Watch:
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
         self._visits: dict[Attribute, Visit] = {}
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
+        # For the attributes with aliases: the former values of all of them.
+        self._groups: dict[Attribute, dict[tuple[State, Attribute], Saved]] = {}
 
     def __enter__(self) -> None:
         self._outer = outer = _current.watch
@@ -59,9 +74,13 @@ class Watch:
 
     def __exit__(self, *_: object) -> None:
         _current.watch, state = self._outer, self._state
+        changed = set()
         for key, visit in self._visits.items():
+            if visit.is_costly and key in self._used:
+                _warn_of_cost(_where(state, *key))
             if not visit.end():
                 continue
+            changed.add(key)
             if state.row(join(*key)) is not None:
                 state.handed_out.add(key)
             elif key in self._used:
@@ -72,23 +91,46 @@ class Watch:
         for key, instance in self._used.items():
             if (before := state.untraced.get(key)) is None:
                 continue
-            after = _present(instance, key[1])
+            after = private.present(instance, key[1])
             if are_equal(before, after) or _serves_process(before, after):
                 state.untraced.pop(key, None)
+                changed.discard(key)
             elif self._setter:
+                changed.add(key)
                 _warn_of_setter(_where(state, key[0], self._setter), key[1])
+            elif key in changed and _has_undeclared(before):
+                _warn_of_read(_where(state, *key))
+        for key in changed.intersection(self._groups):
+            for (holder, alias), saved in self._groups[key].items():
+                holder.untraced[alias] = (saved.copy,)
+                holder.read_aids.pop(alias, None)
+                holder.aliases.pop(alias, None)
 
-    def get(self, instance: Stateful, key: Attribute) -> Any:
+    def _save_aliases(self, key: Attribute) -> None:
+        if key in self._groups or key not in self._state.aliases:
+            return
+        group = self._groups[key] = {}
+        for (holder, alias), value in aliases.group_of(self._state, key).items():
+            aids = holder.read_aids.setdefault(alias, Aids())
+            saved = aids.for_aliases
+            if saved is None or not (is_large(value) or saved.matches(value)):
+                saved = aids.for_aliases = Saved(value)
+            group[holder, alias] = saved
+            if holder is self._state:
+                self._groups[alias] = group
+
+    def get(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a private attribute that is not stored."""
         state = self._state
+        self._save_aliases(key)
         if self._hides(key):
             if not (found := self._hidden.get(key, state.untraced[key])):
                 return _of_class(instance, key[1])
             return found[0] if key in self._hidden else self.visit(key, found[0])
-        value = _own(instance, key[1])
+        value = fetch(instance, key[1])
         if key in self._visits and self._visits[key].value is value:
             return self.visit(key, value)
-        if not can_change(value) or key in state.untraced or not _present(instance, key[1]):
+        if not can_change(value) or key in state.untraced or not private.present(instance, key[1]):
             return value
         if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
             return value
@@ -96,9 +138,17 @@ class Watch:
         if not self._setter:
             return self.visit(key, value)
         # A setter does not hold the lock, so a call may need the former value at any time.
-        state.untraced[key] = private.copy_containers((value,), declared=True)
+        state.untraced[key] = (Saved(value).copy,)
         state.read_aids.pop(key, None)
         return value
+
+    def names(self, path: str, own: dict[str, Any]) -> list[str]:
+        """Return the keys of an object's ``__dict__``, as this read is to see them."""
+        names = dict.fromkeys(own, True)
+        for key, before in list(self._state.untraced.items()):
+            if key[0] == path and self._hides(key) and self._state.row(join(*key)) is None:
+                names[key[1]] = bool(self._hidden.get(key, before))
+        return [name for name, is_there in names.items() if is_there]
 
     def get_stored(self, key: Attribute, value: Any) -> Any:
         """Return a stored attribute, so that it is decoded again only if it may have changed."""
@@ -120,21 +170,12 @@ class Watch:
             self._hidden[key] = value
             return True
         if key not in self._state.untraced:
-            self._state.untraced[key] = _present(instance, key[1])
+            self._state.untraced[key] = private.present(instance, key[1])
             self._used[key] = instance
         return False
 
     def _hides(self, key: Attribute) -> bool:
         return self._is_fresh and key in self._state.untraced and key not in self._used
-
-
-def _present(instance: Stateful, name: str) -> tuple[Any, ...]:
-    """Return the value, or none, of which a call gets a copy: the object's, or its class's."""
-    values = attributes_of(instance)
-    if name in values:
-        return (values[name],)
-    kind: type = type(instance)
-    return (getattr(kind, name),) if name in private.class_values(kind) else ()
 
 
 def _of_class(instance: Stateful, name: str) -> Any:
@@ -146,42 +187,87 @@ def _of_class(instance: Stateful, name: str) -> Any:
     return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
 
 
+def _has_undeclared(value: Any) -> bool:
+    kinds = set(map(type, private.mutable_parts(value).values())) - classes.BY_TYPE.keys()
+    return not all(issubclass(kind, (dict, list, tuple, set, deque, bytearray)) for kind in kinds)
+
+
 def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
     """Return whether a change is about a lock or a callback, which methods must then get."""
     shared = private.shared_in(after)
     return bool(shared or after in ((), (None,))) and shared != private.shared_in(before)
 
 
-def get_attribute(instance: Stateful, name: str) -> Any:
+def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     """The ``__getattribute__`` of the program's own classes."""
     place = _own(instance, "_raftd")
     if type(place) is Scope and place.unreadable:
         return _readable(place, name, _own(instance, name))
     if type(place) is not Place or name.startswith(("__", "_raftd")):
-        return _own(instance, name)
+        is_dict = name == "__dict__" and type(place) is Place
+        return _attributes(instance, *place) if is_dict else fetch(instance, name)
     state, path = place
     table = state.tables.get(path)
     row = None if table is None else table.rows.get(name)
     if applying.version and (copy := _working_copy(instance, state)) is not None:
         is_new = row is None and name in copy._raftd.assigned
         if is_new or (row is not None and not row.startswith(OBJECT)):
-            return getattr(copy, name)
+            return getattr(copy, name) if fetch is _own else vars(copy)[name]
         if row is None and not is_scalar(own := attributes_of(instance).get(name)):
             _note_use_by_callback(instance, state, (path, name), own)
     if row is None:
-        if watch := _watch_of(instance, state, name):
-            return watch.get(instance, (path, name))
+        if watch := _watch_of(instance, state, (path, name)):
+            return watch.get(instance, (path, name), fetch)
         if state.read_aids and (path, name) not in state.untraced:
-            state.read_aids.pop((path, name), None)  # The program may change it.
-        return _own(instance, name)
+            _forget_aids(state, (path, name))
+        return fetch(instance, name)
     if not row.startswith(OBJECT):
         state.link.require_sound()
-    value = _own(instance, name)
+    value = fetch(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
         if (watch := _current.watch) is not None and watch._state is state:
             return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
+
+
+def _forget_aids(state: State, key: Attribute) -> None:
+    """Drop the copies of an attribute that the program may be about to change."""
+    if state.read_aids.pop(key, None) is not None:
+        for holder, alias in aliases.group_of(state, key):
+            holder.read_aids.pop(alias, None)
+
+
+def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
+    """Return ``vars`` of the program's object, whose items are guarded as its attributes are."""
+    own, watch = dict_of(instance), _current.watch
+    if getattr(state, "initial", None) is None:  # Also while ``copy`` is filling the state.
+        return own
+    if watch is not None and watch._state is state:
+        names = partial(watch.names, path, own)
+    elif applying.version and _working_copy(instance, state) is not None:
+        names = partial(list, own)
+    else:
+        state.handed_out.update((path, name) for name in list(own) if state.row(join(path, name)))
+        for name in list(own):
+            _forget_aids(state, (path, name))
+        return own
+
+    def get(name: str) -> Any:
+        return get_attribute(instance, name, lambda _, key: own[key])
+
+    def assign(name: str, *value: Any) -> bool:
+        is_stored = state.row(join(path, name)) is not None
+        is_cache = name in layout(type(instance)).caches
+        if is_stored:
+            state.handed_out.add((path, name))
+        elif watch is not None and watch._state is state and name[:1] != "_" and not is_cache:
+            return watch.set(instance, (path, name), value)
+        # Any other is a cache, which only some members are filling now.
+        is_guarded = is_stored or (name[:1] == "_" and not is_cache)
+        return is_guarded and intercept(instance, name, *value)
+
+    return Attributes(own, names, get, assign)
 
 
 def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
@@ -220,7 +306,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     if is_stored:
         state.handed_out.add((path, name))
-    elif watch := _watch_of(instance, state, name):
+    elif watch := _watch_of(instance, state, (path, name)):
         return watch.set(instance, (path, name), value)
     else:
         state.untraced.pop((path, name), None)  # The program means it.
@@ -235,12 +321,12 @@ def _working_copy(instance: Stateful, state: State) -> Any:
     return transaction.stand_in(instance) if applying.features.follows_references else None
 
 
-def _watch_of(instance: Stateful, state: State, name: str) -> Watch | None:
-    watch = _current.watch
+def _watch_of(instance: Stateful, state: State, key: Attribute) -> Watch | None:
+    watch, name = _current.watch, key[1]
     if watch is None or watch._state is not state or state.initial is None:
         return None
     kind: type = type(instance)
-    if name[:1] != "_" and name not in private.class_values(kind):
+    if name[:1] != "_" and name not in private.class_values(kind) and key not in state.untraced:
         return None
     declared = layout(kind)
     return None if name in declared.local or name in declared.caches else watch
@@ -260,6 +346,24 @@ def _note_use_by_callback(
         private.warn_if_guessed(_where(state, *key), type(value))
     else:
         private.warn_of_guess(_where(state, *key), "is used by a callback")
+
+
+@lru_cache(1024)
+def _warn_of_cost(where: str) -> None:
+    _log.warning(
+        "each read-only method that uses %s compares a large object in it, to notice a change; if"
+        " no replicated method changes it, name it in local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def _warn_of_read(where: str) -> None:
+    _log.warning(
+        "a read-only method has changed an object in %s, which replicated methods and linearizable"
+        " reads will not see; if it belongs to this process, name it in local= of the class",
+        where,
+    )
 
 
 @lru_cache(1024)

@@ -14,11 +14,12 @@ import logging
 import operator
 import re
 import sys
-from collections import defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from types import (
+    GetSetDescriptorType,
     MemberDescriptorType,
     MethodType,
     ModuleType,
@@ -122,6 +123,15 @@ def class_values(kind: type) -> tuple[str, ...]:
     return tuple(names)
 
 
+def present(instance: Stateful, name: str) -> tuple[Any, ...]:
+    """Return the value, or none, that an object has for itself or from its class."""
+    values = attributes_of(instance)
+    if name in values:
+        return (values[name],)
+    kind: type = type(instance)
+    return (getattr(kind, name),) if name in class_values(kind) else ()
+
+
 def note_initial_private(state: State) -> None:
     """Note the private attributes of nested objects that have not been noted yet."""
     for path in state.prototypes.keys() - state.initial_private.keys():
@@ -188,7 +198,8 @@ def slots_of(kind: type) -> list[Any]:
         member
         for base in kind.__mro__
         for name, member in vars(base).items()
-        if name == "__dict__" or isinstance(member, MemberDescriptorType)
+        if isinstance(member, MemberDescriptorType)
+        or (name == "__dict__" and isinstance(member, GetSetDescriptorType))
     ]
 
 
@@ -275,6 +286,9 @@ class _Copier:
         # By id. The original is kept, so that its id is not used again.
         self._done: dict[int, tuple[Any, Any]] = {}
 
+    def _key(self, key: Any) -> Any:
+        return self.copy(key)
+
     def _note(self, value: Any, result: Any) -> Any:
         self._done[id(value)] = value, result
         return result
@@ -292,13 +306,13 @@ class _Copier:
         if kind is dict:
             result = self._note(value, {})
             for key, item in value.copy().items():
-                result[self.copy(key)] = item if type(item) in _PLAIN else self.copy(item)
+                result[self._key(key)] = item if type(item) in _PLAIN else self.copy(item)
             return result
         if kind is tuple:
             return tuple([self.copy(item) for item in value])
         if kind in _SETS:
             made = _SETS[kind] if self._ordered else kind
-            return self._note(value, made([self.copy(item) for item in value.copy()]))
+            return self._note(value, made([self._key(item) for item in value.copy()]))
         if issubclass(kind, Stateful):
             return self._replicated(value)
         if kind is MethodType or hasattr(kind, "_raftd_rebound"):
@@ -307,8 +321,8 @@ class _Copier:
             return self._method(value)
         if _is_shared(kind):
             return self._shared(value)
-        if self._ordered and issubclass(kind, Iterator):
-            return _Unusable(self._where)
+        if issubclass(kind, Iterator):
+            return _Unusable(self._where) if self._ordered else value
         return self._object(value)
 
     def _shared(self, value: Any) -> Any:
@@ -370,7 +384,7 @@ class _Copier:
             for item in items:
                 result.append(self.copy(item))
             for key, item in pairs:
-                result[self.copy(key)] = self.copy(item)
+                result[self._key(key)] = self.copy(item)
         except RecursionError:
             raise
         except Exception:
@@ -454,32 +468,55 @@ class Fingerprint:
         return "shared", id(value) if self._identities else 0
 
 
-def copy_containers(
-    value: Any, *, declared: bool = False, instead: Mapping[int, Any] | None = None
-) -> Any:
+class _Saver(_Copier):
+    def __init__(self, instead: Mapping[int, Any]) -> None:
+        super().__init__("", lambda instance: instance, False)
+        self.has_objects = False
+        self._instead = instead
+
+    def copy(self, value: Any) -> Any:
+        return super().copy(self._instead.get(id(value), value))
+
+    def _key(self, key: Any) -> Any:
+        return key  # A read must still find it, and its hash may be its identity.
+
+    def _method(self, method: Any) -> Any:
+        return method
+
+    def _object(self, value: Any) -> Any:
+        is_container = type(value) in (defaultdict, OrderedDict, Counter, deque)
+        self.has_objects |= not is_container
+        return super()._object(value)
+
+
+def save(value: Any, instead: Mapping[int, Any] | None = None) -> tuple[Any, bool]:
+    """Return a copy of all that a method would get a copy of, and whether it has any instances.
+
+    Args:
+        instead: Values to copy in the place of some parts, by the ids of those.
+    """
+    saver = _Saver(instead or {})
+    return saver.copy(value), saver.has_objects
+
+
+def copy_containers(value: Any, *, declared: bool = False) -> Any:
     """Return a copy that shares no built-in container with ``value``.
 
     Args:
         declared: Copy tuples and declared classes too. Other objects are always shared.
-        instead: Values to copy in the place of some containers, by the ids of those.
     """
-    return _copy_containers(value, declared, instead or {}, {})
+    return _copy_containers(value, declared, {})
 
 
-def _copy_containers(
-    value: Any, declared: bool, instead: Mapping[int, Any], done: dict[int, tuple[Any, Any]]
-) -> Any:
+def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]]) -> Any:
     if type(value) in _PLAIN:
         return value
     if declared and type(value) in classes.BY_TYPE:
-        value = instead.get(id(value), value)
         return duplicate(value, "", lambda instance: instance, ordered=False)
     if declared and type(value) is tuple:
-        return tuple([_copy_containers(item, declared, instead, done) for item in value])
+        return tuple([_copy_containers(item, declared, done) for item in value])
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
-    if id(value) in instead:
-        return copy_containers(instead[id(value)], declared=declared)
     if id(value) in done:
         return done[id(value)][1]
     result: Any = copy.copy(value)
@@ -487,10 +524,10 @@ def _copy_containers(
         done[id(value)] = value, result
     if isinstance(value, dict):
         for key, item in value.items():
-            result[key] = _copy_containers(item, declared, instead, done)
+            result[key] = _copy_containers(item, declared, done)
     elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, instead, done) for item in value]
+        result[:] = [_copy_containers(item, declared, done) for item in value]
     elif declared and isinstance(value, deque):
         result.clear()
-        result.extend(_copy_containers(item, declared, instead, done) for item in value)
+        result.extend(_copy_containers(item, declared, done) for item in value)
     return result

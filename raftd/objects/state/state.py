@@ -60,6 +60,7 @@ class State:
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
+        self.aliases: dict[Attribute, set[Any]] = {}  # See `aliases`.
         # By id: the path and value of objects that ``__init__`` made, and that rows replaced.
         self.replaced: dict[int, tuple[str, Any]] = {}
         # By id: an object of the process, and the ids of those that it leads to.
@@ -119,11 +120,13 @@ class State:
                 f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
                 " other processes reach it with raftd.ObjectClient"
             )
-        uncopied = "lock", "_waiters", "replaced", "holders", "schemas"
+        uncopied = "lock", "_waiters", "replaced", "holders", "aliases", "schemas"
         return {k: v for k, v in vars(self).items() if k not in uncopied}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
-        vars(self).update(attributes, lock=new_rlock(), _waiters=set(), replaced={}, holders={})
+        vars(self).update(
+            attributes, lock=new_rlock(), _waiters=set(), replaced={}, holders={}, aliases={}
+        )
         self.schemas = dict(applying.schemas)
         _STATES.add(self)
 

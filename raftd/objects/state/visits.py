@@ -13,13 +13,10 @@ from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesVie
 from contextlib import suppress
 from typing import Any, Final
 
-from raftd.objects.format import classes
-from raftd.objects.state.private import Fingerprint, copy_containers
+from raftd.objects.state.private import Fingerprint, is_data, mutable_parts, save
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
-
-CONTAINERS: Final = (dict, list, set, deque, bytearray)
 
 _ABSENT: Final = object()
 _SCAN_SHARE: Final = 64
@@ -40,12 +37,38 @@ Path = tuple[Any, ...]
 """The keys and indexes that lead from an attribute's value to a part of it."""
 
 
+class Saved:
+    """A copy of a value, which tells whether the value has changed since."""
+
+    __slots__ = ("_fingerprint", "copy", "is_costly")
+
+    def __init__(self, value: Any, instead: dict[int, Any] | None = None) -> None:
+        self.copy, self._fingerprint, self.is_costly = _ABSENT, None, False
+        if value is not _ABSENT:
+            try:
+                self.copy, has_objects = save(value, instead)
+                # An instance need not equal its copy, so it is compared with its own past.
+                self._fingerprint = _fingerprint(value) if has_objects else None
+                self.is_costly = has_objects and _has_large_object(value)
+            except Exception:  # It is too deep, or a thread changes it; the read must not fail.
+                self.copy = value
+
+    def matches(self, value: Any) -> bool:
+        if self._fingerprint is None:
+            return are_equal(self.copy, value)
+        try:
+            return bool(self._fingerprint == _fingerprint(value))
+        except Exception:
+            return False
+
+
 class Aids:
     """What the reads of one attribute keep for the later ones."""
 
     def __init__(self) -> None:
         self.stand_ins: dict[Path, _StandIn] = {}
-        self.copy: Any = _ABSENT  # Of the whole value: comparing is faster than copying.
+        self.whole: Saved | None = None  # Comparing is faster than copying.
+        self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
         self._constant: Any = _ABSENT
 
     def is_constant(self, value: tuple[Any, ...]) -> bool:
@@ -70,7 +93,7 @@ class Visit:
         self.value = value
         self._aids = aids
         self._can_reload = can_reload
-        self._saved: dict[Path, tuple[Any, Any]] = {}  # A part, and a copy from before its use.
+        self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._lent: dict[Path, _StandIn] = {}
 
     def lend(self, path: Path, part: Any) -> Any:
@@ -103,13 +126,18 @@ class Visit:
         if self._is_saved(path):
             return
         if path:
-            self._saved[path] = part, copy_containers(part, declared=True)
+            self._saved[path] = part, Saved(part)
         elif self._can_reload:
-            self._saved[()] = part, _ABSENT
+            self._saved[()] = part, Saved(_ABSENT)
         else:
-            if not are_equal(self._aids.copy, part):
-                self._aids.copy = copy_containers(part, declared=True)
-            self._saved[()] = part, self._aids.copy
+            if self._aids.whole is None or not self._aids.whole.matches(part):
+                self._aids.whole = Saved(part)
+            self._saved[()] = part, self._aids.whole
+
+    @property
+    def is_costly(self) -> bool:
+        """Whether the read pays for a large instance, however little of it it has used."""
+        return any(before.is_costly for _, before in self._saved.values())
 
     def end(self) -> bool:
         """Return whether the read may have changed the value."""
@@ -120,37 +148,36 @@ class Visit:
             if self._is_saved(path):  # The read may have changed the container directly since.
                 self._aids.stand_ins.pop(path, None)
         return not all(
-            are_equal(before, _part_at(self.value, path))
-            for path, (_, before) in self._saved.items()
+            before.matches(_part_at(self.value, path)) for path, (_, before) in self._saved.items()
         )
 
     def undo(self) -> Any:
         """Return the value as it was, for which the changed one is used up."""
         value = self.value
         for path, (_, before) in reversed(self._saved.items()):
-            value = _put(value, path, before)
+            value = _put(value, path, before.copy)
             if not path:
-                self._aids.copy = _ABSENT
+                self._aids.whole = None
             elif (stand_in := self._aids.stand_ins.get(path[:-1])) is not None:
-                stand_in._hold(path[-1], before)
+                stand_in._hold(path[-1], before.copy)
         return value
 
     def former(self) -> Any:
         """Return a copy of the value as it was."""
         if () in self._saved:
-            value, self._aids.copy = self._saved[()][1], _ABSENT
+            value, self._aids.whole = self._saved[()][1].copy, None
         else:
             # By identity too, because another key may lead to a part that was changed.
-            instead = {id(part): before for part, before in reversed(self._saved.values())}
-            value = copy_containers(self.value, declared=True, instead=instead)
+            instead = {id(part): before.copy for part, before in reversed(self._saved.values())}
+            value = Saved(self.value, instead).copy
         for path, (_, before) in reversed(self._saved.items()):
-            value = _put(value, path, before) if path else value
+            value = _put(value, path, before.copy) if path else value
         return value
 
 
 def can_change(value: Any) -> bool:
-    kind = type(value)
-    return kind is tuple or issubclass(kind, CONTAINERS) or kind in classes.BY_TYPE
+    kind: Any = type(value)
+    return kind is not frozenset and is_data(kind)
 
 
 def is_large(value: Any) -> bool:
@@ -165,13 +192,18 @@ def is_large(value: Any) -> bool:
     return False
 
 
+def _has_large_object(value: Any) -> bool:
+    parts = () if is_large(value) else mutable_parts(value).values()
+    return sum(len(part) if type(part) in _STAND_INS else 1 for part in parts) > LARGE_ITEMS
+
+
 def are_equal(one: Any, other: Any) -> bool:
     """Compare a value with a copy. Unlike ``==``, order, types and all fields count."""
     try:
         try:
             return _are_equal(one, other)
         except RecursionError:  # It contains itself.
-            return _have_equal_fingerprints(one, other)
+            return bool(_fingerprint(one) == _fingerprint(other))
     except Exception:  # Such as the comparison of two arrays.
         return False
 
@@ -186,17 +218,13 @@ def _are_equal(one: Any, other: Any) -> bool:
         return _have_equal_items(one, other)
     if isinstance(one, dict):
         return _have_equal_items(one, other) and _have_equal_items(one.values(), other.values())
-    if isinstance(form := classes.BY_TYPE.get(kind), classes.Record):
-        if are_equal(form.write(one), form.write(other)):
-            return True
-        # Its copy also has copies of the other objects in it, which may lack ``==``.
-        return _have_equal_fingerprints(one, other)
+    if can_change(one) and kind is not set:
+        return bool(_fingerprint(one) == _fingerprint(other))
     return bool(one == other)
 
 
-def _have_equal_fingerprints(one: Any, other: Any) -> bool:
-    mine, theirs = (Fingerprint(each, lambda _: True).parts for each in (one, other))
-    return bool(mine == theirs)
+def _fingerprint(value: Any) -> Any:
+    return Fingerprint(value, lambda _: True).parts
 
 
 def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:
