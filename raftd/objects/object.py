@@ -113,7 +113,8 @@ class Replicated(StateMachineMethods):
             if type(binding) is Scope:
                 binding.invalidated.add(name)
             if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
-                hasattr(self, name)  # The working copy gets a private attribute at its first use.
+                if name not in binding.unreadable:
+                    hasattr(self, name)  # A working copy gets a private attribute at its first use.
                 object.__delattr__(self, name)
                 if name in layout(type(self)).local:
                     _set_local(binding, name)

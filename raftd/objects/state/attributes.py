@@ -1,10 +1,17 @@
 """The ``__dict__`` that the program gets where the attributes of an object are guarded."""
 
 from collections.abc import Callable, Iterator, MutableMapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    _Dict = dict[str, Any]
+else:
+
+    class _Dict(MutableMapping, dict):
+        """A dict whose other methods use those for one item."""
 
 
-class Attributes(MutableMapping[str, Any], dict[str, Any]):  # type: ignore[misc]
+class Attributes(_Dict):
     """Passes each use of an item on to a guard. It is a dict, because ``json`` requires one.
 
     Args:
@@ -41,7 +48,7 @@ class Attributes(MutableMapping[str, Any], dict[str, Any]):  # type: ignore[misc
         self._values.__contains__(name)  # `WatchedAttributes` notes the attempt.
         return name in self._names()
 
-    def pop(self, name: str, /, *default: Any) -> Any:  # type: ignore[override]
+    def pop(self, name: str, /, *default: Any) -> Any:
         return default[0] if name not in self and default else super().pop(name)
 
     def __iter__(self) -> Iterator[str]:

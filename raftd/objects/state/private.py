@@ -169,8 +169,9 @@ def is_data(kind: type) -> bool:
     """Return whether something in an instance may change, and it does not serve the process."""
     if issubclass(kind, (dict, list, set, deque)):
         return True
-    is_constant = kind in _PLAIN or kind in _IMMUTABLE or kind is object
-    return not (is_constant or issubclass(kind, (Stateful, Iterator)) or _is_shared(kind))
+    if _is_shared(kind) or issubclass(kind, (Stateful, Iterator)):
+        return False
+    return not (kind in _PLAIN or kind in _IMMUTABLE or kind is object)
 
 
 def mutable_parts(value: Any) -> dict[int, Any]:
