@@ -79,10 +79,12 @@ def test_a_member_without_the_class_rewrites_renumbered_flags_alike():
 
 
 @pytest.mark.parametrize(
-    "statement", ["self.more = []; self.more.append(1)", "del self.more", "vars(self).pop('x', 0)"]
+    "statement",
+    ["self.more = []; self.more.append(1)", "del self.more, self._more", "vars(self).pop('x', 0)"],
 )
 def test_a_member_without_the_class_applies_calls_that_do_not_get_the_value(statement):
     cluster = Cluster(release(job("z: int"), root="self.more = [Job(1)]"))
+    run(cluster, "self._more = Job(2)")
     deploy(cluster, release(), 1)
     run(cluster, statement)
 
@@ -344,3 +346,22 @@ def test_a_call_is_refused_while_differing_initial_items_cannot_be_stored():
     assert cluster.call(node, "other.add", 1)
     deploy(cluster, source)
     run(cluster, "assert list(self.more) == [Size.L]")
+
+
+def test_a_single_voter_stores_a_new_initial_value_before_a_call_of_a_client():
+    cluster = Cluster(release())
+    node, *_ = cluster.nodes = cluster.nodes[:1]
+    start(node, release(root="self.token = 1"))
+    disk, node.machine.is_initializing = node.checkpoint(), True
+    cluster.call(node, "run", "self.put(self.token)")
+    node.start(Program(release(root="self.token = 2")), disk)
+    cluster.catch_up(node)
+    assert node.root.held == [1]
+
+
+@pytest.mark.parametrize("name", ["a.b", "a\0"])
+def test_an_initial_value_that_no_command_can_store_is_never_due(name):
+    cluster = Cluster(release())
+    for number, node in enumerate(cluster.nodes):
+        start(node, release(root=f"setattr(self, {name!r}, {number})"))
+    assert node.machine._raftd_next_command([each.announced for each in cluster.nodes]) is None

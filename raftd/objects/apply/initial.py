@@ -11,9 +11,10 @@ from typing import Final
 from zlib import crc32
 
 from raftd.objects.apply import recording
+from raftd.objects.apply.persist import INITIAL_PATH
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, is_below, row_at
+from raftd.objects.format.tables import DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS
 from raftd.objects.state.state import State
@@ -45,16 +46,20 @@ def announced(member: Features) -> dict[str, int] | None:
     return None
 
 
-def next_command(state: State, members: Sequence[Features]) -> bytes | None:
+def next_command(state: State, members: Sequence[Features], *, is_starting: bool) -> bytes | None:
     """Return the command that is due, given the features of all members, this one included."""
     each = [found for found in map(announced, members) if found is not None]
     if not each or len(each) < len(members):
         return None
     # A value means the same to all members only if their classes do.
     is_alike = all(recording.announced(one) == recording.announced(members[0]) for one in members)
-    return _shapes_command(state, each, may_replace=is_alike) or values_command(
-        state, differing(state, each)
-    )
+    paths = differing(state, each)
+    has_served = not state.unstored.issuperset(state.tables[""].rows)
+    if len(each) == 1 and is_starting and has_served and state.sends_initial_values:
+        # Nothing shows that it would replay a call with the same values, and a client from before
+        # its restart does not wait for them.
+        paths = sorted(state.unstored)
+    return _shapes_command(state, each, may_replace=is_alike) or values_command(state, paths)
 
 
 def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:
@@ -69,8 +74,10 @@ def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:
 def values_command(state: State, paths: list[str]) -> bytes | None:
     """Return the command that stores these attributes, and the objects around them."""
     values = [
-        shapes.initial_value(state.tables, at, state.row(at) or DELETED).as_utf8()
+        shapes.initial_value(state.tables, at, row).as_utf8()
         for at in sorted(state.unstored)
+        # A name that the command cannot express, as one with a dot, would be due for ever.
+        if (row := state.row(at)) and INITIAL_PATH.fullmatch(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
     return initialize_command(values, utf8=True) if values else None

@@ -180,7 +180,9 @@ class ObjectMachine(StateMachine):
         if not features_at(self.cluster_version).records_schemas:
             return None
         state, each = self.state, list(members)
-        return recording.next_command(state, each) or initial.next_command(state, each)
+        return recording.next_command(state, each) or initial.next_command(
+            state, each, is_starting=self.is_initializing
+        )
 
     # --- applying -----------------------------------------------------------------------------
 

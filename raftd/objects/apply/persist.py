@@ -41,7 +41,7 @@ _HEADER: Final = Struct(">BQ?")
 _FORMAT: Final = 2
 _FORMAT_AHEAD: Final = 3
 """The same, with a revision above the log index; code without batches would reuse revisions."""
-_PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
+INITIAL_PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
 
 
 def load_header(reader: Reader) -> tuple[int, bool]:
@@ -194,7 +194,7 @@ def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:
             raise ValueError(path)
     elif row not in BUILT_IN and row != DELETED:
         decode_given(row, set())
-    if not _PATH.fullmatch(path):
+    if not INITIAL_PATH.fullmatch(path):
         raise ValueError(path)
     return row, contents
 
