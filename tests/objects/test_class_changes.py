@@ -94,6 +94,7 @@ def test_a_change_in_each_place(place):
 
 
 @pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 7])
+@pytest.mark.timeout(600)
 def test_nothing_passes_by_the_log(share):
     trials = list(reach.trials(sizes=(1000, 5000)))
     for _, function, arguments in [*trials[:-2:share], *trials[-2:]]:

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from unittest.mock import patch
 
 from raftd.objects.state.runner import run_read
+from tests.objects.changes import routes
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Node, Program, Wrong
 
 _HEAD = """
@@ -117,6 +118,8 @@ _CHANGES = (
     "self.stock['a'] = 1",
     "self._stored.append(1)",
     "self._stored = [2]",
+    "self.__dict__['items'].append(1)",
+    "self.__dict__.update(number=5)",
     "self._number += 1",
     "self._items.append(1)",
     "self._lists['missing']",
@@ -322,5 +325,6 @@ def trials(sizes=(2000, 20_000)):
         yield name, _in_a_call, (route, _CHANGES[1])
     for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1] + _CACHES):
         yield f"{way}: {change}", _outside_a_call, (way, change)
+    yield from routes.trials()
     yield "touched items", _touches, (sizes,)
     yield "first items", _first_items, (sizes,)

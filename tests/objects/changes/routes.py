@@ -1,0 +1,187 @@
+"""Each kind of value, by each route: captured, changed by a read, or without its class."""
+
+from contextlib import suppress
+from itertools import product
+
+from raftd.objects.state.runner import run_read
+from tests.objects.changes.cluster import Cluster, Program, Wrong
+
+_SOURCE = """
+import array, collections, copy, dataclasses, enum, functools, types, weakref
+import raftd
+
+@raftd.storable
+@dataclasses.dataclass
+class Box:
+    held: object
+
+class Plain:
+    def __init__(self, held): self.held = held
+    def __repr__(self): return repr(self.held)
+
+class Slots:
+    __slots__ = ("held",)
+    __init__, __repr__ = Plain.__init__, Plain.__repr__
+
+class Hooked(Plain): pass
+class HookedSlots(Slots): __slots__ = ()
+for kind in (Hooked, HookedSlots):
+    raftd.storable(kind, encode=lambda value: value.held, decode=kind)
+raftd.storable(array.array, encode=list, decode=lambda data: array.array("i", data))
+raftd.storable(collections.deque, encode=list, decode=collections.deque)
+
+class Helper(Plain):
+    def run(self): change(self.held)
+
+class Callable(Helper):
+    __call__ = Helper.run
+
+class Manager(Helper):
+    __enter__ = Helper.run
+    def __exit__(self, *_): pass
+
+class Part(raftd.Replicated):
+    def __init__(self, held): self._held = held
+
+def change(x): {change}
+{more}
+
+class Root(raftd.Replicated):
+    def __init__(self): {init}
+    def act(self, given=None):
+        {act}
+    def show(self): return repr([{shown}])
+
+    run, read, setting = raftd.replicated(act), raftd.readonly(act), property(None, act)
+    look, peek = raftd.replicated(show), raftd.readonly(show)
+"""
+
+# A value, and a change of it.
+_STORABLE = (
+    ("[]", "x.append(1)"),
+    ("{'a': [{}]}", "x['a'][0]['b'] = 1"),
+    ("{n: [n] for n in range(600)}", "x[5].append(1); x[-1] = 1"),
+    ("collections.Counter(a=1)", "x['a'] = 2"),
+    ("Box({1})", "x.held.add(2)"),
+    ("Hooked(0)", "x.held = 1"),
+    ("[Hooked([])]", "x[0].held.append(1)"),
+    ("HookedSlots(0)", "x.held = 1"),
+    ("array.array('i', [0])", "x[0] = 1"),
+    ("collections.deque([0])", "x[0] = 1"),
+)
+_UNDECLARED = (
+    ("Plain(0)", "x.held += 1"),
+    ("Slots([])", "x.held.append(1)"),
+    ("(Plain(Plain({})),)", "x[0].held.held['a'] = 1"),
+    ("{n: Plain(n) for n in range(600)}", "x[5].held += 1"),
+    ("types.SimpleNamespace()", "x.a = 1"),
+)
+_STORES = ("x", "[x]", "raftd.ReplicatedDict({'a': x})")
+# What holds a value, and how a method makes it change that.
+_CAPTORS = (
+    ("Helper(x)", "self._it.run()"),
+    ("Helper(x).run", "self._it()"),
+    ("Callable(x)", "self._it.run()"),
+    ("Manager(x)", "with self._it: pass"),
+    ("[Plain(Callable(x))]", "self._it[0].held()"),
+    ("lambda: x", "change(self._it())"),
+    ("lambda all={'x': [x]}: change(all['x'][0])", "self._it()"),
+    ("functools.partial(Helper.run, Helper(x))", "self._it()"),
+    ("functools.lru_cache(0)(lambda: change(x))", "self._it()"),
+    ("lambda: self._other.run(); self._other = Helper(x)", "self._it()"),
+    ("self._other = Helper(x); self._it = weakref.ref(self._other)", "self._it().run()"),
+    ("Helper(x).run", "try: self._it()\n        except TypeError: pass"),
+)
+_FETCHES = (
+    "change(self._it)",
+    "change(vars(self)['_it'])",
+    "change({**self.__dict__}['_it'])",
+    "x = vars(self)['_it'] = copy.deepcopy(self._it); change(x)",
+    "change(vars(self).pop('_it'))",
+    "change(self._it); self.show()",
+)
+_SHARERS = (
+    ("pass", "0"),
+    ("self._other = x", "self._other"),
+    ("self._other = Plain([x])", "vars(self).get('_other') or self._other"),
+    ("self.part = Part(x)", "self.part._held"),
+)
+_WAYS = {
+    "a plain read": lambda node: node.root.read(),
+    "a linearizable read": lambda node: run_read(node.machine.state, "read", [], {}),
+    "a setter": lambda node: setattr(node.root, "setting", 1),
+}
+# Where a value is stored, and how a method gets it.
+_PLACES = (
+    ("x", "self.it"),
+    ("x", "vars(self)['it']"),
+    ("x", "dict(vars(self))['it']"),
+    ("x; self._get = lambda: self.it", "self._get()"),
+    ("{x: 1}", "[*self.it][0]"),
+    ("Box(({x},))", "[*self.it.held[0]][0]"),
+    ("Hooked([x])", "self.it.held[0]"),
+    ("raftd.ReplicatedDict({'a': [x]})", "self.it['a'][0]"),
+    ("raftd.ReplicatedQueue([x])", "self.it.get()"),
+    ("raftd.ReplicatedSet([x])", "next(iter(self.it))"),
+    ("0", "given"),
+)
+_USES = ("''.join([x])", "{'s': 1}.get(x)", "type(x).__name__", "x is Size.S", "x in 'sm'")
+
+
+def _source(init, act, shown="", change="pass", more=""):
+    return _SOURCE.format(init=init, act=act, shown=shown, change=change, more=more)
+
+
+def _captured(value, store, captor):
+    """The change is stored, or is refused alike by members that have restarted or not."""
+    init = f"x = {value[0]}; self.it = {store}; self._it = {captor[0]}"
+    cluster = Cluster(_source(init, captor[1], "self.it", value[1]))
+    node = cluster.nodes[0]
+    before = cluster.call(node, "look")
+    for _ in range(2):
+        with suppress(TypeError):
+            cluster.call(node, "run")
+            if cluster.call(node, "look") == before:
+                raise Wrong("an acknowledged change is not stored")
+        node.start(node.program, node.checkpoint())
+
+
+def _read(value, fetch, sharer, way):
+    init = f"x = self._it = {value[0]}; {sharer[0]}"
+    cluster = Cluster(_source(init, fetch, f"self._it, {sharer[1]}", value[1]))
+    node = cluster.nodes[0]
+    before = cluster.call(node, "look")
+    for _ in range(2):
+        for each in (way, "a linearizable read"):
+            _WAYS[each](node)
+            if run_read(node.machine.state, "peek", [], {}) != before:
+                raise Wrong("a linearizable read sees a trace")
+        if cluster.call(node, "look") != before:
+            raise Wrong("a call sees a trace")
+
+
+def _without_class(place, use):
+    """A member applies a call that does not get the value, and stops at one that does."""
+    size, act = "Size = enum.StrEnum('Size', 'S')", f"x = {place[1]}; return {use}"
+    init = f"x = Size.S; self.it = {place[0]}"
+    cluster = Cluster(_source(init, act, more=f"{size}; raftd.storable(Size)"))
+    node, other, _ = cluster.nodes
+    node.is_up = False
+    cluster.call(other, "look")
+    applied = other.applied
+    cluster.call(other, "run", other.program.enter().Size.S if place[1] == "given" else None)
+    node.start(Program(_source(init.replace("Size.S", "0"), act, more=size)), node.checkpoint())
+    cluster.catch_up(node)
+    if node.applied != applied or "the class Size" not in node.failure:
+        raise Wrong(f"a member has not stopped at the call that needs the class: {node.failure}")
+
+
+def trials():
+    """Yield the name of each trial, a function that raises Wrong, and its arguments."""
+    for name, function, choices in (
+        ("a captured value", _captured, (_STORABLE, _STORES, _CAPTORS)),
+        ("a trace", _read, (_STORABLE + _UNDECLARED, _FETCHES, _SHARERS, _WAYS)),
+        ("a missing class", _without_class, (_PLACES, _USES)),
+    ):
+        for arguments in product(*choices):
+            yield f"{name}: {arguments}", function, arguments

@@ -1,0 +1,140 @@
+"""Ways to an object's own copy that the generator lacks, and programs that must keep working."""
+
+import copy
+import functools
+import itertools
+import json
+import random
+import threading
+import types
+
+import pytest
+
+import raftd
+from raftd.objects.state.runner import run_read
+from tests.objects.changes.reach import _warnings
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+
+class Helper:
+    def __init__(self, held=None):
+        self.held = held
+
+    def add(self):
+        self.held.append(1)
+
+
+class Root(raftd.Replicated, local=["_own"]):
+    def __init__(self, **values):
+        vars(self).update(values)
+
+    def act(self, code):
+        return eval(code, {"self": self, "json": json, "copy": copy, "KEY": KEY})
+
+    run, read = raftd.replicated(act), raftd.readonly(act)
+
+
+KEY = Helper()
+
+
+@pytest.fixture
+def holding(member):
+    return lambda version=4, **values: member(functools.partial(Root, **values), version)
+
+
+def fresh(one, code):
+    return run_read(one.machine.state, "read", [code], {})
+
+
+def test_a_change_of_a_captured_value_is_undone_however_the_call_ends(holding):
+    items = []
+    one = holding(items=items, _add=Helper(items).add)
+    with pytest.raises(TypeError, match=r"Root\._add changes .* use self\.items"):
+        one.call("run", "self._add()")
+    with pytest.raises(ZeroDivisionError):
+        one.call("run", "self._add() or 1 / 0")
+    with pytest.raises(TypeError, match="not the stored one"):
+        Root(items=items, _add=Helper(items).add).run("self._add()")
+    assert items == []
+
+
+@pytest.mark.parametrize(("version", "name"), [(3, "_add"), (4, "_own")])
+def test_version_3_and_a_local_attribute_may_change_a_captured_value(holding, version, name):
+    items = []
+    holding(version, items=items, **{name: Helper(items).add}).call("run", f"self.{name}()")
+    assert items == [1]
+
+
+def test_the_program_may_change_a_captured_value_between_calls(holding):
+    items = []
+    one = holding(items=items, _count=items.__len__)
+    for count in range(3):
+        assert one.call("run", "self._count()") == count
+        items.append(1)
+
+
+def test_a_captured_instance_with_its_state_in_c_is_restored(holding):
+    def decode(state):
+        made = random.Random()
+        made.setstate(state)
+        return made
+
+    raftd.storable(random.Random, encode=random.Random.getstate, decode=decode)
+    dice = random.Random(1)
+    one = holding(dice=dice, _seed=dice.seed)
+    for _ in range(2):
+        with pytest.raises(TypeError, match="not the stored one"):
+            one.call("run", "self._seed(2)")
+
+
+def test_initial_values_that_nothing_holds_are_not_kept(member):
+    one = member(lambda: Root(a=[[{}]], b=raftd.ReplicatedDict({"a": [[]]})), 4)
+    assert not one.machine.state.replaced
+
+
+def test_a_read_leaves_no_trace_in_another_object(holding):
+    memo = []
+    one, other = holding(_a=memo), holding(_b={"in": memo})
+    one.root.read("self._a.append(1)")
+    assert fresh(other, "self._b") == other.call("run", "self._b") == {"in": []}
+
+
+@pytest.mark.parametrize("name", ["n", "new", "_new"])
+def test_an_assignment_through_vars_leaves_no_trace(holding, name):
+    one = holding(n=0)
+    one.root.read(f"vars(self).update({name}=1)")
+    assert fresh(one, f"[getattr(self, {name!r}, 0), vars(self).get({name!r}, 0)]") == [0, 0]
+
+
+def test_vars_is_a_dict_in_a_read(holding):
+    one = holding(a=[1], _b=2)
+    for code in ("{}.copy()", "copy.copy({})", "dict({})", "({} | dict())", "(dict() | {})"):
+        assert fresh(one, code.format("vars(self)") + "['a']") == [1]
+    assert json.loads(fresh(one, "json.dumps(vars(self), default=str)"))["_b"] == 2
+    assert fresh(one, "'{a}'.format(**vars(self))") == "[1]"
+
+
+def test_a_read_that_changes_nothing_sets_nothing_aside(holding):
+    chain = functools.reduce(lambda inner, _: Helper(inner), range(2000), None)
+    parts = [threading.Lock(), itertools.count(), {Helper(), Helper()}, float("nan"), object()]
+    one = holding(_a=Helper(parts), _b=chain, _c=types.SimpleNamespace(parts=parts))
+    parts += [one.root, one.root.act, one.root.run]
+    for _ in range(2):
+        assert fresh(one, "bool(self._a and self._b and self._c)")
+    assert not one.machine.state.untraced
+
+
+def test_a_key_is_found_by_identity_after_a_read_has_changed_its_dict(holding):
+    one = holding(_table={KEY: []})
+    one.root.read("self._table[KEY].append(1)")
+    assert fresh(one, "self._table[KEY]") == []
+
+
+def test_warnings_name_an_object_that_a_read_changes_or_pays_for(holding):
+    one = holding(_stats=Helper([]), _index=Helper(list(range(600))), _own=Helper([]))
+    with _warnings() as warnings:
+        for _ in range(2):
+            fresh(one, "self._stats.add(), self._index.held[0], self._own.add()")
+    assert ["_index" in warnings[0], "_stats" in warnings[1], len(warnings)] == [True, True, 2]
+    assert one.root._own.held == [1, 1]
