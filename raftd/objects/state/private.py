@@ -165,7 +165,7 @@ def shared_in(value: Any) -> list[int]:
 
 
 @lru_cache(1024)
-def is_data(kind: type) -> bool:
+def is_data(kind: Any) -> bool:
     """Return whether something in an instance may change, and it does not serve the process."""
     if issubclass(kind, (dict, list, set, deque)):
         return True
