@@ -360,7 +360,7 @@ def _run_change(
     leaving = _members(preview.before) - _members(preview.after)
     reversible = kind == "begin" and not fields["auto_finalize"]
     if leaving and not reversible:
-        _confirm_leaving(session, kind, leaving)
+        _confirm_leaving(session, kind, leaving, [*preview.warnings])
     with _progress(session):
         if kind in ("begin", "change", "finalize") and "expect_config" not in fields:
             reply = _request_as_previewed(session, kind, fields, preview.before.index, leaving)
@@ -405,7 +405,9 @@ def _preview_again(
     return preview.before.index
 
 
-def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> None:
+def _confirm_leaving(
+    session: Session, kind: MemberKind, leaving: set[int], warnings: list[str]
+) -> None:
     several = len(leaving) > 1
     words = (
         f"{'s' if several else ''} {format_ids(leaving)} leave{'' if several else 's'} the "
@@ -416,6 +418,9 @@ def _confirm_leaving(session: Session, kind: MemberKind, leaving: set[int]) -> N
         if not session.settings.yes:
             session.out.warn(f"node{words}")
     else:
+        if not session.settings.yes:
+            for warning in warnings:
+                session.out.warn(warning)
         session.confirm(f"Node{words}. Continue?")
 
 

@@ -20,7 +20,12 @@ from raftd.membership.addresses import AddressBook
 from raftd.membership.endings import endings_after, may_be_finalized_after
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
-from raftd.membership.preview import configuration_message, judge_outcome, learner_warnings
+from raftd.membership.preview import (
+    configuration_message,
+    dispute_warnings,
+    judge_outcome,
+    learner_warnings,
+)
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind
@@ -289,7 +294,11 @@ class Outcomes:
         judge_outcome(again, replace(facts, unreached=unreached), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
-            reply.warnings[:] = [*again.warnings, *learner_warnings(reply)]
+            reply.warnings[:] = [
+                *dispute_warnings(reply),
+                *again.warnings,
+                *learner_warnings(reply),
+            ]
             reply.quorum_after.CopyFrom(again.quorum_after)
 
 

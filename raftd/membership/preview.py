@@ -1,6 +1,7 @@
 """Describes a membership change in its reply: the configurations, and what they tolerate."""
 
 from collections.abc import Set
+from typing import Final
 
 from raft import majority
 from raft.eraftpb import ConfState
@@ -8,6 +9,11 @@ from raftd.consensus.facts import Facts
 from raftd.consensus.tolerance import assess
 from raftd.membership.reach import unreachable_lines
 from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, Quorum
+
+_DISPUTED: Final = (
+    "the members' data differs, and no majority has decided: a node that leaves or loses its vote "
+    "may have the only correct copy; save a backup on each, and follow raftctl-repair(1)"
+)
 
 
 def configuration_message(state: ConfState) -> Configuration:
@@ -46,7 +52,8 @@ def judge_outcome(
 ) -> None:
     """Put into ``reply`` what the new ``voters`` tolerate, and the warnings about them."""
     reply.quorum_after.CopyFrom(quorum_of(facts, voters, awaited))
-    del reply.warnings[:]
+    is_disputed = facts.differing and _removes_or_demotes(reply)
+    reply.warnings[:] = [_DISPUTED] if is_disputed else dispute_warnings(reply)
     count = len(voters)
     if count == majority(count):
         plural = "s" if count > 1 else ""
@@ -69,6 +76,18 @@ def judge_outcome(
         else problem.text
         for member, problem in problems.items()
     )
+
+
+def _removes_or_demotes(reply: MemberChangeReply) -> bool:
+    before, after = reply.before, reply.after
+    voters = {*before.voters, *before.voters_outgoing}
+    learners = {*before.learners, *before.learners_outgoing}
+    return not (voters <= {*after.voters} and learners <= {*after.voters, *after.learners})
+
+
+def dispute_warnings(reply: MemberChangeReply) -> list[str]:
+    """Return the warning of a dispute, if ``reply`` has it. A removal erases its evidence."""
+    return [_DISPUTED] if _DISPUTED in reply.warnings else []
 
 
 def learner_warnings(reply: MemberChangeReply) -> list[str]:

@@ -55,3 +55,11 @@ def test_a_removed_node_that_was_outvoted_advises_no_repair(short_dir):
         check_advises_a_backup(cluster[3])
         assert SAVE in raftctl("kv", "get", "balance", node=cluster[3], expect=9)["hint"]
         raftctl(*SAVE.split(), short_dir / "removed", node=cluster[3])
+
+
+def test_the_removal_of_one_side_warns_of_the_dispute():
+    with Incident(2, suspects=(1,)) as cluster:
+        cluster.start_in_dispute(wrong=1, absent=())
+        for flags in (["--dry-run"], [], ["--yes"]):
+            ran = on(cluster[1], "member", "remove", "2", *flags)
+            assert "the only correct copy" in ran.out + ran.err, flags
