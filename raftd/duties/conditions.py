@@ -282,6 +282,7 @@ class Conditions:
             testimony=self._witnesses.testify(peer_id),
             refusal=refusal.text,
             advice=refusal.advice,
+            still_stores=self._quota.error is not None and not self.disk_hangs,
             reaches=filter(self._node.cluster.reachable, self._node.raft.prs.ids()),
             roll_call=RollCall(term=term, number=number) if term else None,
             present=sorted(self._present) if term else (),

@@ -60,6 +60,7 @@ class _Witness:
     contradicts_at: int = 0
     is_wrong: bool = False  # This node knows that a majority contradicts it.
     is_disputed: bool = False  # It reports a dispute, so no majority has its present state.
+    still_stores: bool = False  # Its refusal of writes does not keep it from storing entries.
     state_id: int = 0
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
@@ -151,7 +152,7 @@ class Witnesses:
             (*testimony.sources[:MEMBERS_MAX],) if witness.testifies else (ANY_MEMBER,)
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
-        witness.is_disputed = bool(testimony.disputes)
+        witness.is_disputed, witness.still_stores = bool(testimony.disputes), report.still_stores
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -437,7 +438,8 @@ class Witnesses:
         facts, first = self._node.cluster.facts(), self._store.first_index()
         progress, sync = self._node.raft.prs.progress, self._node.cluster.sync
         without_log = (other for other in facts.lagging if progress[other].next_idx < first)
-        stuck = filter(sync.is_stuck, facts.refusals)
+        storing = {other for other, one in self._witnesses.items() if one.still_stores}
+        stuck = filter(sync.is_stuck, facts.refusals.keys() - storing)
         unable = {member, *facts.missing, *without_log, *stuck} - {self._node.id}
         return any(
             member in voters and len(voters - unable) < majority(len(voters))

@@ -235,7 +235,7 @@ class Announce(_message.Message):
     def __init__(self, id: _Optional[int] = ..., addr: _Optional[str] = ..., version: _Optional[str] = ..., support: _Optional[_Union[Support, _Mapping]] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings", "testimony")
+    __slots__ = ("refusal", "advice", "now_ms", "applied", "digest", "sent_us", "echo_us", "reaches", "stalled_index", "roll_call", "present", "sightings", "testimony", "still_stores")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     ADVICE_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
@@ -249,6 +249,7 @@ class Condition(_message.Message):
     PRESENT_FIELD_NUMBER: _ClassVar[int]
     SIGHTINGS_FIELD_NUMBER: _ClassVar[int]
     TESTIMONY_FIELD_NUMBER: _ClassVar[int]
+    STILL_STORES_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     advice: str
     now_ms: int
@@ -262,7 +263,8 @@ class Condition(_message.Message):
     present: _containers.RepeatedScalarFieldContainer[int]
     sightings: _containers.RepeatedCompositeFieldContainer[Sighting]
     testimony: Testimony
-    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ...) -> None: ...
+    still_stores: bool
+    def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., still_stores: _Optional[bool] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("digests", "sources", "confirmed", "outvoted_at", "wants_reply", "state_id", "disputes")

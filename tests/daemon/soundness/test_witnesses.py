@@ -641,10 +641,23 @@ def receive(self, peer_id, messages, *rest, receive=RaftLoop.receive):
 RaftLoop.receive = receive
 """
 
+LOW_ON_SPACE = """
+from raftd.duties.quota import Quota
 
-def test_a_lossy_link_to_the_opponent_does_not_cost_the_third_voter_its_state(short_dir):
+def update(self):
+    if os.path.exists({0!r}):
+        self._raise_alarm("its disk is nearly full", "free space", dict())
+    else:
+        self.error = None
+
+Quota._update_alarm = update
+"""
+
+
+@pytest.mark.parametrize("fault", [LOSES_APPENDS, LOSES_APPENDS + LOW_ON_SPACE], ids=["ok", "full"])
+def test_a_lossy_link_to_the_opponent_does_not_cost_the_third_voter_its_state(fault, short_dir):
     with Incident(suspects=(1,)) as cluster:
-        cluster[3].customize(LOSES_APPENDS.format(str(short_dir / "lossy")))
+        cluster[3].customize(fault.format(str(short_dir / "lossy")))
         cluster.start_in_dispute(wrong=1)
         for number in range(5):
             cluster.put(f"k{number}")
