@@ -400,6 +400,16 @@ class ClusterView:
             details={"reason": reason.cause, "index": self.outvoted_at},
         )
 
+    def expired_error(self, timeout: float) -> AdminError:
+        """Return the refusal of a request that no leader has received within its timeout."""
+        error, leader = self.no_leader_error(), self.facts().leader
+        is_linked = leader == self.id or (leader and self.reachable(leader))
+        # Less than a heartbeat is too short to cast doubt on the leader.
+        if error.code == Code.NO_LEADER and is_linked and timeout < self._config.heartbeat:
+            words = f"the timeout ended before leader {leader} could take the request"
+            return AdminError(Code.TIMEOUT, words)
+        return error
+
     def no_leader_error(self) -> AdminError:
         """Return the refusal of a request that no leader has received."""
         facts = self.facts()

@@ -516,7 +516,8 @@ class Proposals(AdmittedRequests):
         if now > self._conditions_until:
             self._has_conditions = False  # No proposal is held after its deadline.
         if expired:
-            self._end(expired, self._cluster.no_leader_error(), self._cluster.unknown_error())
+            timeout = max(proposal.deadline - proposal.started for proposal in expired)
+            self._end(expired, self._cluster.expired_error(timeout), self._cluster.unknown_error())
 
     def leave(self) -> None:
         """This node is not a member any more: answer all clients that wait."""

@@ -290,6 +290,20 @@ def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
     check(results, 1.0, lambda name: unsent(name) if is_read(name) or "Object" in name else sent)
 
 
+def test_a_timeout_of_zero_does_not_blame_a_working_leader():
+    with running_cluster(3, "--election-timeout", "5s") as cluster:
+        codes = set()
+        for node in cluster.nodes.values():
+            with Client(node.socket) as client:
+                client.kv.put("k", "v")
+                for call in 20 * list(CLIENT_CALLS.values()):
+                    try:
+                        call(client, 0)
+                    except AdminError as error:
+                        codes.add(error.code)
+    assert codes <= {Code.TIMEOUT, Code.TIMEOUT_UNKNOWN}
+
+
 def test_a_probe_of_a_node_and_raftctl_do_not_wait():
     with Cluster(1) as cluster, cluster.client(timeout=3600) as client:
         with pytest.raises(AdminError, match="CONNECT"):
