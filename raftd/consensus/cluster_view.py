@@ -404,8 +404,8 @@ class ClusterView:
         """Return the refusal of a request that no leader has received within its timeout."""
         error, leader = self.no_leader_error(), self.facts().leader
         is_linked = leader == self.id or (leader and self.reachable(leader))
-        # Less than a heartbeat is too short to cast doubt on the leader.
-        if error.code == Code.NO_LEADER and is_linked and timeout < self._config.heartbeat:
+        heartbeat = self._context.config.heartbeat  # Less is too short to doubt the leader.
+        if error.code == Code.NO_LEADER and is_linked and timeout < heartbeat:
             words = f"the timeout ended before leader {leader} could take the request"
             return AdminError(Code.TIMEOUT, words)
         return error

@@ -301,6 +301,7 @@ def test_a_timeout_of_zero_does_not_blame_a_working_leader():
                         call(client, 0)
                     except AdminError as error:
                         codes.add(error.code)
+                assert client.kv.get("k")
     assert codes <= {Code.TIMEOUT, Code.TIMEOUT_UNKNOWN}
 
 
