@@ -27,7 +27,6 @@ from raftd.consensus.majority import is_majority
 from raftd.consensus.tolerance import outvoted_problem
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.digests import checkpoint_before
-from raftd.storage.cluster_settings import STANDING_VERSION
 from raftd.storage.kvstore import Batch, StoreError
 from raftd.storage.standing import ANY_MEMBER, Standing, load_standing, put_standing, save_standing
 from raftwire.limits import MEMBERS_MAX
@@ -94,9 +93,8 @@ class Witnesses:
         self._node = node
         self._applier, self._store = applier, applier.log_store
         self.standing = load_standing(self._store)
-        if self._store.identity.format < STANDING_VERSION:
-            # With the number of this opening, which shows if an earlier release comes in between.
-            save_standing(self._store, self.standing)
+        # Without a record of this opening, the next start must assume an earlier release's work.
+        save_standing(self._store, self.standing)
         self.confirmed = 0
         self._state_id = node.incarnation
         self._witnesses = {k: _Witness(differs_at=at) for k, at in self.standing.disputes.items()}

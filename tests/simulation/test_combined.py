@@ -347,6 +347,15 @@ def test_a_backup_outlasts_the_pruning_of_its_file(cluster):
     assert answers[0].response.snapshot_save.snapshot.index >= newer.index
 
 
+def test_a_state_that_began_at_the_latest_version_is_a_witness_after_a_restart(cluster):
+    run = cluster(mechanisms=("objects",))
+    run.world.operate(2, "compact", 0)
+    run.wait(1000.0)
+    run.kill(2)
+    run.world.start(2)
+    assert run.world.nodes[2].witnesses.standing.sources == ()
+
+
 def test_a_repair_gives_way_to_the_snapshot_by_which_the_member_catches_up(cluster):
     run = cluster()
     world, nodes, answers = run.world, run.world.nodes, []
