@@ -129,6 +129,8 @@ class LostSectors(_Outages):
         checker, nodes = self.world.checker, self.world.nodes
         last = checker.committed, checker.golden_term[checker.committed]
         others = frozenset().union(*checker.conf.quorums()) - {node.id}
+        # A wrong member's log is a copy only until it is compacted.
+        others -= self.world.has_gone_wrong | {other for other in others if nodes[other].mistakes}
         return any(nodes[other].disk.has_durably(*last) for other in others)
 
     def _tolerated(self):

@@ -259,7 +259,8 @@ class CombinedRun(OperatorRun):
     def serves(self, milliseconds):
         """Return whether a write succeeds; or is committed, if the leader's answers are wrong."""
         leader, committed = self.world.leader(), self.world.checker.committed
-        if not self.world.has_gone_wrong:
+        # This write may be the first that a member applies wrongly.
+        if not (self.world.has_gone_wrong or any(n.mistakes for n in self.world.nodes.values())):
             return super().serves(milliseconds)
         end = self.now + milliseconds
         while self.now < end:
