@@ -49,7 +49,8 @@ class Facts:
     has_data: bool = True  # False until it has applied an entry or a snapshot of a leader.
     # The connected members whose log may lack acknowledged entries; their votes are restricted.
     incomplete: Sequence[int] = ()
-    # Other voters of a membership entry that this node, the only voter before, has lost.
+    # While this log is incomplete: other voters of membership entries that it has not applied, or
+    # has lost as the only voter.
     lost_voters: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Problem] = field(default_factory=dict)

@@ -351,8 +351,7 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
     incomplete = set(facts.incomplete)
     for voters, up in _majorities(facts):
         absent = [voter for voter in voters if voter not in up]
-        if len(voters) == 1:
-            absent = absent or [*facts.lost_voters]
+        absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k in facts.missing]
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
             return Problem(

@@ -20,6 +20,7 @@ with old copies of their data count the terms again, so entries of equal terms a
 """
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from raft import Compacted, MessageRefused
@@ -86,6 +87,7 @@ class LostEntries:
         self._disproof = ""  # Why this log is known to differ from that leader's up to there.
         self._growth: Growth | None = None
         self._was_only_voter = False  # In the last configuration that `note_growth` has seen.
+        self._aborts = 0  # How many callers are within `without_new_voters`.
         self._raft.may_lead_alone = self._may_lead_alone
 
     def load(self, kv: KeyValueStore) -> None:
@@ -96,7 +98,7 @@ class LostEntries:
         if term is not None:
             self._lost_term, self._enough = term, _Place(term + 1, 0)
             self._cluster.incomplete.add(self._context.id)
-            self._cluster.lost_voters = sorted({*self._lost_voters()} - {self._context.id})
+            self._show_lost_voters()
             self._context.log.warning("log may be incomplete", term=term)
 
     def proven_lost(self, term: int) -> None:
@@ -109,6 +111,7 @@ class LostEntries:
         if self._enough is not None:
             installing = log.persisted < log.first_index() - 1
             if installing or self._place(log.persisted) < self._enough:
+                self._show_lost_voters()
                 return
             self._kv.side_delete(SIDE_INCOMPLETE)
             self._enough, self._cluster.lost_voters = None, ()
@@ -145,6 +148,27 @@ class LostEntries:
             return []
         is_lost = self._place(log.last_index()) < _Place(growth.term, growth.entry)
         return growth.voters if is_lost else []
+
+    def _show_lost_voters(self) -> None:
+        """Tell health which nodes an election waits for, beyond the voters that it knows."""
+        named = self._voters() - self._raft.prs.voter_ids()
+        self._cluster.lost_voters = sorted(named.union(self._lost_voters()) - {self._context.id})
+
+    def awaits_new_voters(self) -> bool:
+        """Return whether electing this node may need the voters of a Begin that is not applied."""
+        kinds = [change.kind.name for change in self._raft.membership_log]
+        return kinds == ["BEGIN"] and bool(self._cluster.incomplete)
+
+    @contextmanager
+    def without_new_voters(self) -> Iterator[None]:
+        """Let the old voters decide this node's election alone, because it will roll back."""
+        self._aborts += 1
+        self.voters_changed()
+        try:
+            yield
+        finally:
+            self._aborts -= 1
+            self.voters_changed()
 
     def voters_changed(self) -> None:
         """This node has begun to count by other voters; incomplete peers go by its report."""
@@ -192,7 +216,9 @@ class LostEntries:
     def _voters(self) -> set[int]:
         """Return the nodes whose acknowledgements can have committed entries of this log."""
         # Learners may be down for good. One that votes until the change is among the other ids.
-        named = (change.ids - change.learners for change in self._raft.membership_log)
+        named = [change.ids - change.learners for change in self._raft.membership_log]
+        if self._aborts and self.awaits_new_voters():
+            named = []
         # In a rollback only the old voters decide: each quorum so far has had a majority of them.
         # An entry that ends a joint change names no node, which reads as 0.
         voters = set(self._raft.prs.deciding_voters()).union(*named) - {0}

@@ -12,7 +12,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
-from raftd.membership.rollback import win_for_rollback
+from raftd.membership.rollback import win_before_begin, win_for_rollback
 from raftd.membership.target import prepares
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
@@ -80,6 +80,12 @@ class Abort:
             AdminError: It is not elected.
         """
         node = self._node
+        if node.lost_entries.awaits_new_voters():
+            with self._planned.holding():
+                if await win_before_begin(node, deadline):
+                    if not node.is_leader:
+                        raise self._leadership_lost()
+                    return await self.as_leader(request, deadline)
         before = require_joint(request, node.raft.prs.to_conf_state())
         reply = self._outcomes.preview_end(request, before)
         with self._planned.holding():

@@ -43,6 +43,16 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
             raise _not_elected(node, old)
 
 
+async def win_before_begin(node: RaftLoop, deadline: float) -> bool:
+    """Wait for an election without the voters of an unapplied Begin; return if there is a leader.
+
+    The old majority wins it as usual. Only incomplete logs would wait for the new voters.
+    """
+    give_up = min(deadline, node.loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
+    with node.lost_entries.without_new_voters():
+        return await node.until(lambda: bool(node.cluster.leader), give_up)
+
+
 class StrandedRollback:
     """Finishes an abort whose entry only new voters hold.
 

@@ -5,8 +5,11 @@ import contextlib
 
 import pytest
 
+from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.hosts import cut_power
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import MOVE, NEW, REPLACE, apart, change, cluster, done, heal
 
@@ -503,3 +506,33 @@ def test_a_plan_in_flight_outlives_its_command(cluster):
     run = cluster(delay_ms=100.0)
     assert change(run, 1, 0.02, kind=Change.DEMOTE, id=3).error.outcome is Outcome.UNKNOWN
     assert change(run, 1, kind=Change.DEMOTE, id=2).error.code == Code.CONF_PENDING
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_an_abort_ends_a_begin_that_torn_logs_do_not_know_as_committed(cluster, voters):
+    run = cluster(voters, delay_ms=10.0)
+    old = [run.world.nodes[node_id] for node_id in range(1, voters + 1)]
+    for node_id in NEW:
+        done(run, 1, kind=Change.ADD_LEARNER, id=node_id, addr=f"host{node_id}")
+    run.wait(2000.0)
+    ask(run.world, 1, 10.0, member_change=Change(kind=Change.BEGIN, voters=NEW))
+
+    def crash_once_stored(place, point=old[0].point):
+        if place == "after_write" and old[0].engine.unapplied("BEGIN"):
+            run.world.arm_crash(1, 1, KEEP_ALL)
+            del old[0].point
+        point(place)
+
+    old[0].point = crash_once_stored
+    assert run.wait(3000.0, lambda: not old[0].up)
+    for node in run.world.nodes.values():
+        cut_power(run, node)
+        node.kv.side_write(SIDE_INCOMPLETE, TERM_UNKNOWN)
+    run.mend_all(but=set(NEW))
+    run.wait(8000.0)
+    assert old[0].engine.unapplied("BEGIN")
+    assert old[0].health().reasons[0].cause == "log_incomplete"
+    done(run, voters, seconds=30.0, kind=Change.ABORT)
+    run.mend_all()
+    assert run.serves(5000.0)
+    assert run.world.checker.conf.quorums() == ({node.id for node in old},)
