@@ -59,6 +59,8 @@ class Claim(Tenure):
         self.token = 0
         #: Another client was seen to hold the lock.
         self.waited = False
+        #: This claim was seen to be the first of the queue.
+        self.acquired = False
         #: Why the latest check of the queue has failed; None if it has not.
         self.outage: AdminError | None = None
         self._value = value
@@ -157,7 +159,7 @@ class Claim(Tenure):
         if self._predecessor is None:
             if self.lease.left <= 0:
                 raise self._too_slow()
-            self._revision = revision
+            self._revision, self.acquired = revision, True
             return True
         self.waited = True
         if self._time_left() > 0:

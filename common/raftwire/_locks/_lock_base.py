@@ -73,7 +73,7 @@ class Turn(Generic[K]):
         """Raise the cause if the first turn waits for the cluster, and not for a holder."""
         if first.claim.waited:
             self.claim.outage = first.claim.outage
-        elif not first.claim.token:
+        elif not first.claim.acquired:
             yield from self.claim.require_cluster(is_late=bool(self._seconds))
 
 

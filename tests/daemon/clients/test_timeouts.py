@@ -368,3 +368,19 @@ def test_a_waiter_whose_cluster_dies_does_not_say_that_the_lock_is_still_held():
         with pytest.raises(TimeoutError, match=r"was held.*CONNECT") as raised:
             client.lock("held", timeout=TIMEOUT).__enter__()
         assert raised.value.__cause__.code == Code.CONNECT
+
+
+def test_a_claim_of_another_thread_is_no_holder_until_it_has_read_the_queue():
+    with running_cluster(1) as cluster, ThreadPoolExecutor() as threads, cluster.client() as client:
+
+        def die_afterwards(*arguments):
+            del client._call
+            result = client._call(*arguments)
+            cluster[1].kill()
+            return result
+
+        client._call, shared = die_afterwards, client.lock("free")
+        threads.submit(shared.acquire, timeout=DEADLINE)
+        wait_for("the claim", lambda: shared._turns and shared._turns[0].claim.token)
+        with pytest.raises(AdminError, match="CONNECT"):
+            shared.acquire(timeout=0.1)
