@@ -141,7 +141,7 @@ class SharedNode(ClientMethods):
                     self.close()
                 self._start()
             except BaseException:
-                self.close()
+                self._stop()  # Calls of other threads go on: any process may serve them.
                 raise
 
     def _start(self) -> None:
@@ -162,18 +162,21 @@ class SharedNode(ClientMethods):
         """Leave the node to the other processes. The objects work while one of them runs it."""
         host.notice_fork()
         with self._lifecycle_lock:
-            standby = self._standby
-            self._stopping.end()
-            while standby is not None and standby.is_alive():
-                self._node.close()  # Also ends a start that waits.
-                standby.join(_POLL_SECONDS)
-            self._hosting = False
-            self._node.close()
+            self._stop()
             self._objects._expects_node = False
             self._objects.disconnect()
-            host.at_exit.pop(self, None)
-            self._standby = None
             host.after_fork.pop(self, None)
+
+    def _stop(self) -> None:
+        standby = self._standby
+        self._stopping.end()
+        while standby is not None and standby.is_alive():
+            self._node.close()  # Also ends a start that waits.
+            standby.join(_POLL_SECONDS)
+        self._hosting = False
+        self._node.close()
+        host.at_exit.pop(self, None)
+        self._standby = None
 
     def _check_unlocked(self) -> None:
         if self._directory.is_dir():

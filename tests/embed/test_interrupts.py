@@ -154,6 +154,28 @@ for call in (shared.start, shared.close):
     assert number > 10
 """
 
+SHARED = """
+node = raftd.SharedNode(1, {1: sys.argv[1]}, **options)
+"""
+
+FAILED_START = """
+import socket, time
+from concurrent.futures import ThreadPoolExecutor
+
+with ThreadPoolExecutor() as threads:
+    writing = threads.submit(node.kv.put, "k", "v", timeout=30)
+    while not node.client._waits.wakers:
+        time.sleep(0.01)
+    with socket.create_server(("127.0.0.1", int(sys.argv[1].split(":")[1]))):
+        try:
+            node.start()
+        except OSError:
+            pass
+    assert not node.is_host
+    with node:
+        writing.result()
+"""
+
 READS = """
 import signal
 
@@ -222,3 +244,7 @@ def test_the_terms_of_a_shared_node_pass_on_a_handlers_exception(short_dir):
 def test_real_signals_in_reads_of_an_object(short_dir):
     """On Python 3.14 they can leave a plain RLock locked."""
     run(READS, short_dir)
+
+
+def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
+    run(SHARED + FAILED_START, short_dir)
