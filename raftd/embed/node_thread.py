@@ -18,6 +18,36 @@ T = TypeVar("T")
 Step = Callable[[], Coroutine[Any, Any, None]]
 
 
+class DaemonThread(threading.Thread):
+    """A thread for whose end a signal handler may wait, even if it has interrupted such a wait.
+
+    Before Python 3.13, ``join`` and ``is_alive`` take a mutex, on which the handler would block.
+    """
+
+    def __init__(self, target: Callable[[], None], name: str) -> None:
+        super().__init__(target=target, name=name, daemon=True)
+        self._has_begun = self._is_joined = False
+        self._ended = Waits()
+
+    def run(self) -> None:
+        self._has_begun = True
+        try:
+            super().run()
+        finally:
+            self._ended.end()
+
+    def wait(self, seconds: float = math.inf) -> bool:
+        """Return whether it has ended in time, or not begun; it must then do nothing if it runs."""
+        if not self._has_begun:
+            return True
+        if not ends_within(self._ended, seconds):
+            return False
+        if not self._is_joined:
+            self._is_joined = True
+            self.join()
+        return True
+
+
 class NodeThread:
     """Starts a node in a thread, and stops it when it is asked to.
 
@@ -28,12 +58,12 @@ class NodeThread:
     def __init__(self, start: Step) -> None:
         self._start, self._context = start, copy_context()
         self._stop: Step | None = None
-        self._thread = threading.Thread(target=self._run, name="raftd", daemon=True)
+        self._thread = DaemonThread(self._run, "raftd")
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping = asyncio.Event()
         self._starting: asyncio.Task[None] | None = None
-        self._has_begun = self._is_inherited = False
-        self._started, self._ended = Waits(), Waits()
+        self._is_inherited = False
+        self._started = Waits()
         self._error: BaseException | None = None
 
     @property
@@ -47,7 +77,7 @@ class NodeThread:
     def start(self) -> bool:
         """Wait for the start; False if a stop has ended it. After an exception, stop and join."""
         start_thread(self._thread)
-        _wait_for_end(self._started)
+        ends_within(self._started, math.inf)
         if self._starting is None or self._starting.cancelled():
             return False
         self._starting.result()
@@ -61,9 +91,7 @@ class NodeThread:
 
     def join(self) -> BaseException | None:
         """Wait for the stop that was requested; return the error that has ended the thread."""
-        if self._has_begun:  # Otherwise it does nothing, if it ever runs.
-            _wait_for_end(self._ended)
-            self._thread.join()
+        self._thread.wait()
         return self._error
 
     def forked(self) -> None:
@@ -74,11 +102,10 @@ class NodeThread:
         self._is_inherited = True
         if self._loop is not None:
             with suppress(RuntimeError):  # The loop is closed.
-                self._loop.call_soon_threadsafe(_wait_for_end, Waits())
+                self._loop.call_soon_threadsafe(ends_within, Waits(), math.inf)
                 getattr(self._loop, "_ready", deque()).rotate()  # Before all other callbacks.
 
     def _run(self) -> None:
-        self._has_begun = True
         try:
             if self._stop is None and not self._is_inherited:
                 self._run_loop()
@@ -86,7 +113,6 @@ class NodeThread:
             self._error = error
         finally:
             self._started.end()
-            self._ended.end()
 
     def _run_loop(self) -> None:
         self._loop = loop = asyncio.new_event_loop()
@@ -115,9 +141,11 @@ class NodeThread:
         await self._stop()
 
 
-def _wait_for_end(waits: Waits) -> None:
+def ends_within(waits: Waits, seconds: float) -> bool:
+    """Wait like ``Event.wait``, whose mutex an interrupt can leave locked."""
     with suppress(AdminError):
-        waits.sleep(math.inf)
+        waits.sleep(seconds)
+    return waits.ended
 
 
 class _Resolver(ThreadPoolExecutor):

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ from raftd.embed import host, reloaders
 from raftd.embed.blocking_node import BlockingNode
 from raftd.embed.client_methods import ClientMethods
 from raftd.embed.machines import Machine
+from raftd.embed.node_thread import DaemonThread, ends_within
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
@@ -104,7 +104,7 @@ class SharedNode(ClientMethods):
         self._forked()
 
     def _forked(self) -> None:
-        self._standby: threading.Thread | None = None
+        self._standby: DaemonThread | None = None
         self._hosting = False
         self._holder: int | None = None  # The process that had the data directory at the last try.
         self._stopping = Waits()
@@ -152,9 +152,7 @@ class SharedNode(ClientMethods):
             # An interrupt of the check would leave the directory locked, for all processes.
             self._try_to_host(partial(run_uninterrupted, self._check_unlocked))
             self._warn_of_older_code()
-        self._standby = standby = threading.Thread(
-            target=self._stand_by, args=(stopping,), name="raftd standby", daemon=True
-        )
+        self._standby = standby = DaemonThread(partial(self._stand_by, stopping), "raftd standby")
         start_thread(standby)
         host.after_fork[self], host.at_exit[self] = self._forked, self.close
 
@@ -170,9 +168,9 @@ class SharedNode(ClientMethods):
     def _stop(self) -> None:
         standby = self._standby
         self._stopping.end()
-        while standby is not None and standby.is_alive():
+        while standby is not None and not standby.wait(0):
             self._node.close()  # Also ends a start that waits.
-            standby.join(_POLL_SECONDS)
+            standby.wait(_POLL_SECONDS)
         self._hosting = False
         self._node.close()
         host.at_exit.pop(self, None)
@@ -216,7 +214,7 @@ class SharedNode(ClientMethods):
         # After a fork without Python's hooks, the module's own generator is the same in all.
         seconds = random.SystemRandom().uniform(0.5, 1.5) * _POLL_SECONDS
         with reloaders.asking_parent(self._directory, self._holder):
-            return not _ends_within(stopping, seconds)
+            return not ends_within(stopping, seconds)
 
     def _stand_by(self, stopping: Waits) -> None:
         # Under gevent a forked child has this thread too, but another event.
@@ -230,11 +228,11 @@ class SharedNode(ClientMethods):
                 elif self._node.failure is not None:
                     self._hosting = False
                     self._node.close()
-                    _ends_within(stopping, _RESTART_SECONDS)
+                    ends_within(stopping, _RESTART_SECONDS)
             except Exception as error:
                 if not stopping.ended:
                     self._log.error("the node cannot be started", reason=str(error))
-                _ends_within(stopping, _RESTART_SECONDS)
+                ends_within(stopping, _RESTART_SECONDS)
 
     @property
     def is_host(self) -> bool:
@@ -272,7 +270,7 @@ class Terms:
         self._node = shared._node._node
 
     def __iter__(self) -> Iterator[Term]:
-        while not _ends_within(self._stopping, _POLL_SECONDS):
+        while not ends_within(self._stopping, _POLL_SECONDS):
             if self._shared.is_host:
                 try:
                     yield from self._node._leadership.blocking_terms()
@@ -288,13 +286,6 @@ class Terms:
                     async for term in self._node.leadership():
                         yield term
             await asyncio.sleep(_POLL_SECONDS)
-
-
-def _ends_within(waits: Waits, seconds: float) -> bool:
-    """Wait like ``Event.wait``, whose mutex an interrupt can leave locked."""
-    with suppress(AdminError):
-        waits.sleep(seconds)
-    return waits.ended
 
 
 def _hosted_copy(machine: Machine) -> Machine:

@@ -158,6 +158,14 @@ SHARED = """
 node = raftd.SharedNode(1, {1: sys.argv[1]}, **options)
 """
 
+CLOSING_IN_CLOSE = """
+for number in itertools.count():
+    node.start()
+    if not handled_at(number, node.close, node.close):
+        break
+assert number > 10
+"""
+
 FAILED_START = """
 import socket, time
 from concurrent.futures import ThreadPoolExecutor
@@ -244,6 +252,13 @@ def test_the_terms_of_a_shared_node_pass_on_a_handlers_exception(short_dir):
 def test_real_signals_in_reads_of_an_object(short_dir):
     """On Python 3.14 they can leave a plain RLock locked."""
     run(READS, short_dir)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", ["", SHARED], ids=["blocking", "shared"])
+def test_a_handler_may_close_the_node_at_each_point_of_closing(short_dir, kind):
+    run(kind + CLOSING_IN_CLOSE, short_dir)
 
 
 def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
