@@ -155,6 +155,8 @@ class SharedNode(ClientMethods):
         self._standby = standby = DaemonThread(partial(self._stand_by, stopping), "raftd standby")
         start_thread(standby)
         host.after_fork[self], host.at_exit[self] = self._forked, self.close
+        if stopping.ended:  # A signal handler has called close().
+            self._stop()
 
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""

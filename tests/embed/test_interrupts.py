@@ -166,6 +166,24 @@ for number in itertools.count():
 assert number > 10
 """
 
+CLOSING_IN_SHARED_START = """
+def start():
+    try:
+        node.start()
+    except raftd.AdminError as error:
+        assert error.code == "SHUTTING_DOWN", error
+
+with node:
+    pass
+for number in itertools.count():
+    if not handled_at(number, start, node.close):
+        break
+    # It is closed, unless the handler ran before the start had begun.
+    assert node.is_host == (node._node._thread is not None) != node._stopping.ended, number
+    node.close()
+assert number > 10
+"""
+
 FAILED_START = """
 import socket, time
 from concurrent.futures import ThreadPoolExecutor
@@ -259,6 +277,12 @@ def test_real_signals_in_reads_of_an_object(short_dir):
 @pytest.mark.parametrize("kind", ["", SHARED], ids=["blocking", "shared"])
 def test_a_handler_may_close_the_node_at_each_point_of_closing(short_dir, kind):
     run(kind + CLOSING_IN_CLOSE, short_dir)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_handler_may_close_a_shared_node_at_each_point_of_starting(short_dir):
+    run(SHARED + CLOSING_IN_SHARED_START, short_dir)
 
 
 def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
