@@ -142,11 +142,13 @@ class SharedNode(ClientMethods):
                 self._start()
             except BaseException:
                 self._stop()  # Calls of other threads go on: any process may serve them.
+                host.after_fork.pop(self, None)
                 raise
 
     def _start(self) -> None:
-        host.watch_exit()
         self._stopping = stopping = Waits()
+        host.after_fork[self] = self._forked  # Another thread may fork during the start.
+        host.watch_exit()
         self._objects._expects_node = True
         if not self._joins:  # A node that joins may wait for long.
             # An interrupt of the check would leave the directory locked, for all processes.
@@ -154,7 +156,7 @@ class SharedNode(ClientMethods):
             self._warn_of_older_code()
         self._standby = standby = DaemonThread(partial(self._stand_by, stopping), "raftd standby")
         start_thread(standby)
-        host.after_fork[self], host.at_exit[self] = self._forked, self.close
+        host.at_exit[self] = self.close
         if stopping.ended:  # A signal handler has called close().
             self._stop()
 

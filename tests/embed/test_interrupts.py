@@ -202,6 +202,25 @@ with ThreadPoolExecutor() as threads:
         writing.result()
 """
 
+PAUSED_START = """
+paused, resumed = threading.Event(), threading.Event()
+node._warn_of_older_code = lambda: (paused.set(), resumed.wait())
+"""
+
+FORK_IN_START = """
+import os, signal
+
+threading.Thread(target=node.start).start()
+paused.wait()
+if not (child := os.fork()):
+    signal.alarm(20)
+    was_host = node.is_host
+    node.close()
+    os._exit(was_host)
+resumed.set()
+assert os.waitpid(child, 0)[1] == 0
+"""
+
 READS = """
 import signal
 
@@ -287,3 +306,7 @@ def test_a_handler_may_close_a_shared_node_at_each_point_of_starting(short_dir):
 
 def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
     run(SHARED + FAILED_START, short_dir)
+
+
+def test_a_child_forked_during_the_start_does_not_have_the_shared_node(short_dir):
+    run(SHARED + PAUSED_START + FORK_IN_START, short_dir)
