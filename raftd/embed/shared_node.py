@@ -118,11 +118,25 @@ class SharedNode(ClientMethods):
         self.close()
 
     async def __aenter__(self) -> Self:
-        await asyncio.to_thread(self.start)
+        is_cancelled = False
+
+        def start() -> None:
+            with self._lifecycle_lock:
+                if not is_cancelled:
+                    self.start()
+
+        host.notice_fork()
+        try:
+            await asyncio.to_thread(start)
+        except asyncio.CancelledError:
+            is_cancelled = True
+            await self.__aexit__()  # A start that has begun goes on in its thread.
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self.close)
+        # A cancellation would drop the call if it still waits for a thread.
+        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, self.close))
 
     def start(self) -> None:
         """Run the node if no other process does; else be ready to take over. May be called again.

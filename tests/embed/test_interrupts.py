@@ -221,6 +221,20 @@ resumed.set()
 assert os.waitpid(child, 0)[1] == 0
 """
 
+CANCELLED_START = """
+import asyncio
+
+async def main():
+    entering = asyncio.create_task(node.__aenter__())
+    await asyncio.to_thread(paused.wait)
+    while entering.cancel():  # Again and again, as anyio does.
+        await asyncio.sleep(0)
+    resumed.set()
+
+asyncio.run(main())
+assert not node.is_host
+"""
+
 READS = """
 import signal
 
@@ -310,3 +324,7 @@ def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
 
 def test_a_child_forked_during_the_start_does_not_have_the_shared_node(short_dir):
     run(SHARED + PAUSED_START + FORK_IN_START, short_dir)
+
+
+def test_a_cancelled_async_with_leaves_no_shared_node_running(short_dir):
+    run(SHARED + PAUSED_START + CANCELLED_START, short_dir)
