@@ -140,10 +140,13 @@ class BlockingNode(ClientMethods):
         """
         self._stop(self._node.close)
 
-    def _stop(self, stop: Step) -> None:
+    def _check_may_stop(self) -> None:
         host.notice_fork()
         if (thread := self._thread) is not None and thread.is_current:
             raise RuntimeError("a node cannot be closed from its own thread")
+
+    def _stop(self, stop: Step) -> None:
+        self._check_may_stop()
         with self._lifecycle_lock:
             if (thread := self._thread) is None:
                 return  # It is closed, or this process was forked and the node is its parent's.

@@ -176,7 +176,7 @@ class SharedNode(ClientMethods):
 
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""
-        host.notice_fork()
+        self._node._check_may_stop()
         with self._lifecycle_lock:
             self._stop()
             self._objects._expects_node = False

@@ -184,6 +184,18 @@ for number in itertools.count():
 assert number > 10
 """
 
+CLOSING_IN_THE_NODE = """
+def close(_):
+    try:
+        node.close()
+    except RuntimeError:
+        return True
+
+with node:
+    node._node.wait_for(close)
+    assert next(iter(node.leadership()))
+"""
+
 FAILED_START = """
 import socket, time
 from concurrent.futures import ThreadPoolExecutor
@@ -316,6 +328,10 @@ def test_a_handler_may_close_the_node_at_each_point_of_closing(short_dir, kind):
 @pytest.mark.timeout(900)
 def test_a_handler_may_close_a_shared_node_at_each_point_of_starting(short_dir):
     run(SHARED + CLOSING_IN_SHARED_START, short_dir)
+
+
+def test_a_refused_close_leaves_a_shared_node_running(short_dir):
+    run(SHARED + CLOSING_IN_THE_NODE, short_dir)
 
 
 def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
