@@ -198,6 +198,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     async def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
+        timeout = max(timeout, 0.0)
         now, scope = monotonic(), scope_of(call)
         deadline, patience = now + timeout, waits.patience(timeout)
         attempts: Attempts | None = None

@@ -207,6 +207,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
+        timeout = max(timeout, 0.0)
         deadline, scope = monotonic() + timeout, scope_of(call)
         attempts: Attempts | None = None
         while True:
@@ -531,7 +532,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         """
         from raftwire._transport._pipeline import Pipeline
 
-        pipeline = Pipeline(self, self._waits, self.timeout if timeout is None else timeout)
+        seconds = self.timeout if timeout is None else timeout
+        pipeline = Pipeline(self, self._waits, max(seconds, 0.0))
         yield from pipeline.run(items, inflight, wait, state_machine)
 
 

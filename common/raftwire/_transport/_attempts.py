@@ -247,7 +247,7 @@ class StreamAttempts:
         has_begun: bool = False,
     ) -> None:
         self.attempts = begin()
-        self.timeout = timeout
+        self.timeout = timeout and max(timeout, 0.0)
         #: When the wait for the next item ends.
         self.deadline = inf
         #: When the last connection was opened.

@@ -220,6 +220,13 @@ def test_one_member_of_a_new_cluster_runs(members, monkeypatch, timeout, electio
     check(run_all(members.calls(1), timeout), timeout, refused(Code.NO_QUORUM))
 
 
+def test_a_negative_timeout_counts_as_zero(members):
+    members.start(1)
+    calls = socket_calls(members.socket(1), members.stack)
+    del calls["ObjectClient call"], calls["ObjectClient read"]  # They take only positive ones.
+    check(run_all(calls, -60), 0, refused(Code.NO_QUORUM))
+
+
 def test_the_majority_has_gone(members):
     members.start(1, 2, 3)
     members.nodes[1].ready(timeout=DEADLINE)
