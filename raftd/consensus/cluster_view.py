@@ -25,6 +25,9 @@ REMOVED_EVENT: Final = "removed from the cluster"
 OUTSIDE: Final = frozenset({MemberStatus.LEFT_OUT, MemberStatus.REMOVED})
 """A node with one of these has no part in the cluster any more: it neither campaigns nor serves."""
 
+_DOUBT_SECONDS: Final = 1.0
+"""More than a client pauses before its last attempt, which has only the rest of its timeout."""
+
 _ROLES: Final = {
     StateRole.Leader: "leader",
     StateRole.Follower: "follower",
@@ -131,6 +134,7 @@ class ClusterView:
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
         self._linked: set[int] = set()
+        self._doubts_leader_until = 0.0  # It has failed a request that gave it enough time.
 
     @property
     def status(self) -> MemberStatus:
@@ -400,14 +404,17 @@ class ClusterView:
             details={"reason": reason.cause, "index": self.outvoted_at},
         )
 
-    def expired_error(self, timeout: float) -> AdminError:
+    def expired_error(self, timeout: float, now: float) -> AdminError:
         """Return the refusal of a request that no leader has received within its timeout."""
         error, leader = self.no_leader_error(), self.facts().leader
         is_linked = leader == self.id or (leader and self.reachable(leader))
         heartbeat = self._context.config.heartbeat  # Less is too short to doubt the leader.
-        if error.code == Code.NO_LEADER and is_linked and timeout < heartbeat:
-            words = f"the timeout ended before leader {leader} could take the request"
-            return AdminError(Code.TIMEOUT, words)
+        if error.code == Code.NO_LEADER and is_linked:
+            if timeout >= heartbeat:
+                self._doubts_leader_until = now + heartbeat + _DOUBT_SECONDS
+            elif now >= self._doubts_leader_until:
+                words = f"the timeout ended before leader {leader} could take the request"
+                return AdminError(Code.TIMEOUT, words)
         return error
 
     def no_leader_error(self) -> AdminError:

@@ -517,7 +517,8 @@ class Proposals(AdmittedRequests):
             self._has_conditions = False  # No proposal is held after its deadline.
         if expired:
             timeout = max(proposal.deadline - proposal.started for proposal in expired)
-            self._end(expired, self._cluster.expired_error(timeout), self._cluster.unknown_error())
+            refusal = self._cluster.expired_error(timeout, now)
+            self._end(expired, refusal, self._cluster.unknown_error())
 
     def leave(self) -> None:
         """This node is not a member any more: answer all clients that wait."""

@@ -183,7 +183,7 @@ class Reads(AdmittedRequests):
             words = "this node has not applied all that the read must see yet"
             lagging = AdminError(Code.TIMEOUT, words)
             timeout = max(read.deadline - read.started for read in late)
-            error = lagging if applied_late else self._cluster.expired_error(timeout)
+            error = lagging if applied_late else self._cluster.expired_error(timeout, now)
             for read in late:
                 read.client.request_failed(read.request_id, error)
         return [read for read in reads if min(read.deadline, read.started + hold) > now]

@@ -312,6 +312,17 @@ def test_a_timeout_of_zero_does_not_blame_a_working_leader():
     assert codes <= {Code.TIMEOUT, Code.TIMEOUT_UNKNOWN}
 
 
+def test_the_short_last_attempt_of_a_call_names_the_same_cause_as_the_one_before():
+    with running_cluster(3, "--election-timeout", "5s") as cluster:
+        leader = cluster[cluster.leader()]
+        with cluster[cluster.follower()].client() as client:
+            leader.signal(signal.SIGSTOP)
+            for seconds in (1, 0.001):
+                with pytest.raises(AdminError, match="NO_LEADER"):
+                    client.kv.get("k", timeout=seconds)
+            leader.signal(signal.SIGCONT)
+
+
 def test_a_probe_of_a_node_and_raftctl_do_not_wait():
     with Cluster(1) as cluster, cluster.client(timeout=3600) as client:
         with pytest.raises(AdminError, match="CONNECT"):

@@ -66,7 +66,7 @@ class SimulatedCluster:
             outside=False,
             outvoted_at=0,
             quorum_linked=True,
-            expired_error=lambda timeout: no_leader,
+            expired_error=lambda timeout, now: no_leader,
             unknown_error=lambda: no_leader,
         )
         self.proposals = Proposals(cast("NodeContext", engine), cast("ClusterView", view))
