@@ -159,6 +159,16 @@ class LostEntries:
         kinds = [change.kind.name for change in self._raft.membership_log]
         return kinds == ["BEGIN"] and bool(self._cluster.incomplete)
 
+    def aborts_alone(self) -> bool:
+        """Return whether an abort would elect this incomplete log without any other vote."""
+        is_only_voter = self._raft.prs.configuration.voters == {self._context.id}
+        return self._enough is not None and is_only_voter
+
+    def longer_logs(self) -> list[int]:
+        """Return the peers that have reported a log which ends after this incomplete one."""
+        own = self._place(self._raft.raft_log.last_index())
+        return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
+
     @contextmanager
     def without_new_voters(self) -> Iterator[None]:
         """Let the old voters decide this node's election alone, because it will roll back."""

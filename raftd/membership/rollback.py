@@ -9,6 +9,7 @@ from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.tolerance import INCOMPLETE
 from raftd.membership.reach import unreachable_lines
 from raftd.storage.entry_text import ids_in_words
 from raftwire.errors import AdminError, Code, in_lines
@@ -17,9 +18,13 @@ from raftwire.proto.peer_pb2 import LogReport
 _CAMPAIGN_ELECTIONS: Final = 6
 """How many election timeouts a node campaigns for a rollback."""
 
+_REPORT_ELECTIONS: Final = 2
+"""Election timeouts in which the running peers connect, and report where their logs end."""
+
 
 async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
     """Campaign until there is a leader, or the change has ended; AdminError if there is none."""
+    await _require_no_longer_log(node, deadline)
     loop, raft = asyncio.get_running_loop(), node.raft
     give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
 
@@ -48,9 +53,27 @@ async def win_before_begin(node: RaftLoop, deadline: float) -> bool:
 
     The old majority wins it as usual. Only incomplete logs would wait for the new voters.
     """
+    await _require_no_longer_log(node, deadline)
     give_up = min(deadline, node.loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
     with node.lost_entries.without_new_voters():
         return await node.until(lambda: bool(node.cluster.leader), give_up)
+
+
+async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
+    """Refuse to elect the only old voter if a peer may have writes that it has lost."""
+    if not node.lost_entries.aborts_alone():
+        return
+    reported_at = min(deadline, node.loop.time() + _REPORT_ELECTIONS * node.election_timeout)
+    if await node.until(lambda: bool(node.cluster.leader), reported_at):
+        return
+    if longer := node.lost_entries.longer_logs():
+        raise AdminError(
+            Code.CAMPAIGN_LOST,
+            f"node {node.id}, the only old voter, {INCOMPLETE}, and node {ids_in_words(longer)} "
+            "has later ones, which an abort would discard",
+            hint="start all old and new voters; only if one is lost permanently, follow "
+            "raftctl-recover(1)",
+        )
 
 
 class StrandedRollback:
