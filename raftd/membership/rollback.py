@@ -53,6 +53,7 @@ async def win_before_begin(node: RaftLoop, deadline: float) -> bool:
 
     The old majority wins it as usual. Only incomplete logs would wait for the new voters.
     """
+    deadline -= node.config.heartbeat  # Or the member that relays the abort reports a timeout.
     await _require_no_longer_log(node, deadline)
     give_up = min(deadline, node.loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
     with node.lost_entries.without_new_voters():

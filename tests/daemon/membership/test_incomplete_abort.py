@@ -67,3 +67,11 @@ def test_the_only_old_voter_does_not_discard_the_writes_of_a_new_one(left_in: st
         cluster.start()
         assert ctl(cluster, 1, "member", "abort").code == 0
         assert "value" in ctl(cluster, 1, "kv", "get", "key").out
+
+
+def test_an_abort_names_the_old_voter_that_it_waits_for() -> None:
+    with Cluster(3, "--election-timeout", "1s") as cluster:
+        crash_with_begin(cluster)
+        start_incomplete(cluster, 1, 2)
+        ran = ctl(cluster, 1, "--timeout", "15s", "member", "abort")
+        assert "the only copy may be on node 3" in ran.err
