@@ -239,9 +239,7 @@ class Membership:
                 reply = self.outcomes.preview_end(request, before)
                 reply.index = before.config_index
                 return reply
-            return self.outcomes.with_current_state(
-                MemberChangeReply(unchanged=self.planned.reached(request, before))
-            )
+            return self.checks.reply_to_begun(request, before)
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             if not before.auto_leave:  # Otherwise this request may have begun it.

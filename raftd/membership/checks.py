@@ -85,9 +85,7 @@ class Checks:
             proposed = frozenset(now.voters)
         elif self._planned.is_begun(request, now):
             self.require_lasting(request, now)
-            reply = self._outcomes.with_current_state(
-                MemberChangeReply(unchanged=self._planned.reached(request, now))
-            )
+            reply = self.reply_to_begun(request, now)
         elif request.kind == Kind.SET_ADDR:
             check_expected_config(request, now)
             require_member(request.id, now)
@@ -104,6 +102,16 @@ class Checks:
         if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
             reply.started = self._addresses.is_started(request.id)
         return reply
+
+    def reply_to_begun(self, request: MemberChangeRequest, now: ConfState) -> MemberChangeReply:
+        """Return the reply to a request that needs no entry."""
+        reply = MemberChangeReply(unchanged=self._planned.seems_reached(request, now))
+        if reply.unchanged and not self._planned.reached(request, now):
+            reply.warnings.append(
+                f"node {request.new_id} is a learner; if node {request.id} was a voter, run "
+                f"`raftctl member promote {request.new_id} --wait`"
+            )
+        return self._outcomes.with_current_state(reply)
 
     def repeats_change(self, request: MemberChangeRequest) -> bool:
         """Return whether a request asks for the change that is in progress."""

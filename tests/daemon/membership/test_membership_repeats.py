@@ -101,3 +101,16 @@ def test_the_replacement_of_a_learner_can_be_repeated(cluster: Gated) -> None:
     assert cluster.ask("replace", at=2, member=4, new_member=5).result().after.learners == [5]
     lead(cluster, 3)
     assert cluster.ask("replace", member=4, new_member=5).result().unchanged
+
+
+def test_the_replacement_of_a_learner_can_be_repeated_after_a_restart(cluster: Gated) -> None:
+    add_learner(cluster)
+    join(cluster, 5)
+    cluster.ask("replace", member=4, new_member=5).result()
+    cluster[1].terminate()
+    cluster.start()
+    lead(cluster, 1)
+    for dry_run in True, False:
+        reply = cluster.ask("replace", member=4, new_member=5, dry_run=dry_run).result()
+        assert reply.unchanged
+        assert "`raftctl member promote 5 --wait`" in reply.warnings[0]
