@@ -349,9 +349,10 @@ def missing_in_words(missing: Mapping[int, str]) -> str:
 def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     incomplete = set(facts.incomplete)
+    connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     for voters, up in _majorities(facts):
         absent = [voter for voter in voters if voter not in up]
-        absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k in facts.missing]
+        absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k not in connected]
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
             return Problem(

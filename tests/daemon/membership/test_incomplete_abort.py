@@ -75,3 +75,10 @@ def test_an_abort_names_the_old_voter_that_it_waits_for() -> None:
         start_incomplete(cluster, 1, 2)
         ran = ctl(cluster, 1, "--timeout", "15s", "member", "abort")
         assert "the only copy may be on node 3" in ran.err
+
+
+def test_health_names_the_voters_of_a_forced_begin() -> None:
+    with Cluster(3) as cluster:
+        crash_with_begin(cluster)
+        start_incomplete(cluster, 1, 2, 3)
+        wait_for("the cause", lambda: "may be on node 4" in ctl(cluster, 1, "health").out, 10.0)
