@@ -495,6 +495,8 @@ def _show(
         out = session.out
         if reply.unchanged:
             out.line(f"nothing to do: {config_text(reply.after)}")
+            for warning in reply.warnings:
+                out.lines("warning: ", warning, "yellow")
             return
         _print_difference(out, reply)
         if reply.dry_run:

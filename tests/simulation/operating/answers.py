@@ -137,6 +137,9 @@ def _is_done(command, reply, state):
     if command.kind == Change.ABORT:
         return state.is_idle() and state.last_end in _GIVEN_UP
     if reply.unchanged:
+        # The role of a removed member is not stored, and this answer says that it is unknown.
+        if any(f"if node {command.id} was a voter" in warning for warning in reply.warnings):
+            return command.id in state.removed and command.new_id in state.conf.learners
         return state.satisfies(command) and not state.is_about_to_undo(command)
     if command.no_wait and (not state.is_idle() or command.id in state.conf.marked):
         return True
