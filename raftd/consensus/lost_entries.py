@@ -231,8 +231,7 @@ class LostEntries:
             named = []
         # In a rollback only the old voters decide: each quorum so far has had a majority of them.
         # An entry that ends a joint change names no node, which reads as 0.
-        voters = set(self._raft.prs.deciding_voters()).union(*named) - {0}
-        return voters.union(self._lost_voters()) if len(voters) == 1 else voters
+        return set(self._raft.prs.deciding_voters()).union(*named, self._lost_voters()) - {0}
 
     def _place(self, index: int) -> _Place:
         return _Place(self._raft.raft_log.term(index), index)

@@ -104,7 +104,8 @@ class StrandedRollback:
         leaderless = node.loop.time() > node.leader_heard + 2 * node.election_timeout
         # Otherwise a later leader has decided against that entry.
         is_newest = (term, index) > (log.last_term(), log.last_index())
-        if leaderless and is_newest and not node.cluster.leader:
+        loses_writes = node.lost_entries.aborts_alone() and node.lost_entries.longer_logs()
+        if leaderless and is_newest and not (node.cluster.leader or loses_writes):
             with contextlib.suppress(ConfChangeError, AdminError):
                 node.campaign_for_rollback()
 

@@ -195,6 +195,31 @@ def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth(cluste
     assert run.wait(20_000.0, lambda: not run.world.nodes[1].marked)
 
 
+def test_a_lost_growth_counts_beside_the_voters_of_an_unapplied_change(cluster):
+    run = cluster(1)
+    first = run.world.nodes[1]
+    done(run, 1, kind=Change.ADD_LEARNER, id=2, addr="host2")
+    run.wait(2000.0)
+
+    def note_end_after_begin(place, point=first.point):
+        if place == "flushed" and first.engine.unapplied("BEGIN"):
+            first.note_end()
+            del first.point
+        point(place)
+
+    first.point = note_end_after_begin
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    run.sever(apart([2], [1, 3]))
+    done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.ADD, id=3, addr="host3", wait=True)
+    assert run.serves(5000.0)
+    lose_sector(run, 1)
+    run.kill(3)
+    heal(run)
+    run.world.start(1)
+    assert not run.wait(10_000.0, first.raft.is_leader)
+
+
 def test_the_only_voter_starts_after_a_torn_write_without_its_learner(cluster):
     run = cluster(1)
     done(run, 1, kind=Change.ADD, id=2, addr="host2", wait=True)
