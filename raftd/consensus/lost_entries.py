@@ -141,13 +141,32 @@ class LostEntries:
             self._growth = growth
             save_growth(self._kv, growth)
 
+    def _lost_growth(self) -> _Place | None:
+        """Return the recorded entry if this incomplete log does not reach it."""
+        if self._enough is None or self._growth is None:
+            return None
+        place = _Place(self._growth.term, self._growth.entry)
+        return place if self._place(self._raft.raft_log.last_index()) < place else None
+
     def _lost_voters(self) -> list[int]:
         """Return the voters of a recorded entry that this incomplete log does not reach."""
-        growth, log = self._growth, self._raft.raft_log
-        if self._enough is None or growth is None:
-            return []
-        is_lost = self._place(log.last_index()) < _Place(growth.term, growth.entry)
-        return growth.voters if is_lost else []
+        return self._growth.voters if self._growth and self._lost_growth() else []
+
+    def _commit_growth(self, peer_id: int, growth: _Place) -> None:
+        """Commit an entry that the only voter has applied and lost: no leader can tell of it."""
+        raft = self._raft
+        # Only a Finalize is recorded before it is committed.
+        is_applied = growth.number not in self._context.unapplied("FINALIZE")
+        is_trusted = peer_id in raft.prs.progress and not raft.is_leader()
+        if is_applied and is_trusted and raft.raft_log.maybe_commit(growth.number, growth.term):
+            self._context.schedule()
+
+    def _reported_end(self, report: LogReport) -> _Place:
+        """Return the end of a peer's log that a candidate must reach."""
+        end, growth = _Place(report.term, report.index), self._lost_growth()
+        if growth and report.last_term == growth.term and report.last_index >= growth.number:
+            return max(end, growth)  # It can be elected once it has heard of the commit.
+        return end
 
     def _show_lost_voters(self) -> None:
         """Tell health which nodes an election waits for, beyond the voters that it knows."""
@@ -195,7 +214,12 @@ class LostEntries:
         end = self._place(log.last_index() if electable else log.committed)
         ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
+        growth = self._lost_growth() or _Place(0, 0)
         return LogReport(
+            growth_term=growth.term,
+            growth_index=growth.number,
+            last_term=log.last_term(),
+            last_index=log.last_index(),
             rollback_term=rollback.term,
             rollback_index=rollback.number,
             term=end.term,
@@ -206,8 +230,10 @@ class LostEntries:
 
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Record a peer's report."""
+        if report.growth_term:
+            self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
         if self._has_space_for(peer_id):
-            self._ends[peer_id] = _Place(report.term, report.index)
+            self._ends[peer_id] = self._reported_end(report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
         if self._enough is not None and peer_id == self._raft.leader_id:
             self._compare_with_claim(report.term, _Place(report.term, report.index))

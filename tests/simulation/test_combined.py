@@ -220,6 +220,31 @@ def test_a_lost_growth_counts_beside_the_voters_of_an_unapplied_change(cluster):
     assert not run.wait(10_000.0, first.raft.is_leader)
 
 
+@pytest.mark.parametrize("asked", [{"kind": Change.ADD}, {"kind": Change.PROMOTE}])
+def test_a_lost_growth_survives_on_a_node_that_does_not_know_that_it_votes(cluster, asked):
+    run = cluster(1, delay_ms=10.0)
+    first, second = run.world.nodes[1], run.world.nodes[2]
+    if asked["kind"] == Change.PROMOTE:
+        done(run, 1, kind=Change.ADD_LEARNER, id=2, addr="host2")
+    ask(run.world, 1, 10.0, member_change=Change(id=2, addr="host2", **asked))
+    assert run.wait(5000.0, lambda: second.applied)
+    first.note_end()
+    assert run.wait(5000.0, lambda: 2 in first.raft.prs.voter_ids())
+    growth, step = first.raft.prs.config_index, second.raft.step
+
+    def step_without_commit(message):
+        message.commit = min(message.commit, growth - 1)
+        step(message)
+
+    second.raft.step = step_without_commit
+    assert run.wait(1000.0, lambda: second.disk.platter.last >= growth)
+    assert not second.raft.promotable()
+    run.kill(2)
+    lose_sector(run, 1)
+    run.mend_all()
+    assert run.serves(20_000.0)
+
+
 def test_the_only_voter_starts_after_a_torn_write_without_its_learner(cluster):
     run = cluster(1)
     done(run, 1, kind=Change.ADD, id=2, addr="host2", wait=True)
