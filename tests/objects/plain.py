@@ -12,7 +12,12 @@ from tests.objects import observe, programs
 
 
 class Replicated:
-    pass
+    def __new__(cls, *arguments, **options):
+        """Give a new object its own lists, as `_separate` does: this call may change them."""
+        self = super().__new__(cls)
+        inherited = {name: getattr(cls, name, None) for name in getattr(cls, "NAMES", ())}
+        vars(self).update({name: [*item] for name, item in inherited.items() if type(item) is list})
+        return self
 
 
 class ReplicatedDict(dict):
