@@ -181,18 +181,22 @@ class Witnesses:
                 witness.differs_at, witness.contradicts_at, witness.is_wrong = 0, 0, False
 
     def _inherit(self, reporter: int, witness: _Witness, dispute: Dispute) -> None:
-        """Take over a reported dispute if this state is a copy of either side."""
+        """Take over a reported dispute if this state is a copy of either side, or has lost it."""
         sources, index = self.standing.sources, dispute.index
-        if not sources or index <= self.confirmed:
+        own = self._node.id
+        may_be_lost = dispute.member == own and own in self._node.cluster.incomplete
+        if not (sources or may_be_lost) or index <= self.confirmed:
             return
         is_uncompared = not witness.agreed and witness.applied < self._applier.index
-        if witness.agreed >= index:
+        if may_be_lost:
+            opponent = reporter
+        elif witness.agreed >= index:
             opponent = dispute.member
         elif is_uncompared and dispute.member in sources and reporter not in sources:
             opponent = reporter  # The source may be down, and unable to tell.
         else:
             return
-        if opponent != self._node.id and opponent in self._node.raft.prs.progress:
+        if opponent != own and opponent in self._node.raft.prs.progress:
             one = self._witnesses.setdefault(opponent, _Witness())
             if not (one.differs_at or one.outvoted_at) and one.agreed < index:
                 one.differs_at = index

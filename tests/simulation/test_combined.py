@@ -406,6 +406,27 @@ def test_a_state_that_began_at_the_latest_version_is_a_witness_after_a_restart(c
     assert run.world.nodes[2].witnesses.standing.sources == ()
 
 
+def test_a_member_that_has_lost_the_record_of_its_dispute_learns_it_again(cluster):
+    run = cluster()
+    world, third = run.world, run.world.nodes[3]
+    run.kill(2)
+    third.mistakes, third.witnesses.heard = 1, lambda peer_id, report: None  # It records nothing.
+    while not world.nodes[1].witnesses.differing():
+        run.serves(1000.0)
+        run.wait(1500.0)
+    third.save()
+    cut_power(run, third, KEEP_ALL, torn=True)
+    world.start(2)
+    world.nodes[1].witnesses.heard = lambda peer_id, report: None  # The dispute stays open.
+    assert run.serves(10_000.0)
+    run.kill(2)
+    world.operate(1, "compact", 0)
+    run.kill(1)
+    run.wait(1000.0)
+    run.mend_all(but={2})
+    assert run.wait(5000.0, third.witnesses.differing) == [1]
+
+
 def test_a_repair_gives_way_to_the_snapshot_by_which_the_member_catches_up(cluster):
     run = cluster()
     world, nodes, answers = run.world, run.world.nodes, []
