@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from raft import majority
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
+from tests.harness.checkers import has_majority
 from tests.harness.disk import KEEP_ALL, KEEP_NONE
 from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.engine.faults import POINTS
@@ -113,8 +114,7 @@ class LostSectors(_Outages):
             node.has_lost &= node.marked
         for node in [victim for victim in victims if victim.up]:
             cut_power(self.run, node, rng.choice((KEEP_NONE, KEEP_ALL, 1)), torn=True)
-            others = sum(other.has_lost for other in nodes if other is not node)
-            lost = others < self._tolerated() and self._has_copy(node) and node.lose_sector(rng)
+            lost = self._is_tolerated(node) and self._has_copy(node) and node.lose_sector(rng)
             self.run.tell(
                 f"power cut at {node.id}, torn{f', back to {node.disk.view.last}' * lost}"
             )
@@ -129,12 +129,26 @@ class LostSectors(_Outages):
         checker, nodes = self.world.checker, self.world.nodes
         last = checker.committed, checker.golden_term[checker.committed]
         others = frozenset().union(*checker.conf.quorums()) - {node.id}
-        # A wrong member's log is a copy only until it is compacted.
-        others -= self.world.has_gone_wrong | {other for other in others if nodes[other].mistakes}
         return any(nodes[other].disk.has_durably(*last) for other in others)
 
-    def _tolerated(self):
-        return min(majority(len(voters)) for voters in self.world.checker.conf.quorums()) - 1
+    def _is_tolerated(self, node):
+        world, quorums = self.world, self.world.checker.conf.quorums()
+        others = world.faulty() - {node.id}
+        sound = frozenset().union(*quorums) - others - {node.id}
+        # Half of the voters may lose entries, but a dispute needs a majority of witnesses.
+        if others and world.has_gone_wrong and not has_majority(quorums, sound):
+            return False
+        return len(others) < self._tolerated(node)
+
+    def _tolerated(self, node):
+        """Return how many nodes may lose entries, by each configuration that has committed some."""
+        checker = self.world.checker
+        first = checker.conf_points.index(checker.conf_at(node.earliest_end())[0])
+        spare = [
+            min(majority(len(voters)) for voters in conf.quorums()) - 1
+            for conf in checker.confs[first:]
+        ]
+        return min(spare[-1], max(1, min(spare)))  # A former only voter records its growth.
 
     def calm(self):
         """A node stops at each start for as long as a leader counts what it has lost."""

@@ -232,6 +232,10 @@ class FullNode(EngineNode):
         # The first one stays: the longer the lost part, the more promises it holds.
         self._ends = [*ends[:1], *ends[1:][2 - _ENDS_KEPT :], (self.kv.clone(), view.copy())]
 
+    def earliest_end(self):
+        """Return the lowest last index that `lose_sector` can leave."""
+        return min((state.last for _, state in self._ends), default=self.disk.view.last)
+
     def lose_sector(self, rng):
         """After a crash, lose all writes since a `note_end`, unless a start would notice that."""
         platter = self.disk.platter
@@ -284,6 +288,19 @@ class FullWorld(World):
         self.rollout = timeouts.choice(ROLLOUTS)
         """The election timeout of the next starts; 0: each node draws its own."""
         super().__init__(settings, timeouts)
+
+    def faulty(self):
+        """Return the nodes that are wrong or have lost entries; together they stay a minority.
+
+        Otherwise the last copy of a committed entry could be a wrong state.
+        """
+        return {
+            node.id
+            for node in self.nodes.values()
+            if (node.has_lost and node.marked)
+            or node.mistakes
+            or (node.wrong_since() if node.up else node.id in self.has_gone_wrong)
+        }
 
     def prepare(self, run, held_version, first_version):
         """Set what the first start of the nodes needs; before ``__init__``."""

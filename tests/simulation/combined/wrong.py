@@ -85,9 +85,11 @@ class Containment:
         world, self._present = self._world, self._able()
         members = world.checker.conf.members()
         in_step = self._present == members and self._linked(members)
+        # A member that has not reached the index of a copy cannot have agreed with it.
+        copies = (world.nodes[i].began_at for i in self._copied.keys() & members)
+        needed = max(world.checker.committed - 20, 0, *copies)
         if not in_step or any(
-            world.nodes[i].wrong_since() or world.nodes[i].applied < world.checker.committed - 20
-            for i in members
+            world.nodes[i].wrong_since() or world.nodes[i].applied < needed for i in members
         ):
             self._in_step_since = self._run.now
         elif self._run.now > self._in_step_since + _DUE_MS:
@@ -183,10 +185,9 @@ class WrongMembers(Mechanism):
 
     def _go_wrong(self):
         node, nodes = self.some_node(), self.world.nodes.values()
-        wrong = {other.id for other in nodes if other.mistakes or other.wrong_since()}
+        wrong = self.world.faulty()
         # One that a snapshot has put right stays outvoted, and no witness, until its repair.
         wrong |= {one.id for one in nodes if one.up and one.consensus.cluster.outvoted_at}
-        wrong |= {other.id for other in nodes if not other.up} & self.world.has_gone_wrong
         if node is None:
             return
         voters = self.world.checker.conf.quorums()
