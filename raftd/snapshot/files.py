@@ -86,6 +86,12 @@ class SnapshotFile:
     sha256: bytes
     header: SnapshotHeader
 
+    def is_intact(self) -> bool:
+        """Return whether the file still matches its hash. Blocks."""
+        # Hashing releases the GIL; decoding the records would compete with the event loop.
+        with open(self.path, "rb") as stream:
+            return hashlib.file_digest(stream, "sha256").digest() == self.sha256
+
     def message(self) -> Snapshot:
         """Return the Raft Snapshot message for this file; its data is a `SnapshotManifest`."""
         manifest = {"id": self.id, "size": self.size, "sha256": self.sha256.hex()}

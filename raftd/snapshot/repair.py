@@ -6,6 +6,8 @@ entries after that index again. One batch makes the switch, so a crash leaves ei
 """
 
 import asyncio
+import contextlib
+import errno
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
@@ -149,17 +151,29 @@ class Repair:
             self._saving = asyncio.create_task(self._save(self._backup_path()), name="save")
         await asyncio.shield(self._saving)
 
-    async def _save(self, path: Path) -> None:
-        file = await self._maker.fresh()
+    async def _intact_snapshot(self) -> SnapshotFile:
+        """Return a verified snapshot of the present state. That of an idle node may be old."""
+        for _ in range(_ATTEMPTS):
+            file = await self._maker.fresh()
+            with contextlib.suppress(FileNotFoundError):  # A newer one has displaced it.
+                if not await self._threads.run(file.is_intact):
+                    reason = "it does not match its SHA-256"
+                    self._node.log.error("snapshot damaged", file=str(file.path), reason=reason)
+                    self._files.remove(file)
+                elif file.path.exists():
+                    return file
+        raise OSError(errno.EIO, "its snapshots cannot be read back as they were written")
 
-        def move() -> None:
+    async def _save(self, path: Path) -> None:
+        def move(file: SnapshotFile) -> None:
             path.parent.mkdir(mode=0o700, exist_ok=True)
             file.path.replace(path)
             sync_dir(path.parent)
             sync_dir(path.parent.parent)
 
         try:
-            await self._threads.run(move)
+            file = await self._intact_snapshot()
+            await self._threads.run(partial(move, file))
         except OSError as error:
             raise AdminError(
                 Code.PRECONDITION,

@@ -6,7 +6,6 @@ created, as long as the log still has the entries after it.
 
 import asyncio
 import contextlib
-import hashlib
 import zlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -240,13 +239,7 @@ class Sender:
 
     async def _remove_if_damaged(self, file: SnapshotFile) -> None:
         """After a receiver has reported damage, delete the local file if it is damaged too."""
-
-        def is_intact() -> bool:
-            # Hashing releases the GIL; decoding the records would compete with the event loop.
-            with open(file.path, "rb") as stream:
-                return hashlib.file_digest(stream, "sha256").digest() == file.sha256
-
-        if not await self._threads.run(is_intact):
+        if not await self._threads.run(file.is_intact):
             reason = "it does not match its SHA-256"
             self._log.error("snapshot damaged", file=str(file.path), reason=reason)
             self._files.remove(file)
