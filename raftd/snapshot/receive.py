@@ -67,12 +67,13 @@ class Receiver:
         """Whether a snapshot is being received or installed."""
         return self._session is not None
 
-    def is_catching_up(self) -> bool:
-        """Return whether a leader's snapshot is being installed, or the present one's received."""
+    def is_occupied(self) -> bool:
+        """Return whether any snapshot is being installed, or the present leader's received."""
         session = self._session
-        if session is None or session.repairs:
+        if session is None:
             return False
-        return session.installing or session.message.term >= self._node.raft.term
+        is_current = not session.repairs and session.message.term >= self._node.raft.term
+        return session.installing or is_current
 
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
         """Start the task that serves a new snapshot connection."""
@@ -162,7 +163,7 @@ class Receiver:
             if previous.installing:
                 return "another snapshot is being installed"
             if session.repairs:
-                replaces = not self.is_catching_up()
+                replaces = not self.is_occupied()
             else:
                 is_newer = session.message.term > previous.message.term
                 replaces = is_newer or session.peer_id == previous.peer_id

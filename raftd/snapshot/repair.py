@@ -110,7 +110,7 @@ class Repair:
     """The repair of this node. It goes on if its client leaves.
 
     Args:
-        is_catching_up: Returns whether a leader's snapshot is being received or installed.
+        is_occupied: Returns whether a snapshot is being installed, or the leader's received.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class Repair:
         files: SnapshotStore,
         maker: SnapshotMaker,
         threads: Threads,
-        is_catching_up: Callable[[], bool],
+        is_occupied: Callable[[], bool],
     ) -> None:
         self._node, self._replica, self._store = node, replica, replica.store
         self._witnesses = witnesses
@@ -130,7 +130,7 @@ class Repair:
         self._saving: asyncio.Task[None] | None = None
         self.awaits = 0  # The member whose snapshot is awaited; 0: none.
         self.log_needed_from = 0  # The first entry that must be kept meanwhile; 0: none.
-        self._is_catching_up = is_catching_up
+        self._is_occupied = is_occupied
 
     # --- the former state ---------------------------------------------------------------------
 
@@ -235,7 +235,7 @@ class Repair:
     async def _run(self, plan: RepairPlan, ask: AskForState) -> RepairPlan:
         node, witnesses = self._node, self._witnesses
         if plan.source:
-            await self._after_catching_up()
+            await self._after_other_snapshot()
             await self.save_if_different()
             await self._take_state(plan.source, ask)
         await self._while_applying(lambda: not witnesses.standing.repaired_at, witnesses.ask)
@@ -265,22 +265,24 @@ class Repair:
                 try:
                     return await ask(source, self._lowest_useful_index())
                 except AdminError as error:
+                    if tries_again := error.retryable and attempts_left:
+                        await asyncio.sleep(self._node.election_timeout)
+                    # A file that has arrived is installed without its sender.
+                    await self._after_other_snapshot()
                     if self.awaits == 0:
                         return None  # Only the answer was lost.
-                    if not (error.retryable and attempts_left):
+                    if not tries_again:
                         error.retryable = False
                         raise
-                await asyncio.sleep(self._node.election_timeout)
-                await self._after_catching_up()
                 _, source = choose_source(self._node, self._witnesses)
         finally:
             self.awaits = self.log_needed_from = 0
 
-    async def _after_catching_up(self) -> None:
-        """Wait for the end of a leader's snapshot: meanwhile this node accepts no other."""
+    async def _after_other_snapshot(self) -> None:
+        """Wait until this node would accept a snapshot for the repair."""
         node = self._node
-        while self._is_catching_up():
-            await node.until(lambda: not self._is_catching_up(), node.loop.time() + REPORT_SECONDS)
+        while self._is_occupied():
+            await node.until(lambda: not self._is_occupied(), node.loop.time() + REPORT_SECONDS)
 
     def _lowest_useful_index(self) -> int:
         """Return the index below which a snapshot cannot repair this node.
@@ -304,6 +306,8 @@ class Repair:
             return obstacle
         if not self._witnesses.standing.outvoted_at:
             return "this node is not outvoted"
+        if not self.awaits:
+            return "the repair has been given up"
         # No file of the former state may outlive it: it could be sent to another member.
         self._maker.abandon()
         for other in self._files.list():

@@ -53,7 +53,7 @@ class Snapshots:
         self._sender = Sender(node, files, witnesses, dial, threads)
         self._hold = LogHold(node.raft, self._sender, self._maker.next_index, node.loop.time)
         self.repair = Repair(
-            node, replica, witnesses, files, self._maker, threads, self._is_catching_up
+            node, replica, witnesses, files, self._maker, threads, self._is_occupied
         )
         self._receiver = Receiver(
             node, replica, files, witnesses, self.repair, threads, self._maker.installed
@@ -65,8 +65,8 @@ class Snapshots:
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
 
-    def _is_catching_up(self) -> bool:
-        return self._receiver.is_catching_up()
+    def _is_occupied(self) -> bool:
+        return self._receiver.is_occupied()
 
     def consider(self) -> None:
         """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""

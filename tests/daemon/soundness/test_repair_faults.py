@@ -1,10 +1,21 @@
 """A repair meets damaged files, broken connections and full disks."""
 
+import os
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
-from tests.daemon.soundness.incident import Incident, value_in
+from tests.daemon.soundness.incident import (
+    Incident,
+    is_withheld,
+    logged,
+    reasons,
+    value_in,
+    wait_for_ticks,
+)
 from tests.harness import faulty
 from tests.harness.ctl import raftctl
+from tests.harness.processes import DEADLINE, wait_for
 
 pytestmark = pytest.mark.long
 
@@ -30,3 +41,61 @@ def test_a_damaged_file_does_not_pass_for_the_saved_state(short_dir):
         content[-60] ^= 1
         file.write_bytes(content)
         assert value_in(repair(node)["backup"]) == faulty.WRONG
+
+
+STAGING_WAITS = """
+import asyncio, pathlib
+from raftd.snapshot.receive import Receiver
+
+async def install(self, *arguments, install=Receiver._install):
+    self._node.log.warning("staging")
+    while not pathlib.Path({0!r}).exists():
+        await asyncio.sleep(0.05)
+    return await install(self, *arguments)
+
+Receiver._install = install
+"""
+
+
+@pytest.mark.parametrize("ticks", [1, 40])
+def test_it_reports_success_if_the_source_dies_after_the_last_chunk(ticks, short_dir):
+    with ThreadPoolExecutor() as pool, Incident() as cluster:
+        cluster[3].customize(STAGING_WAITS.format(str(short_dir / "go")))
+        node = start_outvoted(cluster)
+        with node.client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the whole file", lambda: logged(node, "staging"))
+            cluster[2].kill()
+            wait_for("node 3 to miss node 2", lambda: "node 2" in reasons(node))
+            wait_for_ticks(node, ticks)
+            (short_dir / "go").touch()
+            assert running.result(DEADLINE).node == 3
+            assert client.kv.get("balance").value == b"right"
+
+
+FAILS_DURING_THE_TRANSFER = """
+import asyncio
+from raftd.service.handlers.soundness import SoundnessService
+from raftwire import AdminError, Code
+
+async def ask(self, *arguments, ask=SoundnessService._ask_for_state):
+    self.asking = asyncio.create_task(ask(self, *arguments))
+    while not self._member.snapshots._receiver.busy:
+        await asyncio.sleep(0.01)
+    raise AdminError(Code.NO_QUORUM, "the link is lost", retryable=False)
+
+SoundnessService._ask_for_state = ask
+"""
+
+
+def test_a_transfer_that_was_given_up_replaces_nothing():
+    with Incident(3, "--snapshot-rate", "128KiB") as cluster:
+        cluster[3].customize(FAILS_DURING_THE_TRANSFER)
+        node = start_outvoted(cluster)
+        cluster.put("large", os.urandom(200_000))
+        cluster.catch_up()
+        repair(node, expect=5)
+        wait_for(
+            "its end", lambda: logged(node, "snapshot not installed") or logged(node, "repaired")
+        )
+        assert is_withheld(node)
